@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from benchmarks.chat import NO_EVENTS, SPELLINGS, fortnight
 from benchmarks.testbed import Testbed, Usage, start_testbed
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 
 
 class Backlog(NamedTuple):
@@ -56,10 +56,10 @@ def _compare_spellings(testbed: Testbed, users: int, start: Usage) -> None:
         print(f"| {name} | {cpu / backlog.events * 1e6:.1f} | {cpu / plain_cpu:.2f} |", flush=True)
 
 
-def _publish(testbed: Testbed, name: str, messages: Iterable[Message]) -> Backlog:
+def _publish(testbed: Testbed, name: str, messages: Iterable[SyntheticMessage]) -> Backlog:
     events = 0
 
-    def counted() -> Iterator[Message]:
+    def counted() -> Iterator[SyntheticMessage]:
         nonlocal events
         for message in messages:
             events += 1

@@ -26,7 +26,7 @@ from benchmarks.open_units import OPEN_FOR, SPREAD, freeze, open_writer
 from benchmarks.stream import EXAMPLE, SHAPES, Stream
 from benchmarks.testbed import start_testbed
 from pipeline.scheduler import PARALLEL_CHECKPOINTS
-from sinks.committing.commit import recover
+from sinks.committing.commit import recover_partition
 from sinks.storage import bucket, open_storage
 from tests.support.pipeline.lab import new_partition
 
@@ -67,7 +67,7 @@ def partitions(units: int) -> None:
         _use(Path(home), LATENCY_S)
         writer, storage = open_writer(LAKE).checkpointer, open_storage(LAKE)
         with ThreadPoolExecutor(6) as pool:  # asyncio's default on two cores
-            found, recovery_s = _timed(lambda: [*pool.map(partial(recover, storage), range(PARTITIONS))])
+            found, recovery_s = _timed(lambda: [*pool.map(partial(recover_partition, storage), range(PARTITIONS))])
         before, some = dict(offsets), np.arange(units, units + 1_000)
         events = open_events(some, np.full(len(some), START + SPREAD), offsets)
         unsaved = freeze(events, before, offsets, START + SPREAD)

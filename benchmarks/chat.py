@@ -12,7 +12,7 @@ import numpy as np
 from benchmarks.stream import HOUR, SHAPES, START, VARIATIONS, Stream
 from contracts.columns import Kind
 from contracts.times import format_time
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 
 FLAG: Final = """\
 flag:
@@ -141,7 +141,7 @@ _OWN: Final[Mapping[Kind, Event]] = {
 }
 
 
-def call(user: int, ms: int, chance: float, spelling: str = "plain") -> Iterator[Message]:
+def call(user: int, ms: int, chance: float, spelling: str = "plain") -> Iterator[SyntheticMessage]:
     """Yield the exposure and the outcome of a call at a time in ms; `chance`, from 0 to 1, determines its values."""
     values = _values(user, ms) | {
         "plan": ("free", "team", "enterprise")[user // 2 % 3],
@@ -153,12 +153,12 @@ def call(user: int, ms: int, chance: float, spelling: str = "plain") -> Iterator
         yield _message(kind, spelling, values)
 
 
-def guardrail(user: int, ms: int, severity: str) -> Message:
+def guardrail(user: int, ms: int, severity: str) -> SyntheticMessage:
     values = _values(user, ms) | {"severity": severity, "is_severe": json.dumps(severity == "severe")}
     return _message("guardrail", "plain", values)
 
 
-def fortnight(users: int, spelling: str = "plain") -> Iterator[Message]:
+def fortnight(users: int, spelling: str = "plain") -> Iterator[SyntheticMessage]:
     """Yield 45 events per user: each is active on 40% of 14 days, with 1 to 7 calls a day."""
     rng = np.random.default_rng(1)
     for day in range(DAYS):
@@ -181,10 +181,10 @@ def _values(user: int, ms: int) -> dict[str, Any]:
     }
 
 
-def _message(kind: Kind, spelling: str, values: Mapping[str, Any]) -> Message:
+def _message(kind: Kind, spelling: str, values: Mapping[str, Any]) -> SyntheticMessage:
     value = SPELLINGS[spelling].prefix + (_template(kind, spelling) % values).encode()
     headers = tuple((name, (text % values).encode()) for name, text in SPELLINGS[spelling].headers.items())
-    return Message(kind, values["unit"].encode(), value, 0, headers=headers)
+    return SyntheticMessage(kind, values["unit"].encode(), value, 0, headers=headers)
 
 
 @cache

@@ -12,13 +12,20 @@ import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
-from signals.rules.comparison import Comparison
+from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import SavedState, TimeRange
-from signals.rules.episodes import episodes
+from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
-from signals.signal import Scope
+from signals.signal import SignalScope
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.unit_values.observations import ANY_VARIATION, EXPOSED, HASHES, Floats, Observations, together
+from unit_metrics.unit_values.observations import (
+    ANY_VARIATION,
+    EXPOSED,
+    UNIT_HASH_COUNT,
+    EventArrays,
+    Floats,
+    concatenate,
+)
 
 MetricName = Literal["solved", "cost", "latency"]
 
@@ -66,15 +73,15 @@ class Release:
     """Per visit, of control and of the candidate."""
 
 
-def detector_of(metric: MetricName, *, per_call: bool = False) -> Comparison:
+def detector_of(metric: MetricName, *, per_call: bool = False) -> WorseByDetector:
     """Return the only rule of a flag."""
     flag = re.sub(r"aggregate: \w+, window: \w+", "aggregate: each, window: 7d", FLAG) if per_call else FLAG
     [detector] = detectors_of(load_contract(f"{flag}    worse: {{metric: {metric}, worseBy: {MARGINS[metric]}}}", "f"))
-    assert isinstance(detector, Comparison)
+    assert isinstance(detector, WorseByDetector)
     return detector
 
 
-def traffic(release: Release, length: int, rng: np.random.Generator) -> Observations:
+def traffic(release: Release, length: int, rng: np.random.Generator) -> EventArrays:
     """Return the exposures of a release, and outcomes without a flag for 90% of them, 5 minutes later at the median."""
     time = np.sort(rng.integers(0, length, rng.poisson(release.per_minute * length / MINUTE * 20 / 11)))
     time = time[rng.random(len(time)) < 0.55 + 0.45 * np.sin(2 * np.pi * (time / DAY + rng.random()))]
@@ -90,10 +97,10 @@ def traffic(release: Release, length: int, rng: np.random.Generator) -> Observat
 
     slowness = np.where(is_candidate, np.where(is_bad, release.bad_delay, release.good_delay), 1)
     delay = (5 * MINUTE * rng.lognormal(0, 1, len(time)) * slowness).astype(np.int64)
-    unit = rng.integers(0, HASHES, users)[user]
-    exposures = Observations(time, unit, np.where(is_candidate, 0, 1), np.full(len(time), EXPOSED))
-    outcomes = Observations(time + delay, unit, np.full(len(time), ANY_VARIATION), value)
-    return together([exposures, outcomes.at(rng.random(len(time)) < 0.9)])
+    unit = rng.integers(0, UNIT_HASH_COUNT, users)[user]
+    exposures = EventArrays(time, unit, np.where(is_candidate, 0, 1), np.full(len(time), EXPOSED))
+    outcomes = EventArrays(time + delay, unit, np.full(len(time), ANY_VARIATION), value)
+    return concatenate([exposures, outcomes.at(rng.random(len(time)) < 0.9)])
 
 
 def _values(
@@ -117,7 +124,7 @@ def fires(release: Release, rng: np.random.Generator, length: int = _DAYS * DAY)
     """Return whether the rule fires in a release: with a look every five minutes at first, then every six hours."""
     detector, seen = detector_of(release.metric, per_call=release.per_call), traffic(release, length, rng)
     early = detector.watch(seen.at(seen.time < 4 * HOUR), TimeRange(0, 4 * HOUR))
-    whole = detector.watch(seen, TimeRange(0, length, most_looks=_DAYS * 4))  # a look tests every open cohort
+    whole = detector.watch(seen, TimeRange(0, length, max_looks=_DAYS * 4))  # a look tests every open cohort
     return any(watch.fires.any() for watch in (*early, *whole))
 
 
@@ -131,9 +138,9 @@ def hours_to_signal(release: Release, rng: np.random.Generator) -> float:
     for until in [*range(DAY, release.onset + 1, DAY), *range(release.onset, release.onset + _PATIENCE + 1, 2 * HOUR)]:
         recent = seen.at((seen.time >= stretch.until - detector.lookback) & (seen.time < until))
         stretch = stretch._replace(since=stretch.until, until=until)
-        settled = dict[Scope, SavedState]()
+        settled = dict[SignalScope, SavedState]()
         looks = stretch if until > release.onset else stretch._replace(since=until - detector.interval)
-        for signal in episodes(detector, recent, looks, {}, settled):
+        for signal in find_signal_changes(detector, recent, looks, {}, settled):
             return (signal.time - release.onset) / HOUR
         stretch = stretch._replace(states=settled)
     return np.inf

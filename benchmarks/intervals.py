@@ -17,19 +17,19 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from contracts.comparison import Arm
+from contracts.comparison import ArmStats
 from contracts.flags import Metric
 from contracts.margins import Margin
-from readout.comparison import Standard, compare
-from readout.observed import Sample
+from readout.comparison import ComparisonCriteria, compare
+from readout.observed import MetricSample
 from readout.observing.samples import sample_of
-from readout.result import GOOD, Verdict
-from readout.statistics import Budget
-from unit_metrics.population.cohort import Both
-from unit_metrics.population.values import Values
+from readout.result import GOOD_VERDICTS, Verdict
+from readout.statistics import ErrorBudget
+from unit_metrics.population.cohort import ControlAndCandidate
+from unit_metrics.population.values import GroupValues
 
 SPLITS: Final = {"50 : 50": 0.5, "95 : 5": 0.05}
-BUDGET: Final = Budget(candidates=1, metrics=5, tuned_to=5_000, has_planned_end=True)
+BUDGET: Final = ErrorBudget(candidates=1, metrics=5, tuned_to=5_000, has_planned_end=True)
 
 _LOOKS: Final = 14
 _POWER: Final = 0.8
@@ -69,7 +69,7 @@ KINDS: Final = {
 def false_verdicts(kind: Kind, split: float, *, experiments: int, units: int, looks: int) -> float:
     """Return the share of A/A tests in which any look, or the final analysis, calls the candidate better or worse."""
     rng = np.random.default_rng(1)
-    standards = Standard(BUDGET.metric("primary")), Standard(BUDGET.final)
+    standards = ComparisonCriteria(BUDGET.metric("primary")), ComparisonCriteria(BUDGET.final)
 
     def has_verdict() -> bool:
         values = kind.draw(rng, units)
@@ -85,7 +85,10 @@ def false_passes(kind: Kind, split: float, *, experiments: int, units: int, look
     rng = np.random.default_rng(1)
     metric = replace(kind.metric, role="guardrail", goal="decrease", margin=_MARGIN)
     level = BUDGET.metric("guardrail")
-    standards = Standard(level, BUDGET.guardrail_limit), Standard(level, BUDGET.final_guardrail_limit)
+    standards = (
+        ComparisonCriteria(level, BUDGET.guardrail_limit),
+        ComparisonCriteria(level, BUDGET.final_guardrail_limit),
+    )
 
     def has_passed() -> bool:
         values = kind.draw(rng, units)
@@ -95,26 +98,34 @@ def false_passes(kind: Kind, split: float, *, experiments: int, units: int, look
         else:
             values *= 1 + _MARGIN.amount * is_candidate
         verdicts = _verdicts(metric, values, is_candidate, looks, standards)
-        return any(verdict in GOOD for verdict in verdicts)
+        return any(verdict in GOOD_VERDICTS for verdict in verdicts)
 
     return sum(has_passed() for _ in range(experiments)) / experiments
 
 
 def _verdicts(
-    metric: Metric, totals: np.ndarray, is_candidate: np.ndarray, looks: int, standards: tuple[Standard, Standard]
+    metric: Metric,
+    totals: np.ndarray,
+    is_candidate: np.ndarray,
+    looks: int,
+    standards: tuple[ComparisonCriteria, ComparisonCriteria],
 ) -> Iterator[Verdict]:
     """Yield the verdict of each look at the units so far, and then that of the final analysis."""
     sequence, final = standards
     everyone = np.ones(len(totals), bool)
-    values = Values(everyone, everyone, totals)
+    values = GroupValues(everyone, everyone, totals)
     for count in np.linspace(0, len(totals), looks + 1)[1:].astype(int):
         arms = (~is_candidate, is_candidate)
-        pair = Both(*(sample_of(values, arm.astype(float), metric.quantile, slice(count)) for arm in arms))
+        pair = ControlAndCandidate(
+            *(sample_of(values, arm.astype(float), metric.quantile, slice(count)) for arm in arms)
+        )
         yield compare(pair, metric, sequence).finding
     yield compare(pair, metric, final).finding
 
 
-def small_test_errors(quantile: float | None, calls: int, units: Both[int], experiments: int) -> tuple[float, float]:
+def small_test_errors(
+    quantile: float | None, calls: int, units: ControlAndCandidate[int], experiments: int
+) -> tuple[float, float]:
     """Return the false verdicts and false passes of a final analysis of few units, each with so many calls.
 
     Values are log-normal, and half of the variance of their logarithm is the unit's.
@@ -122,26 +133,40 @@ def small_test_errors(quantile: float | None, calls: int, units: Both[int], expe
     rng = np.random.default_rng(1)
     primary = replace(Kind("quantile" if quantile else "mean", _lognormal, quantile).metric, per_call=calls > 1)
     guardrail = replace(primary, role="guardrail", goal="decrease", margin=_MARGIN)
-    limit = Standard(BUDGET.metric("guardrail"), BUDGET.final_guardrail_limit)
+    limit = ComparisonCriteria(BUDGET.metric("guardrail"), BUDGET.final_guardrail_limit)
 
-    def draw(count: int, factor: float = 1) -> Sample:
+    def draw(count: int, factor: float = 1) -> MetricSample:
         singles = factor * (_lognormal(rng, (count, 1)) * _lognormal(rng, (count, calls))) ** 0.5**0.5
         lists = pa.ListArray.from_arrays(np.arange(count + 1) * calls, singles.ravel())
         everyone = np.ones(count, bool)
-        values = Values(everyone, everyone, singles.sum(axis=1), np.full(count, float(calls)), lists)
+        values = GroupValues(everyone, everyone, singles.sum(axis=1), np.full(count, float(calls)), lists)
         return sample_of(values, np.ones(count), quantile)
 
     verdicts = 0
     passes = 0
     for _ in range(experiments):
         control = draw(units.control)
-        verdicts += compare(Both(control, draw(units.candidate)), primary, Standard(BUDGET.final)).finding != "open"
-        passes += compare(Both(control, draw(units.candidate, 1 + _MARGIN.amount)), guardrail, limit).finding in GOOD
+        verdicts += (
+            compare(
+                ControlAndCandidate(control, draw(units.candidate)), primary, ComparisonCriteria(BUDGET.final)
+            ).finding
+            != "open"
+        )
+        passes += (
+            compare(ControlAndCandidate(control, draw(units.candidate, 1 + _MARGIN.amount)), guardrail, limit).finding
+            in GOOD_VERDICTS
+        )
     return verdicts / experiments, passes / experiments
 
 
 def _print_small_tests(experiments: int) -> None:
-    sizes = [Both(30, 30), Both(570, 30), Both(80, 80), Both(1_520, 80), Both(100, 100)]
+    sizes = [
+        ControlAndCandidate(30, 30),
+        ControlAndCandidate(570, 30),
+        ControlAndCandidate(80, 80),
+        ControlAndCandidate(1_520, 80),
+        ControlAndCandidate(100, 100),
+    ]
     kinds = {"mean": (None, 1), "median": (0.5, 1), "p95": (0.95, 1), "p95 of 25 calls per unit": (0.95, 25)}
     print(f"| false verdict, false pass | {' | '.join(f'{control} : {candidate}' for control, candidate in sizes)} |")
     print("|---|" + "---:|" * len(sizes))
@@ -163,20 +188,21 @@ def units_for_power(rate: float, gain: float, *, experiments: int, has_final: bo
         for seed in range(experiments):
             yes = np.random.default_rng(seed).binomial(per_look, [rate, rate + gain], (_LOOKS, 2)).cumsum(axis=0)
             pairs = [
-                Both(*(_proportion(each, int(count)) for each in row)) for row, count in zip(yes, counts, strict=True)
+                ControlAndCandidate(*(_proportion(each, int(count)) for each in row))
+                for row, count in zip(yes, counts, strict=True)
             ]
             tests = [(pairs[-1], BUDGET.final)] if has_final else []
             tests += [(pair, BUDGET.metric("primary")) for pair in reversed(pairs)]
-            wins += any(compare(pair, metric, Standard(level)).finding == "better" for pair, level in tests)
+            wins += any(compare(pair, metric, ComparisonCriteria(level)).finding == "better" for pair, level in tests)
         return wins >= _POWER * experiments
 
     multiples = np.arange(1, 3, 0.01).tolist()
     return multiples[bisect_left(multiples, x=True, key=is_enough)]
 
 
-def _proportion(yes: int, count: int) -> Sample:
+def _proportion(yes: int, count: int) -> MetricSample:
     rate = float(yes / count)
-    return Sample(Arm(count, rate, rate * (1 - rate) * count / (count - 1)), count, count, 1.0)
+    return MetricSample(ArmStats(count, rate, rate * (1 - rate) * count / (count - 1)), count, count, 1.0)
 
 
 def _kinds_from(source: str) -> dict[str, Kind]:

@@ -21,7 +21,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from benchmarks.chat import NO_EVENTS, SPELLINGS, call, guardrail
 from benchmarks.testbed import Run, Testbed, child_of, cpu_seconds, start_testbed
 from contracts.columns import KINDS
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 from signals.signal import SIGNALS_TOPIC
 from tests.support.commands import run
 
@@ -67,7 +67,7 @@ class Service:
             self.producer.poll(0.005)
         return sent
 
-    def send(self, message: Message) -> None:
+    def send(self, message: SyntheticMessage) -> None:
         self.producer.produce(self.topics[message.kind], message.value, message.key, headers=[*message.headers])
         if len(self.producer) > _QUEUED:  # on a busy machine
             self.producer.flush(_SIGNAL_S)

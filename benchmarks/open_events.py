@@ -11,7 +11,7 @@ from benchmarks.stream import EXAMPLE, unit_name
 from contracts.columns import EVENT, TIMESTAMP
 from contracts.durations import HOUR
 from contracts.flags import read_contracts
-from sinks.formats.segments import hashed
+from sinks.formats.segments import with_unit_hashes
 
 [CONTRACT] = read_contracts(EXAMPLE)
 START: Final = 1_780_833_600_000_000  # µs, while the experiment runs
@@ -65,7 +65,7 @@ def rows(kind: str, units: Numbers, at: Numbers, values: Sequence[str], offsets:
         places, keys = pa.array(np.arange(count + 1) * len(values), pa.int32()), pa.array(list(values) * count)
         more = {"values": pa.MapArray.from_arrays(places, keys, pa.array(rng.random(count * len(values))))}
     offsets[topic] += count
-    return hashed(
+    return with_unit_hashes(
         event_table(
             EVENT,
             at,

@@ -19,7 +19,7 @@ from typing import Final
 from benchmarks.soak import manifests
 from benchmarks.stream import SHAPES, Stream
 from benchmarks.testbed import Run, child_of, start_testbed
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 from tests.support.waiting import until
 
 UNITS: Final = (100_000, 1_000_000)
@@ -37,7 +37,7 @@ def main(units: int) -> None:
     stream = Stream(SHAPES["plain"], int(units * 2.2), hours=24)  # so no window has ended
     stop = threading.Event()
 
-    def again() -> Iterator[Message]:
+    def again() -> Iterator[SyntheticMessage]:
         for message in stream.messages(time.time_ns() // 1_000_000):
             if stop.wait(1 / RATE):
                 return

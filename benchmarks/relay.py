@@ -16,7 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.stream import EXAMPLE, SHAPES, Stream
 from benchmarks.testbed import ROOT, Testbed, Usage, start_testbed
-from pipeline.runtime.kafka.producer import RELIABLE
+from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 
 SOURCE: Final = (ROOT / "examples" / "sources" / "segment.yaml").read_text(encoding="utf-8")
 PROGRAMS: Final = ("evidence relay", "plain consumer with pydantic", "the same, validating only")
@@ -50,7 +50,9 @@ def publish_source(testbed: Testbed, topic: str, count: int) -> None:
     connection = {"bootstrap.servers": testbed.broker.bootstrap}
     admin = AdminClient(connection)
     admin.create_topics([NewTopic(topic, 4, 1)])[topic].result()
-    producer = Producer({**connection, **RELIABLE, "queue.buffering.max.messages": 0, "compression.type": "lz4"})
+    producer = Producer(
+        {**connection, **RELIABLE_PRODUCER_OPTIONS, "queue.buffering.max.messages": 0, "compression.type": "lz4"}
+    )
     for value in tracking_events(count):
         producer.produce(topic, value)
     producer.flush()

@@ -18,7 +18,7 @@ from contracts.columns import EVENT
 from contracts.durations import DAY
 from contracts.flags import load_contract
 from sinks.committing.lineage import open_lake
-from sinks.formats.segments import hashed
+from sinks.formats.segments import with_unit_hashes
 from sinks.storage import open_storage
 from tests.support.pipeline.lab import Lab
 
@@ -78,7 +78,7 @@ def _events(users: Numbers, times: Numbers, offsets: dict[str, int], rng: np.ran
             checksum=pa.array(rng.integers(0, 2**31, count)),
             **columns,
         )
-        return hashed(table)
+        return with_unit_hashes(table)
 
     exposures = rows(
         "exposure",

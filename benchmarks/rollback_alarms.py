@@ -15,11 +15,11 @@ from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.statistics.silence import find_silence
-from signals.statistics.spans import Means, Shares
+from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.threshold_test import ThresholdTest, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP
 from tests.support.signals.traffic import contract_with
-from unit_metrics.unit_values.observations import EXPOSED, Observations, together
+from unit_metrics.unit_values.observations import EXPOSED, EventArrays, concatenate
 
 Values = npt.NDArray[np.float64]
 Steps = npt.NDArray[np.int64]
@@ -60,16 +60,16 @@ def _sliding(steps: Values, length: int, stride: int = STEP) -> Values:
     return total[..., end] - total[..., np.maximum(end - length // stride, 0)]
 
 
-def _share_spans(units: Steps, affected: Steps) -> Shares:
+def _share_spans(units: Steps, affected: Steps) -> SpanShares:
     """Return the shares of affected units, every step; each unit has one event."""
     lengths = span_lengths(_WINDOW)
     trials, hits = [
         np.array([_sliding(each.astype(float), length) for length in lengths]) for each in (units, affected)
     ]
-    return Shares(trials, hits / np.maximum(trials, 1), trials, hits)
+    return SpanShares(trials, hits / np.maximum(trials, 1), trials, hits)
 
 
-def _fires(found: Shares | Means, bound: float, stride: int, *, is_upper: bool = True) -> npt.NDArray[np.bool_]:
+def _fires(found: SpanShares | SpanMeans, bound: float, stride: int, *, is_upper: bool = True) -> npt.NDArray[np.bool_]:
     """Return whether a rule fires in each window."""
     windows = np.arange(1, found.units.shape[-1] + 1) * stride
     return ThresholdTest(found, span_lengths(_WINDOW), windows, bound, _MINIMUM, is_upper).fires
@@ -95,7 +95,7 @@ def _mean(rng: np.random.Generator, days: float) -> bool:
     )
 
 
-def _mean_spans(rng: np.random.Generator, units: Steps, factor: Values | float = 1.0) -> Means:
+def _mean_spans(rng: np.random.Generator, units: Steps, factor: Values | float = 1.0) -> SpanMeans:
     """Return the means of units, every five minutes, when all costs are so many times as high."""
     rare = rng.binomial(units, 0.01)
     sums = [factor * rng.gamma(4 * count + 1e-9, mean / 4) for count, mean in ((units - rare, 0.45), (rare, 45))]
@@ -104,7 +104,7 @@ def _mean_spans(rng: np.random.Generator, units: Steps, factor: Values | float =
     weights = (count, count, sums[0] + sums[1], count, sums[0], squares[0], sums[1], squares[1])
     lengths = span_lengths(_WINDOW)
     found = np.array([[_sliding(each, length, SLOW_STEP) for length in lengths] for each in weights])
-    return Means.of_sums(found)
+    return SpanMeans.of_sums(found)
 
 
 def _silent(rng: np.random.Generator, days: float) -> bool:
@@ -125,8 +125,8 @@ def _segment(rng: np.random.Generator, days: float) -> bool:
     count = int(rng.uniform(1_000, 50_000))
     time = np.sort(rng.integers(0, int(days * DAY), count))
     variation = (rng.random(count) < 0.5).astype(np.int64)  # the candidate, then control
-    outcomes = Observations(time, np.arange(count), variation, (rng.random(count) < 0.65).astype(float))
-    units = together([replace(outcomes, value=np.full(count, EXPOSED)), outcomes])
+    outcomes = EventArrays(time, np.arange(count), variation, (rng.random(count) < 0.65).astype(float))
+    units = concatenate([replace(outcomes, value=np.full(count, EXPOSED)), outcomes])
     return any(each.fires.any() for each in _SEGMENT_HARM.watch(units, TimeRange(0, int(days * DAY))))
 
 

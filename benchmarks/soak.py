@@ -25,8 +25,8 @@ from benchmarks.batch import different_facts
 from benchmarks.stream import SHAPES, Stream
 from benchmarks.testbed import ROOT, Run, Testbed, child_of, resident_bytes, start_testbed
 from benchmarks.watched import readings
-from operations.demo.traffic import Message
-from sinks.committing.archives import LISTED
+from operations.demo.traffic import SyntheticMessage
+from sinks.committing.archives import MAX_INLINE_ENTRIES
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
 from sinks.storage import LocalStorage
@@ -45,7 +45,9 @@ TOLERANCE: Final = 1.2
 
 PARTITIONS: Final = 4
 FILES_LIMIT: Final = PARTITIONS * 100  # see `merge_plan`
-MANIFEST_LIMIT_KB: Final = PARTITIONS * 0.2 * (LISTED["files"] + LISTED["closes"])  # then entries move to archives
+MANIFEST_LIMIT_KB: Final = (
+    PARTITIONS * 0.2 * (MAX_INLINE_ENTRIES["files"] + MAX_INLINE_ENTRIES["closes"])
+)  # then entries move to archives
 
 Trend = Literal["flat", "bounded", "grows", "too short to tell"]
 
@@ -107,7 +109,7 @@ def _soak(testbed: Testbed, stream: Stream, hours: float, seconds: float) -> tup
     samples: list[Sample] = []
     published = 0
 
-    def paced() -> Iterator[Message]:
+    def paced() -> Iterator[SyntheticMessage]:
         nonlocal published
         began = time.monotonic()
         for message in stream.messages(time.time_ns() // 1_000_000):

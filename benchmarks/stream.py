@@ -18,7 +18,7 @@ import numpy.typing as npt
 
 from contracts.columns import KINDS
 from contracts.flags import load_contract
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 
 _FLAG: Final = Path(__file__).parents[1] / "examples" / "support_answer_model_route.yaml"
 EXAMPLE: Final = {_FLAG.name: _FLAG.read_text(encoding="utf-8")}
@@ -97,7 +97,7 @@ class Stream:
         """A watermark in µs that every partition passes."""
         return (self.end - MINUTE - HOUR) * 1_000
 
-    def messages(self, published: int) -> Iterator[Message]:
+    def messages(self, published: int) -> Iterator[SyntheticMessage]:
         """Yield the events as records with the timestamp `published` (ms).
 
         That should be now: brokers may delete records as old as the events before they are read.
@@ -110,7 +110,7 @@ class Stream:
             for kind, flag, unit, mistaken, chance, stamp in zip(*part, stamps, strict=True):
                 name = unit_name(unit)
                 value = write(kind, flag, name, (unit + mistaken) % 2, f"{stamp}Z", chance)
-                yield Message(KINDS[kind], name.encode(), value, published)
+                yield SyntheticMessage(KINDS[kind], name.encode(), value, published)
 
     @cached_property
     def _columns(self) -> dict[str, npt.NDArray[Any]]:

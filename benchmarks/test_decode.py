@@ -15,7 +15,7 @@ from benchmarks.stream import EXAMPLE, SHAPES, START, Stream
 from contracts.columns import Kind
 from contracts.flags import read_contracts
 from contracts.placement import murmur2_partition
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.kafka.fetch import PART_RECORDS
 from tests.support.pipeline.envelope_forms import record_of
 
@@ -47,7 +47,7 @@ def test_decode(
     records: list[Any] = list(DefaultRecordBatch(bytes(builder.build())))
     if envelope:
         records = [record_of(envelope, each.value, each.offset) for each in records]
-    decoder = Decoder(read_contracts(stream.flags), 1 << 20, 600_000_000)
+    decoder = BatchDecoder(read_contracts(stream.flags), 1 << 20, 600_000_000)
     decoded = benchmark(decoder.decode, kind, "topic", records, 2 * START * 1000)
     assert (decoded.events.num_rows, decoded.refused) == (COUNT, ())
 

@@ -17,7 +17,7 @@ from benchmarks.stream import Stream
 from benchmarks.watched import BLOCKED, readings
 from contracts.columns import KINDS
 from operations.demo.publish import publish
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 from pipeline.runtime.settings import PREFIX
 from tests.support.commands import run
 from tests.support.kafka.brokers import ApacheKafka, kafka_jars
@@ -111,7 +111,7 @@ class Testbed:
     broker: ApacheKafka
 
     def prepare(
-        self, name: str, stream: Stream, messages: Iterable[Message] | None = None, *, partitions: int = 4
+        self, name: str, stream: Stream, messages: Iterable[SyntheticMessage] | None = None, *, partitions: int = 4
     ) -> dict[str, str]:
         """Create topics whose names begin with `name`, and publish a stream, or these messages, to them.
 
@@ -127,11 +127,11 @@ class Testbed:
         self.publish(name, stream.messages(time.time_ns() // 1_000_000) if messages is None else messages)
         return settings
 
-    def publish(self, name: str, messages: Iterable[Message]) -> None:
+    def publish(self, name: str, messages: Iterable[SyntheticMessage]) -> None:
         """Publish messages to the topics whose names begin with `name`."""
         publish({"bootstrap.servers": self.broker.bootstrap}, {kind: f"{name}-{kind}s" for kind in KINDS}, messages)
 
-    def write_files(self, name: str, messages: Iterable[Message]) -> Iterator[Message]:
+    def write_files(self, name: str, messages: Iterable[SyntheticMessage]) -> Iterator[SyntheticMessage]:
         """Write the values of the messages to NDJSON files named like the topics, and yield the messages."""
         with ExitStack() as stack:
             files = {kind: stack.enter_context((self.home / f"{name}-{kind}s.ndjson").open("wb")) for kind in KINDS}

@@ -16,7 +16,7 @@ import numpy as np
 from benchmarks.open_events import CONTRACT
 from benchmarks.stream import AT_A_TIME, EXAMPLE, SHAPES, START, Stream, unit_name
 from benchmarks.testbed import CLOSING, start_testbed
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 
 UNITS: Final = 1_000_000
 HOURS: Final = 240
@@ -37,14 +37,14 @@ def main(outcomes: int) -> None:
     print(f"{outcomes:,} outcomes: {used}")
 
 
-def _reopened(stream: Stream, count: int) -> Iterator[Message]:
+def _reopened(stream: Stream, count: int) -> Iterator[SyntheticMessage]:
     rng, now = np.random.default_rng(1), time.time_ns() // 1_000_000
     for first in range(0, count, AT_A_TIME):
         units = rng.integers(0, 3 * stream.units, min(AT_A_TIME, count - first))
         times = rng.integers(START, stream.end, len(units)).astype("datetime64[ms]")
         for number, (unit, at) in enumerate(zip(map(unit_name, units.tolist()), times.astype(str), strict=True), first):
             value = f'{{"event":"ticket_reopened","eventId":"{number:016x}","unitId":"{unit}","timestamp":"{at}Z"}}'
-            yield Message("outcome", unit.encode(), value.encode(), now)
+            yield SyntheticMessage("outcome", unit.encode(), value.encode(), now)
 
 
 if __name__ == "__main__":

@@ -28,7 +28,7 @@ MOMENT_S: Final = 0.001
 LIMIT_S: Final = 0.2
 BLOCKED: Final = "the event loop is blocked"
 STAGES: Final = {
-    "decode": ("pipeline.partition:Decoder", "decode"),
+    "decode": ("pipeline.partition:BatchDecoder", "decode"),
     "placement": ("pipeline.partition", "unit_hashes"),
     "segments, and reading of what is merged": ("pipeline.write.staging", "write_segment"),
     "close": ("pipeline.write.staging", "close"),
@@ -161,22 +161,22 @@ class _Instruments:
 
     def watch_stages(self) -> None:
         """Measure the CPU time of the stages, and write a reading for each checkpoint."""
-        from pipeline.write.checkpoint import Checkpointer  # noqa: PLC0415 - only a worker needs it
+        from pipeline.write.checkpoint import CheckpointWriter  # noqa: PLC0415 - only a worker needs it
 
         for stage, (where, name) in STAGES.items():
             owner = resolve_name(where)
             setattr(owner, name, self._timed(stage, getattr(owner, name)))
-        checkpoint = Checkpointer.checkpoint
+        checkpoint = CheckpointWriter.checkpoint
 
         @wraps(checkpoint)
-        def timed(checkpointer: Checkpointer, base: Any, *arguments: Any, **options: Any) -> Any:
+        def timed(checkpointer: CheckpointWriter, base: Any, *arguments: Any, **options: Any) -> Any:
             began = time.monotonic()
             done = checkpoint(checkpointer, base, *arguments, **options)
             closed = done.closed_through != base.closed_through
             self.write("checkpoint", closed=closed, seconds=time.monotonic() - began)
             return done
 
-        setattr(Checkpointer, "checkpoint", timed)  # noqa: B010
+        setattr(CheckpointWriter, "checkpoint", timed)  # noqa: B010
 
     def _timed(self, stage: str, work: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(work)

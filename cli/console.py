@@ -24,9 +24,9 @@ from contracts.errors import (
     RegistryUnavailable,
     SettingsError,
     StorageUnavailable,
-    lack_of_space,
+    as_disk_full_error,
 )
-from contracts.text import safe
+from contracts.text import safe_text
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 def _on_json_option(is_set: bool) -> bool:  # noqa: FBT001 - typer calls it
     if is_set:
-        print_data_exactly("ascii")
+        enable_lossless_output("ascii")
     return is_set
 
 
@@ -46,7 +46,7 @@ _ASCII_SUBSTITUTES: Final = str.maketrans("…–−→─━┄│├└▁▂�
 _MAX_LINE_WIDTH: Final = 10_000  # characters of a line that goes to a file or a pipe
 
 
-class Exit(IntEnum):
+class ExitCode(IntEnum):
     """The exit codes of all commands."""
 
     FINE = 0
@@ -56,7 +56,7 @@ class Exit(IntEnum):
     PARTLY = 4
 
 
-def say(text: str) -> None:
+def print_result(text: str) -> None:
     """Print a result."""
     print(text)  # noqa: T201 - the result
 
@@ -69,7 +69,7 @@ def confirm(question: str, alternative: str) -> None:
         raise SettingsError(f"not confirmed, so nothing was changed; answer y, or {alternative}")
 
 
-def write(file: Path, text: str) -> None:
+def write_output_file(file: Path, text: str) -> None:
     """Write a result to a file that an option names. Raises SettingsError if that is not possible."""
     try:
         file.write_text(text, encoding="utf-8")
@@ -87,37 +87,37 @@ def print_table(table: "RenderableType") -> None:
     console = Console(width=_MAX_LINE_WIDTH, highlight=False)
     with console.capture() as captured:
         console.print(table)
-    say("\n".join(line.rstrip() for line in captured.get().splitlines()))
+    print_result("\n".join(line.rstrip() for line in captured.get().splitlines()))
 
 
 @contextmanager
-def errors() -> Iterator[None]:
+def exit_on_error() -> Iterator[None]:
     """Turn an error into one line on stderr and exit with its code."""
     try:
         yield
     except NoArgsIsHelpError as missing:
         missing.show()
-        sys.exit(Exit.USAGE)
+        sys.exit(ExitCode.USAGE)
     except UsageError as error:
         command = error.ctx.command_path if error.ctx else "evidence"
-        _fail(f"{error.format_message().rstrip('.')}; see: {command} --help", Exit.USAGE)
+        _fail(f"{error.format_message().rstrip('.')}; see: {command} --help", ExitCode.USAGE)
     except (SettingsError, ContractError) as error:
-        _fail(error, Exit.USAGE)
+        _fail(error, ExitCode.USAGE)
     except (KafkaUnavailable, RegistryUnavailable, StorageUnavailable) as error:
-        _fail(error, Exit.UNREACHABLE)
+        _fail(error, ExitCode.UNREACHABLE)
     except EvidenceError as error:
-        _fail(error, Exit.WRONG)
+        _fail(error, ExitCode.WRONG)
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes it once more at exit
-        sys.exit(Exit.FINE)  # the reader has seen enough, as in `evidence query … | head`
+        sys.exit(ExitCode.FINE)  # the reader has seen enough, as in `evidence query … | head`
     except Exception as error:
-        if space_error := lack_of_space(error):
-            _fail(space_error, Exit.UNREACHABLE)
+        if space_error := as_disk_full_error(error):
+            _fail(space_error, ExitCode.UNREACHABLE)
         raise
 
 
 @contextmanager
-def shown_progress(label: str) -> Iterator[Callable[[int, int], None]]:
+def progress_bar(label: str) -> Iterator[Callable[[int, int], None]]:
     """Yield a function that takes the completed and total counts. Shows a bar only if stderr is a terminal."""
     if not sys.stderr.isatty():
         yield lambda _done, _all: None
@@ -131,7 +131,7 @@ def shown_progress(label: str) -> Iterator[Callable[[int, int], None]]:
         yield lambda done, total: progress.update(task, completed=done, total=total, visible=total > 0)
 
 
-def print_any_character() -> None:
+def enable_encoding_fallback() -> None:
     """Make stdout and stderr substitute or escape the characters that they cannot encode, instead of failing.
 
     Windows code pages, for example, lack the characters of tables and charts, and the locale C has only ASCII.
@@ -143,7 +143,7 @@ def print_any_character() -> None:
             stream.reconfigure(errors="similar")
 
 
-def print_data_exactly(encoding: str | None = None) -> None:
+def enable_lossless_output(encoding: str | None = None) -> None:
     """Make stdout write JSON escapes instead of substitutes, so that no value changes.
 
     Optionally changes its encoding. Does nothing if stdout already uses a UTF encoding.
@@ -152,7 +152,7 @@ def print_data_exactly(encoding: str | None = None) -> None:
         sys.stdout.reconfigure(encoding=encoding, errors="escaped")
 
 
-def typed(argument: str) -> str:
+def decode_argument(argument: str) -> str:
     """Decode a command-line argument as UTF-8 if the locale could not decode it. Do not use the result as a path."""
     try:
         argument.encode()
@@ -172,6 +172,6 @@ def _encoding_error_handler(substitutes: Mapping[int, int]) -> Callable[[Unicode
     return handle
 
 
-def _fail(error: EvidenceError | str, code: Exit) -> None:
-    print(f"evidence: {safe(str(error))}", file=sys.stderr)  # noqa: T201 - DuckDB's errors quote values of records
+def _fail(error: EvidenceError | str, code: ExitCode) -> None:
+    print(f"evidence: {safe_text(str(error))}", file=sys.stderr)  # noqa: T201 - DuckDB's errors quote values of records
     sys.exit(code)

@@ -9,18 +9,18 @@ from typing import Annotated, Final, Literal
 
 import typer
 
-from cli.console import Exit, JsonOption, print_data_exactly, say
-from contracts.changes import EFFECTS, Change, ChangeEffect, changes
-from contracts.checklist import RULES, Severity, breaches, secret_lines
+from cli.console import ExitCode, JsonOption, enable_lossless_output, print_result
+from contracts.changes import EFFECTS, ChangeEffect, ContractChange, changes
+from contracts.checklist import RULES, Severity, find_violations, secret_lines
 from contracts.durations import DAY
 from contracts.errors import ContractError, KafkaError, SettingsError, UnreadableTable
 from contracts.flag_reader import read_flag_file
 from contracts.flags import Contract, ContractBook, Metric, contract_of
 from contracts.schemas import event_schema, flag_file_schema, source_file_schema
 from contracts.source_files import Texts, check_sources, is_source_file
-from contracts.text import safe
+from contracts.text import safe_text
 from contracts.yaml_lines import read_yaml
-from pipeline.flag_directory import contracts_at, texts_at
+from pipeline.flag_directory import load_contracts, read_flag_texts
 from pipeline.runtime.settings import Settings, load
 from signals.signal import Signal
 
@@ -83,7 +83,7 @@ def check(
             findings += missing_source_topics(load(), sources)
         except KafkaError as error:
             unavailable = error
-    say(
+    print_result(
         json.dumps([asdict(finding) for finding in findings])
         if as_json
         else _format_findings(findings, len(files) + len(sources))
@@ -91,7 +91,7 @@ def check(
     if unavailable is not None:
         raise unavailable
     if any(strict or finding.severity == "error" for finding in findings):
-        raise typer.Exit(Exit.WRONG)
+        raise typer.Exit(ExitCode.WRONG)
 
 
 @contracts_app.command("diff")
@@ -106,10 +106,10 @@ def diff(
 ) -> None:
     """Show what changed, and whether it breaks something, begins a new epoch of facts, or has no effect."""
     end_of_day = ((_parse_date(as_of) - _EPOCH).days + 1) * DAY - 1
-    differences = changes(contracts_at(old, may_be_empty=True), contracts_at(new, may_be_empty=True), end_of_day)
-    say(json.dumps([asdict(change) for change in differences]) if as_json else _format_changes(differences))
+    differences = changes(load_contracts(old, may_be_empty=True), load_contracts(new, may_be_empty=True), end_of_day)
+    print_result(json.dumps([asdict(change) for change in differences]) if as_json else _format_changes(differences))
     if fail_on is not None and any(EFFECTS.index(change.effect) >= EFFECTS.index(fail_on) for change in differences):
-        raise typer.Exit(Exit.WRONG)
+        raise typer.Exit(ExitCode.WRONG)
 
 
 @contracts_app.command("schema")
@@ -133,15 +133,15 @@ def schema(
     elif name == "signal":
         document = Signal.json_schema()
     else:
-        document = event_schema(name, None if any_flag else contracts_at(load().flags))
-    print_data_exactly("ascii")
-    say(json.dumps(document, indent=2, ensure_ascii=False))
+        document = event_schema(name, None if any_flag else load_contracts(load().flags))
+    enable_lossless_output("ascii")
+    print_result(json.dumps(document, indent=2, ensure_ascii=False))
 
 
-def _format_changes(differences: Sequence[Change]) -> str:
+def _format_changes(differences: Sequence[ContractChange]) -> str:
     """Return a line for each change, safe for a terminal, and a count for each effect with its meaning."""
     lines = [
-        safe(f"{change.file}:{change.line}: {_EFFECT_NAMES[change.effect]}: {change.field}: {change.what}")
+        safe_text(f"{change.file}:{change.line}: {_EFFECT_NAMES[change.effect]}: {change.field}: {change.what}")
         for change in differences
     ]
     for effect, name in _EFFECT_NAMES.items():
@@ -161,17 +161,17 @@ def _parse_date(text: str | None) -> date:
 
 def _files_at(paths: Sequence[Path]) -> tuple[Texts, Texts]:
     """Return the flag files at these paths, and the source files."""
-    texts = texts_at(paths)
+    texts = read_flag_texts(paths)
     sources = {file: text for file, text in texts.items() if isinstance(text, str) and is_source_file(text)}
     return {file: text for file, text in texts.items() if file not in sources}, sources
 
 
 def _configured_files(settings: Settings) -> tuple[Texts, Texts]:
     """Return the configured flag files and source files. One of the two kinds may not exist yet."""
-    sources = texts_at([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
+    sources = read_flag_texts([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
     if sources and not settings.flags.exists():
         return {}, sources
-    return texts_at([settings.flags], may_be_empty=bool(sources)), sources
+    return read_flag_texts([settings.flags], may_be_empty=bool(sources)), sources
 
 
 def source_findings(sources: Texts, settings: Settings) -> Iterator[RuleFinding]:
@@ -216,14 +216,14 @@ def check_files(files: Mapping[str, str | ContractError], today: date) -> tuple[
 
 def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFinding]:
     """Yield the tables of metrics that cannot be read from here."""
-    from unit_metrics.warehouse.rows import rows_of  # noqa: PLC0415 - loads DuckDB
+    from unit_metrics.warehouse.rows import read_table_rows  # noqa: PLC0415 - loads DuckDB
 
     for contract in contracts:
         for metric in contract.all_metrics:
             if not isinstance(metric, Metric) or metric.table is None:
                 continue
             try:
-                next(rows_of(metric.table, metric.field, lake, metric.where))
+                next(read_table_rows(metric.table, metric.field, lake, metric.where))
             except UnreadableTable as error:
                 path = ("experiment", "metrics", metric.name, "table")
                 line = read_yaml(contract.text, contract.file).line(path)
@@ -245,7 +245,7 @@ def _format_findings(findings: Sequence[RuleFinding], files: int) -> str:
     for finding in findings:
         location = f"{finding.file}:{finding.line}" if finding.line else finding.file
         field = f"{finding.field}: " if finding.field else ""
-        lines.append(safe(f"{location}: {finding.severity}[{finding.rule}]: {field}{finding.message}"))
+        lines.append(safe_text(f"{location}: {finding.severity}[{finding.rule}]: {field}{finding.message}"))
     errors = sum(finding.severity == "error" for finding in findings)
     counts = (files, "file"), (errors, "error"), (len(findings) - errors, "warning")
     return "\n".join([*lines, ", ".join(f"{count} {name}{'' if count == 1 else 's'}" for count, name in counts)])
@@ -258,7 +258,7 @@ def _check_file(text: str, file: str, today: date) -> tuple[Contract | None, lis
     if parsed.document is None:
         return None, findings
     contract = contract_of(parsed.document, text, file)
-    for rule, path, message in breaches(contract, today):
+    for rule, path, message in find_violations(contract, today):
         if not parsed.is_affected(path):
             findings.append(_finding(rule, file, parsed.yaml.line(path), ".".join(map(str, path)), message))
     return contract, findings

@@ -6,13 +6,13 @@ from typing import Annotated
 
 import typer
 
-from cli.console import Exit, say
+from cli.console import ExitCode, print_result
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from operations.demo.demo import run_demo
 from operations.demo.publish import run_traffic
 from operations.demo.traffic import HarmName
-from pipeline.flag_directory import flag_files
+from pipeline.flag_directory import read_flag_files
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
 
@@ -22,8 +22,8 @@ def demo(
     events: Annotated[int, typer.Option(min=2_000, help="Approximate number of events to publish.")] = 20_000,
 ) -> None:
     """Publish a release with injected faults to an embedded broker, run the worker, and check the result."""
-    if run_demo(home, events=events).wrong:
-        raise typer.Exit(Exit.WRONG)
+    if run_demo(home, events=events).mismatches:
+        raise typer.Exit(ExitCode.WRONG)
 
 
 def traffic(
@@ -37,7 +37,7 @@ def traffic(
 ) -> None:
     """Publish synthetic events for all flags until stopped. Experiments are healthy unless you pass --harm."""
     settings = load()
-    contracts = flag_files(settings.flags).usable()
+    contracts = read_flag_files(settings.flags).usable_contracts()
     for contract in contracts:
         if contract.states and contract.state_at(Clock().now()) != "ab":
             problem = "its A/B test does not run today, so no readout counts this traffic"
@@ -51,7 +51,7 @@ def traffic(
         harm=harm,
         after_us=_parse_duration_option(after),
     )
-    say(f"{sent:,} events published")
+    print_result(f"{sent:,} events published")
 
 
 def _parse_duration_option(text: str) -> int:

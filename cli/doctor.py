@@ -6,7 +6,7 @@ from typing import Annotated, Final
 import typer
 from rich.console import Console
 
-from cli.console import Exit, JsonOption, say
+from cli.console import ExitCode, JsonOption, print_result
 from operations.doctor.diagnosis import DEFAULT_RECORDS, diagnose
 from pipeline.runtime.settings import load
 
@@ -27,10 +27,10 @@ def doctor(
     """Diagnose problems in the producers from a sample of the topics. Exits 1 if it finds any."""
     report = diagnose(load(), records, since, time_limit)
     if as_json:
-        say(json.dumps(report.as_json()))
+        print_result(json.dumps(report.as_json()))
     else:
         console = Console()
         for line in report.lines(min(WIDTH, console.width) if console.is_terminal else WIDTH):
             console.print(line, soft_wrap=True)
     if report.findings:
-        raise typer.Exit(Exit.WRONG)
+        raise typer.Exit(ExitCode.WRONG)

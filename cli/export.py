@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import typer
 
-from cli.console import Exit, JsonOption, say
+from cli.console import ExitCode, JsonOption, print_result
 from contracts.durations import parse_duration
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable, UnknownFlag
-from contracts.text import safe
+from contracts.text import safe_text
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
-from sinks.exports import note_export
-from sinks.extras import remedy
+from sinks.exports import record_export
+from sinks.extras import install_hint
 from sinks.storage import open_storage
 
 if TYPE_CHECKING:
-    from operations.results.export import Destination
+    from operations.results.export import ExportDestination
 
 export = typer.Typer(help="Export results as Parquet, or a Delta log.", no_args_is_help=True, add_completion=False)
 
@@ -38,14 +38,14 @@ def results(
     as_json: JsonOption = False,
 ) -> None:
     """Write the units, metrics and calls of each flag as Parquet files, with the figures of its readout."""
-    from operations.results.export import Destination  # noqa: PLC0415 - loads DuckDB
+    from operations.results.export import ExportDestination  # noqa: PLC0415 - loads DuckDB
 
     pause_s = None if every is None else _parse_interval(every)
     lake = load().lake
-    destination = Destination(to, lake)
+    destination = ExportDestination(to, lake)
     if pause_s is None:
         is_complete = _export_flags(lake, flags or (), destination, as_json=as_json)
-        raise typer.Exit(Exit.FINE if is_complete else Exit.PARTLY)
+        raise typer.Exit(ExitCode.FINE if is_complete else ExitCode.PARTLY)
 
     stopped = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -58,7 +58,7 @@ def results(
             _warn(f"{error}; the next export is in {every}")
 
 
-def _export_flags(lake: str, requested: Sequence[str], destination: "Destination", *, as_json: bool) -> bool:
+def _export_flags(lake: str, requested: Sequence[str], destination: "ExportDestination", *, as_json: bool) -> bool:
     """Export flags and print a line per flag, continuing after a failure. Return whether all flags were exported."""
     from operations.results.export import export_flag  # noqa: PLC0415
     from operations.results.tables import flag_keys  # noqa: PLC0415
@@ -71,7 +71,7 @@ def _export_flags(lake: str, requested: Sequence[str], destination: "Destination
         _warn("the lake has no flags yet; see: evidence status")
         return True
     try:
-        note_export(storage, destination.place)
+        record_export(storage, destination.place)
     except StorageUnavailable as error:
         _warn(f"`evidence forget` will not list this export: {error}")
 
@@ -86,7 +86,7 @@ def _export_flags(lake: str, requested: Sequence[str], destination: "Destination
             is_complete = False
             continue
         rows = ", ".join(f"{table}: {count:,}" for table, count in exported.rows.items())
-        line = json.dumps(msgspec.to_builtins(exported)) if as_json else f"{safe(exported.directory)}  {rows}"
+        line = json.dumps(msgspec.to_builtins(exported)) if as_json else f"{safe_text(exported.directory)}  {rows}"
         typer.echo(line)
     return is_complete
 
@@ -102,7 +102,7 @@ def _parse_interval(duration: str) -> float:
 
 
 def _warn(text: str) -> None:
-    typer.echo(f"evidence: {safe(text)}", err=True)
+    typer.echo(f"evidence: {safe_text(text)}", err=True)
 
 
 @export.command("delta")
@@ -114,10 +114,10 @@ def delta(as_json: JsonOption = False) -> None:
     try:
         from sinks.maintenance.delta_log import update_logs  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as missing:
-        raise SettingsError(f"support for Delta is not installed; {remedy('delta')}") from missing
+        raise SettingsError(f"support for Delta is not installed; {install_hint('delta')}") from missing
     changes = update_logs(load().lake, Clock().now())
     if as_json:
-        say(json.dumps([change._asdict() for change in changes]))
+        print_result(json.dumps([change._asdict() for change in changes]))
         return
     for change in changes:
-        say(f"{change.table:<8}  {change.added} files added, {change.removed} removed")
+        print_result(f"{change.table:<8}  {change.added} files added, {change.removed} removed")

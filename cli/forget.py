@@ -15,13 +15,13 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import Exit, JsonOption, print_table, say, shown_progress, typed
+from cli.console import ExitCode, JsonOption, decode_argument, print_result, print_table, progress_bar
 from contracts.errors import KafkaError, SettingsError, UnreadableTable
-from contracts.text import safe
-from operations.erasure import Erasure
-from operations.forgetting import Copies, await_workers, copies_outside, source_topics
+from contracts.text import safe_text
+from operations.erasure import ErasureRequest
+from operations.forgetting import ExternalCopy, await_workers, copies_outside, source_topics
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_checks import Topic
+from pipeline.runtime.kafka.topic_checks import TopicDescription
 from pipeline.runtime.kafka.topics import describe_topics
 from pipeline.runtime.settings import load
 from unit_metrics.files.ids import read_ids
@@ -29,7 +29,7 @@ from unit_metrics.files.ids import read_ids
 _MAX_SHOWN: Final = 20  # of a list; --json has all
 
 
-class Forgotten(msgspec.Struct, frozen=True, kw_only=True):
+class ForgetResult(msgspec.Struct, frozen=True, kw_only=True):
     """What the command did; the fields are those of its JSON."""
 
     units: int
@@ -39,7 +39,7 @@ class Forgotten(msgspec.Struct, frozen=True, kw_only=True):
     """The number of rows by fate: `facts`, and those of records."""
     renamed: Mapping[str, int]
     """The number of rows that stay under a random unit ID."""
-    copies: Sequence[Copies]
+    copies: Sequence[ExternalCopy]
     """Places outside the lake that may have copies."""
     trouble: str
     """Why the lake may still receive rows of the units; usually empty."""
@@ -78,12 +78,12 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     """
     settings = load()
     file_ids = _read_list(file, column)
-    ids = {*map(typed, units or ()), *file_ids} - {""}
+    ids = {*map(decode_argument, units or ()), *file_ids} - {""}
     attributes = {*map(_parse_attribute, attribute or ())}
     if not (ids or attributes):
         raise SettingsError("nothing to forget: name a unit, --from or --attribute; see: evidence forget --help")
 
-    erasure = Erasure(
+    erasure = ErasureRequest(
         settings.lake,
         ids,
         attributes,
@@ -92,7 +92,7 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
         clock=Clock().now,
         new_id=lambda: uuid4().hex[:12],
     )
-    with shown_progress("partitions read") as progress:
+    with progress_bar("partitions read") as progress:
         erased = erasure.preview() if dry_run else erasure.run(partial(await_workers, settings, progress))
     if rows := [
         line for line in erased.not_found if line in file_ids and column is None and re.search("[,;\t|]", line)
@@ -101,28 +101,28 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
             f"{file} has lines with several columns, such as {rows[0]}; give it a header and add --column NAME"
         )
 
-    topics = dict[str, Topic]()
-    if not (dry_run or erased.trouble):
+    topics = dict[str, TopicDescription]()
+    if not (dry_run or erased.incomplete_reason):
         with suppress(KafkaError):
             topics = describe_topics(settings)
-    forgotten = Forgotten(
+    forgotten = ForgetResult(
         units=len(erased.rows.units),
         dry_run=dry_run,
         removed=erased.rows.removed,
         renamed=erased.rows.renamed,
         copies=[*copies_outside(settings, erasure.metrics, topics)],
-        trouble=erased.trouble,
+        trouble=erased.incomplete_reason,
         replaced=erased.replaced,
         not_found=erased.not_found,
         remaining=erased.remaining,
         notes=erased.notes,
     )
     if as_json:
-        say(msgspec.json.encode(forgotten).decode())
+        print_result(msgspec.json.encode(forgotten).decode())
     else:
         _print_report(forgotten, requested=len(ids | {value for _, value in attributes}))
-    if erased.trouble or (erased.remaining and not dry_run):
-        raise typer.Exit(Exit.PARTLY)
+    if erased.incomplete_reason or (erased.remaining and not dry_run):
+        raise typer.Exit(ExitCode.PARTLY)
 
 
 def _read_list(file: Path | None, column: str | None) -> set[str]:
@@ -137,37 +137,37 @@ def _read_list(file: Path | None, column: str | None) -> set[str]:
 
 
 def _parse_attribute(text: str) -> tuple[str, str]:
-    name, _, value = typed(text).partition("=")
+    name, _, value = decode_argument(text).partition("=")
     if not (name and value):
         raise SettingsError(f"--attribute {text}: write name=value, such as customer_id=cust_42")
     return name, value
 
 
-def _print_report(forgotten: Forgotten, requested: int) -> None:
+def _print_report(forgotten: ForgetResult, requested: int) -> None:
     would = "would be " if forgotten.dry_run else ""
     problems = [*filter(None, [forgotten.trouble]), *forgotten.remaining]
     if forgotten.units:
         outcome = "removed, but the request is incomplete" if problems else "forgotten"
-        say(f"{forgotten.units:,} unit{'s' * (forgotten.units > 1)} {would}{outcome}\n")
+        print_result(f"{forgotten.units:,} unit{'s' * (forgotten.units > 1)} {would}{outcome}\n")
         print_table(_rows_table(forgotten, would))
     elif forgotten.replaced or problems:
-        say("no rows of such a unit were found")
+        print_result("no rows of such a unit were found")
     else:
-        say("nothing to forget: the lake has no rows of such a unit")
+        print_result("nothing to forget: the lake has no rows of such a unit")
 
     if forgotten.replaced:
         counts = ", ".join(f"{count:,} in {column}" for column, count in sorted(forgotten.replaced.items()))
-        say(f"\nMentions elsewhere {would or 'were '}replaced with a pseudonym: {counts}.")
+        print_result(f"\nMentions elsewhere {would or 'were '}replaced with a pseudonym: {counts}.")
     if forgotten.not_found:
-        say(f"\nNot found ({len(forgotten.not_found):,} of {requested:,}):")
-        say("\n".join(f"  {line}" for line in _abridge(forgotten.not_found)))
+        print_result(f"\nNot found ({len(forgotten.not_found):,} of {requested:,}):")
+        print_result("\n".join(f"  {line}" for line in _abridge(forgotten.not_found)))
     for note in forgotten.notes:
-        say(f"\n{safe(note)}")
+        print_result(f"\n{safe_text(note)}")
 
     copies = Table("copies outside of the lake", "what to do", box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     for copy in forgotten.copies:
-        copies.add_row(Text(safe(copy.place)), Text(safe(copy.what_to_do)))
-    say("")
+        copies.add_row(Text(safe_text(copy.place)), Text(safe_text(copy.what_to_do)))
+    print_result("")
     print_table(copies)
 
     sys.stdout.flush()
@@ -175,7 +175,7 @@ def _print_report(forgotten: Forgotten, requested: int) -> None:
         print(f"\nevidence: {problem}", file=sys.stderr)  # noqa: T201
 
 
-def _rows_table(forgotten: Forgotten, would: str) -> Table:
+def _rows_table(forgotten: ForgetResult, would: str) -> Table:
     columns = {f"{would}removed": forgotten.removed}
     if forgotten.renamed:
         columns[f"{would}kept without the unit"] = forgotten.renamed
@@ -190,7 +190,7 @@ def _rows_table(forgotten: Forgotten, would: str) -> Table:
 
 
 def _abridge(lines: Sequence[str]) -> list[str]:
-    shown = [safe(line) for line in lines[:_MAX_SHOWN]]
+    shown = [safe_text(line) for line in lines[:_MAX_SHOWN]]
     if len(lines) > _MAX_SHOWN:
         shown.append(f"and {len(lines) - _MAX_SHOWN:,} more; --json lists all")
     return shown

@@ -10,12 +10,12 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from cli.console import JsonOption, say
+from cli.console import JsonOption, print_result
 from contracts.errors import SettingsError
 
 
 @dataclass(frozen=True, slots=True)
-class FormerCommand:
+class DeprecatedCommand:
     """A command that has nothing to do any more."""
 
     advice: str
@@ -24,7 +24,7 @@ class FormerCommand:
 
 
 @dataclass(frozen=True, slots=True)
-class FormerOption:
+class DeprecatedOption:
     """An option that is ignored, translated or refused."""
 
     advice: str
@@ -42,30 +42,34 @@ SETTINGS: Final = dict.fromkeys(
     ("EVIDENCE_BREAKER_SHARE", "EVIDENCE_BREAKER_MINIMUM", "EVIDENCE_BREAKER_IN_A_ROW"), _NO_BREAKER_ADVICE
 )
 COMMANDS: Final = {
-    "resume": FormerCommand(_NO_BREAKER_ADVICE, "[]"),
-    "compact": FormerCommand("workers merge small files, see EVIDENCE_COMPACT_INTERVAL", '{"tables": [], "busy": []}'),
-    "contracts export": FormerCommand("use `evidence contracts schema`", None),
-    "dlq export": FormerCommand('run: evidence query "SELECT * FROM refused"', '{"letters": 0, "files": 0}'),
+    "resume": DeprecatedCommand(_NO_BREAKER_ADVICE, "[]"),
+    "compact": DeprecatedCommand(
+        "workers merge small files, see EVIDENCE_COMPACT_INTERVAL", '{"tables": [], "busy": []}'
+    ),
+    "contracts export": DeprecatedCommand("use `evidence contracts schema`", None),
+    "dlq export": DeprecatedCommand('run: evidence query "SELECT * FROM refused"', '{"letters": 0, "files": 0}'),
 }
 OPTIONS: Final = {
     "contracts check": {
-        "--fail-on": FormerOption("use --strict to fail on warnings", values={"error": None, "warning": "strict"}),
-        "--format": FormerOption("use --json, or nothing for text", values={"text": None, "json": "as_json"}),
+        "--fail-on": DeprecatedOption("use --strict to fail on warnings", values={"error": None, "warning": "strict"}),
+        "--format": DeprecatedOption("use --json, or nothing for text", values={"text": None, "json": "as_json"}),
     },
-    "demo": {"--json": FormerOption("query its lake with: evidence query --json", takes_value=False)},
-    "dlq ls": {"--topic": FormerOption("all dead letters are counted")},
-    "dlq show": {"--topic": FormerOption("the place of the record names its topic")},
+    "demo": {"--json": DeprecatedOption("query its lake with: evidence query --json", takes_value=False)},
+    "dlq ls": {"--topic": DeprecatedOption("all dead letters are counted")},
+    "dlq show": {"--topic": DeprecatedOption("the place of the record names its topic")},
     "dlq replay": {
-        "--anyway": FormerOption("only valid records are sent; fix the flag file", is_refused=True, takes_value=False),
-        "--max": FormerOption(_FILTER_ADVICE, is_refused=True),
-        "--max-replays": FormerOption("only valid records are sent"),
-        "--rate": FormerOption("records are sent as fast as the brokers accept them"),
-        "--to": FormerOption("records go to the topic that they came from", is_refused=True),
-        "--topic": FormerOption(_FILTER_ADVICE, is_refused=True),
+        "--anyway": DeprecatedOption(
+            "only valid records are sent; fix the flag file", is_refused=True, takes_value=False
+        ),
+        "--max": DeprecatedOption(_FILTER_ADVICE, is_refused=True),
+        "--max-replays": DeprecatedOption("only valid records are sent"),
+        "--rate": DeprecatedOption("records are sent as fast as the brokers accept them"),
+        "--to": DeprecatedOption("records go to the topic that they came from", is_refused=True),
+        "--topic": DeprecatedOption(_FILTER_ADVICE, is_refused=True),
     },
     "traffic": {
-        "--seed": FormerOption("no two runs are alike"),
-        "--units": FormerOption("--rate decides how many units come"),
+        "--seed": DeprecatedOption("no two runs are alike"),
+        "--units": DeprecatedOption("--rate decides how many units come"),
     },
 }
 
@@ -77,7 +81,7 @@ def drop_settings() -> None:
         _warn(name, SETTINGS[name])
 
 
-def stand_in(name: str) -> typer.Typer:
+def placeholder_command(name: str) -> typer.Typer:
     """Return the placeholder of a deprecated command, which accepts any arguments."""
     deprecation = COMMANDS[name]
     app = typer.Typer(add_completion=False)
@@ -90,7 +94,7 @@ def stand_in(name: str) -> typer.Typer:
             raise SettingsError(f"evidence {name} is gone; {deprecation.advice}")
         _warn(f"evidence {name}", deprecation.advice)
         if as_json:
-            say(deprecation.json)
+            print_result(deprecation.json)
 
     return app
 
@@ -103,7 +107,7 @@ def add_options(name: str, command: Any) -> None:  # noqa: ANN401 - typer has no
         add_options(f"{name} {word}", subcommand)
 
 
-def _hidden_option(name: str, deprecation: FormerOption) -> object:
+def _hidden_option(name: str, deprecation: DeprecatedOption) -> object:
     def on_use(context: typer.Context, value: str | None) -> None:
         if value is None:
             return

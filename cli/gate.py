@@ -11,16 +11,16 @@ import msgspec
 import typer
 from rich.console import Console
 
-from cli.console import Exit, JsonOption, say
+from cli.console import ExitCode, JsonOption, print_result
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import Contract
-from operations.gate.answers import Columns
+from operations.gate.answers import EvaluationColumns
 from operations.gate.evaluation import read_evaluation
-from pipeline.flag_directory import contracts_at, flag_files
+from pipeline.flag_directory import load_contracts, read_flag_files
 from pipeline.runtime.settings import load
 from readout.gate.results import judge, record_result
 from readout.result import GateResult
-from readout.terminal import rendered_gate
+from readout.terminal import render_gate
 from sinks.committing.contract_store import ContractStore, stored_contracts
 from sinks.committing.lineage import open_lake
 from sinks.storage import location_of, open_storage
@@ -55,7 +55,7 @@ def gate(  # noqa: PLR0913 - the options of the command
         example = "experiment.offlineGate: {correct: {goal: increase, margin: 0.05}}"
         raise SettingsError(f"{contract.file} needs a control and an offline gate; add one, such as {example}")
 
-    columns = Columns(_score_columns(contract, score or ()), case, variation, error)
+    columns = EvaluationColumns(_score_columns(contract, score or ()), case, variation, error)
     try:
         evaluation = read_evaluation(contract, files, columns)
     except UnreadableTable as problem:
@@ -66,20 +66,22 @@ def gate(  # noqa: PLR0913 - the options of the command
     has_passed = all(result.status == "passed" for result in results)
 
     if as_json:
-        say(msgspec.json.encode({"flag_key": contract.flag_key, "passed": has_passed, "results": results}).decode())
+        print_result(
+            msgspec.json.encode({"flag_key": contract.flag_key, "passed": has_passed, "results": results}).decode()
+        )
     else:
         console = Console(width=None if sys.stdout.isatty() else 120)
         for result in results:
-            console.print(rendered_gate(result, console.width), crop=False)
+            console.print(render_gate(result, console.width), crop=False)
     if record:
         _record(settings.lake, contract, results)
-    raise typer.Exit(Exit.FINE if has_passed else Exit.WRONG)
+    raise typer.Exit(ExitCode.FINE if has_passed else ExitCode.WRONG)
 
 
 def _find_contract(directory: Path, flag: str) -> Contract:
     if flag.endswith((".yaml", ".yml")):
-        return next(iter(contracts_at(Path(flag))))
-    flags = flag_files(directory).usable().flags
+        return next(iter(load_contracts(Path(flag))))
+    flags = read_flag_files(directory).usable_contracts().flags
     if flag not in flags:
         raise SettingsError(f"{directory} has no flag {flag}; name one of: {', '.join(flags)}")
     return flags[flag]
@@ -99,7 +101,7 @@ def _record(lake: str, contract: Contract, results: Iterable[GateResult]) -> Non
     storage = open_storage(lake)
     open_lake(storage, lambda: uuid4().hex)
     if not stored_contracts(storage, (), contract.flag_key):  # so that it has a readout before any worker has run
-        ContractStore(storage).keep(contract)
+        ContractStore(storage).save(contract)
     for result in results:
         record_result(storage, result)
     typer.echo(f"Recorded in {location_of(lake)}.", err=True)

@@ -9,12 +9,20 @@ from typing import Annotated, Any, Final
 import msgspec
 import typer
 
-from cli.console import Exit, JsonOption, say, shown_progress, write
+from cli.console import ExitCode, JsonOption, print_result, progress_bar, write_output_file
 from cli.readout import readout
-from contracts.text import safe
-from operations.importing.choices import Answer, Choices, ColumnRole, MetricChoice, Question, combine, parse_condition
-from operations.importing.job import Dialogue, Import, ImportRequest, ImportResult
-from operations.memory import without_collector
+from contracts.text import safe_text
+from operations.importing.choices import (
+    ColumnRole,
+    ImportAnswer,
+    ImportChoices,
+    ImportQuestion,
+    MetricChoice,
+    combine_answers,
+    parse_condition,
+)
+from operations.importing.job import ImportDialogue, ImportJob, ImportRequest, ImportResult
+from operations.memory import gc_disabled
 from pipeline.runtime.settings import load
 from unit_metrics.files.cells import DateOrder
 
@@ -80,7 +88,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
         "model": model,
         "failed": failed,
     }
-    choices = Choices(
+    choices = ImportChoices(
         columns={role: title for role, title in column_options.items() if title is not None},
         rows_are_units=rows_are_units,
         control=control,
@@ -93,15 +101,17 @@ def import_files(  # noqa: PLR0913 - the options of the command
         source=None if source is None else str(source.absolute()),
     )
     is_terminal = sys.stdin.isatty() and sys.stderr.isatty() and not as_json
-    dialogue = Dialogue(_print_note, _ask if is_terminal else Dialogue().ask, lambda: shown_progress("events"))
-    with without_collector():
-        result = Import(load(), ImportRequest(files, local, flag, choices, replace), dialogue).run()
+    dialogue = ImportDialogue(
+        _print_note, _ask if is_terminal else ImportDialogue().ask, lambda: progress_bar("events")
+    )
+    with gc_disabled():
+        result = ImportJob(load(), ImportRequest(files, local, flag, choices, replace), dialogue).run()
 
     skipped = sorted([*result.bad_rows, *result.bad_cells])
     for row in skipped[:_MAX_SHOWN_ROWS]:
         _print_note(str(row))
     if bad_rows is not None:
-        write(bad_rows, "".join(f"{safe(str(row))}\n" for row in skipped))
+        write_output_file(bad_rows, "".join(f"{safe_text(str(row))}\n" for row in skipped))
     elif len(skipped) > _MAX_SHOWN_ROWS:
         _print_note(f"… and {len(skipped) - _MAX_SHOWN_ROWS:,} more; --bad-rows FILE lists them all")
 
@@ -109,7 +119,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
     if as_json:
         counts = {"flags": result.flags, "events": result.events, "known_events": result.known_events}
         rows = {name: [row._asdict() for row in getattr(result, name)] for name in ("bad_rows", "bad_cells")}
-        say(json.dumps(counts | rows | {"replaced": result.replaced} | msgspec.to_builtins(result.findings)))
+        print_result(json.dumps(counts | rows | {"replaced": result.replaced} | msgspec.to_builtins(result.findings)))
     elif has_events:
         _report(result, local=local)
     else:
@@ -118,17 +128,19 @@ def import_files(  # noqa: PLR0913 - the options of the command
         )
 
     if skipped:
-        raise typer.Exit(Exit.PARTLY if has_events else Exit.WRONG)
+        raise typer.Exit(ExitCode.PARTLY if has_events else ExitCode.WRONG)
 
 
 def _print_note(text: str) -> None:
-    print(*map(safe, text.split("\n")), sep="\n", file=sys.stderr)  # noqa: T201 - not the result
+    print(*map(safe_text, text.split("\n")), sep="\n", file=sys.stderr)  # noqa: T201 - not the result
 
 
-def _ask(question: Question) -> Answer | None:
+def _ask(question: ImportQuestion) -> ImportAnswer | None:
     """Ask on the terminal. There is no default answer: that would be a guess."""
     answers = {str(number): answer for number, answer in enumerate(question.answers, 1)}
-    _print_note("\n".join(["", safe(question.text), *(f"  {number}  {answer}" for number, answer in answers.items())]))
+    _print_note(
+        "\n".join(["", safe_text(question.text), *(f"  {number}  {answer}" for number, answer in answers.items())])
+    )
     expected = "one or more numbers" if question.takes_several else "a number"
     while True:
         typer.echo(f"Type {expected}, or press Enter to leave it open: ", nl=False, err=True)
@@ -137,7 +149,7 @@ def _ask(question: Question) -> Answer | None:
             return answers.get(reply)
         numbers = reply.replace(",", " ").split()
         if question.takes_several and numbers and answers.keys() >= {*numbers}:
-            return combine([answers[number] for number in numbers])
+            return combine_answers([answers[number] for number in numbers])
 
 
 def _report(result: ImportResult, *, local: bool) -> None:
@@ -150,11 +162,13 @@ def _report(result: ImportResult, *, local: bool) -> None:
         summary += f" Rows skipped: {len(result.bad_rows):,}."
     if result.bad_cells:
         summary += f" Values left out: {len(result.bad_cells):,}."
-    say(safe(summary))
+    print_result(safe_text(summary))
 
     for flag in result.flags:
         if local:
-            say("")
+            print_result("")
             readout(flag)
         else:
-            say(safe(f"Once a worker with the flag file has read them, run: evidence readout {shlex.quote(flag)}"))
+            print_result(
+                safe_text(f"Once a worker with the flag file has read them, run: evidence readout {shlex.quote(flag)}")
+            )

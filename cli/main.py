@@ -11,11 +11,11 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from cli import former
-from cli.console import errors, print_any_character, say
+from cli.console import enable_encoding_fallback, exit_on_error, print_result
 from cli.startup import collect_rarely, import_command, trim_libraries
 
 
-class Listed(NamedTuple):
+class CommandEntry(NamedTuple):
     """A command: the module and the name that it is imported from, and its line in `evidence --help`."""
 
     module: str
@@ -25,37 +25,41 @@ class Listed(NamedTuple):
 
 _GROUPS: Final = {
     "Get started": {
-        "demo": Listed("cli.demo", "demo", "Run a sample A/B test on an embedded broker."),
-        "import": Listed("cli.importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
-        "traffic": Listed("cli.demo", "traffic", "Publish synthetic events for all flags until stopped."),
+        "demo": CommandEntry("cli.demo", "demo", "Run a sample A/B test on an embedded broker."),
+        "import": CommandEntry("cli.importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
+        "traffic": CommandEntry("cli.demo", "traffic", "Publish synthetic events for all flags until stopped."),
     },
     "Decide on a release": {
-        "contracts": Listed("cli.contracts", "contracts_app", "Check and compare flag files, print JSON Schemas."),
-        "gate": Listed("cli.gate", "gate", "Judge an offline evaluation before any traffic."),
-        "plan": Listed("cli.plan", "plan", "Estimate the sample size and duration of a test."),
-        "readout": Listed("cli.readout", "readout", "Say whether to expand, continue, pause or roll back."),
-        "serve": Listed("cli.serve", "serve", "Serve readouts, signals and runbooks as web pages."),
-        "backtest": Listed("cli.signals.cli", "backtest", "Run a flag's rollback rules on past data."),
+        "contracts": CommandEntry(
+            "cli.contracts", "contracts_app", "Check and compare flag files, print JSON Schemas."
+        ),
+        "gate": CommandEntry("cli.gate", "gate", "Judge an offline evaluation before any traffic."),
+        "plan": CommandEntry("cli.plan", "plan", "Estimate the sample size and duration of a test."),
+        "readout": CommandEntry("cli.readout", "readout", "Say whether to expand, continue, pause or roll back."),
+        "serve": CommandEntry("cli.serve", "serve", "Serve readouts, signals and runbooks as web pages."),
+        "backtest": CommandEntry("cli.signals.cli", "backtest", "Run a flag's rollback rules on past data."),
     },
     "Analyse": {
-        "query": Listed("cli.query.cli", "query", "Query the lake with SQL."),
-        "unit": Listed("cli.unit", "unit", "Show one unit's records, and whether it counts."),
-        "export": Listed("cli.export", "export", "Export results as Parquet, or a Delta log."),
+        "query": CommandEntry("cli.query.cli", "query", "Query the lake with SQL."),
+        "unit": CommandEntry("cli.unit", "unit", "Show one unit's records, and whether it counts."),
+        "export": CommandEntry("cli.export", "export", "Export results as Parquet, or a Delta log."),
     },
     "Run the pipeline": {
-        "topics": Listed("cli.topics", "topics", "Create, check or adopt the Kafka topics."),
-        "worker": Listed("cli.worker", "worker", "Read the topics and write facts to the lake."),
-        "relay": Listed("cli.relay", "relay", "Publish the records of existing topics as events."),
-        "doctor": Listed("cli.doctor", "doctor", "Diagnose problems in the producers."),
-        "verify": Listed("cli.verify", "verify", "Audit the lake against the topics."),
-        "forget": Listed("cli.forget", "forget", "Permanently delete units from the lake."),
+        "topics": CommandEntry("cli.topics", "topics", "Create, check or adopt the Kafka topics."),
+        "worker": CommandEntry("cli.worker", "worker", "Read the topics and write facts to the lake."),
+        "relay": CommandEntry("cli.relay", "relay", "Publish the records of existing topics as events."),
+        "doctor": CommandEntry("cli.doctor", "doctor", "Diagnose problems in the producers."),
+        "verify": CommandEntry("cli.verify", "verify", "Audit the lake against the topics."),
+        "forget": CommandEntry("cli.forget", "forget", "Permanently delete units from the lake."),
     },
     "On call": {
-        "status": Listed("cli.status", "status", "Show consumer lag, blockers and open signals."),
-        "signals": Listed("cli.signals.cli", "signals", "List rollback signals, or explain one."),
-        "signals ack": Listed("cli.signals.cli", "acknowledge", "Acknowledge a severe issue that holds a release."),
-        "respond": Listed("cli.respond", "respond", "Follow rollback signals: roll back, verify and notify."),
-        "dlq": Listed("cli.dlq.cli", "dlq_app", "List, show and replay dead letters."),
+        "status": CommandEntry("cli.status", "status", "Show consumer lag, blockers and open signals."),
+        "signals": CommandEntry("cli.signals.cli", "signals", "List rollback signals, or explain one."),
+        "signals ack": CommandEntry(
+            "cli.signals.cli", "acknowledge", "Acknowledge a severe issue that holds a release."
+        ),
+        "respond": CommandEntry("cli.respond", "respond", "Follow rollback signals: roll back, verify and notify."),
+        "dlq": CommandEntry("cli.dlq.cli", "dlq_app", "List, show and replay dead letters."),
     },
 }
 COMMANDS: Final = {name: entry for group in _GROUPS.values() for name, entry in group.items()}
@@ -72,8 +76,8 @@ def main() -> None:
     """Run the command line and exit; an error is one line on stderr that says what to do next."""
     app = typer.Typer(cls=_LazyCommandGroup, add_completion=False, no_args_is_help=True)
     app.callback()(_evidence)
-    print_any_character()
-    with errors():
+    enable_encoding_fallback()
+    with exit_on_error():
         code = typer.main.get_command(app)(prog_name="evidence", standalone_mode=False)
         sys.stdout.flush()  # so that a closed pipe is noticed here
     sys.exit(code)
@@ -82,7 +86,7 @@ def main() -> None:
 def load_command(name: str) -> Any:  # noqa: ANN401 - typer has no public name for its type
     """Import a command and return it as typer runs it."""
     if name in former.COMMANDS:
-        return typer.main.get_command(former.stand_in(name))
+        return typer.main.get_command(former.placeholder_command(name))
     app = getattr(import_command(COMMANDS[name].module), COMMANDS[name].name)
     if not isinstance(app, typer.Typer):
         function = app
@@ -97,7 +101,7 @@ def _print_version(is_asked: bool) -> None:  # noqa: FBT001 - typer calls it
     if is_asked:
         from importlib.metadata import version  # noqa: PLC0415 - takes 20 ms
 
-        say(f"evidence {version('evidence-pipeline')}")
+        print_result(f"evidence {version('evidence-pipeline')}")
         raise typer.Exit
 
 

@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from cli.console import JsonOption, print_table, say
-from contracts.comparison import Arm
+from cli.console import JsonOption, print_result, print_table
+from contracts.comparison import ArmStats
 from contracts.errors import LakeError, SettingsError, UnknownFlag
 from contracts.figures import amount, in_unit
 from contracts.flags import Contract, load_contract
 from contracts.margins import Margin
-from pipeline.flag_directory import contracts_at
+from pipeline.flag_directory import load_contracts
 from pipeline.runtime.settings import load
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from readout.plan import Figures, Plan, PlannedMetric
+    from readout.plan import PlannedMetric, PlanningInputs, SampleSizePlan
 
 _NUMBER: Final = r"[0-9]{1,12}(?:\.[0-9]{1,12})?"
 _PER_CENT: Final = re.compile(rf"({_NUMBER}) ?%")
@@ -61,18 +61,18 @@ def plan(
     result = compute_plan(contract, figures, change)
     if as_json:
         metrics = [{**asdict(metric), "change": str(metric.change)} for metric in result.metrics]
-        say(json.dumps({**asdict(result), "metrics": metrics}, ensure_ascii=False))
+        print_result(json.dumps({**asdict(result), "metrics": metrics}, ensure_ascii=False))
     else:
         print_table(_render(result, contract))
 
 
-def _load_flag(flag: str) -> "tuple[Contract, Figures]":
+def _load_flag(flag: str) -> "tuple[Contract, PlanningInputs]":
     """Return the flag file, or else the contract in the lake, and what the lake knows of the test so far."""
     from readout.lake import observe  # noqa: PLC0415 - loads DuckDB
-    from readout.plan import Figures, figures_of  # noqa: PLC0415
+    from readout.plan import PlanningInputs, planning_inputs  # noqa: PLC0415
 
     settings = load()
-    files = contracts_at(settings.flags) if settings.flags.exists() else ()
+    files = load_contracts(settings.flags) if settings.flags.exists() else ()
     contract = next((contract for contract in files if contract.flag_key == flag), None)
     try:
         observed = observe(settings.lake, flag, datetime.now(UTC))
@@ -83,8 +83,8 @@ def _load_flag(flag: str) -> "tuple[Contract, Figures]":
             raise UnknownFlag(
                 f"neither {settings.flags} nor the lake has the flag {flag}; see EVIDENCE_FLAGS and EVIDENCE_LAKE"
             ) from None
-        return contract, Figures({}, {}, None)
-    return contract or load_contract(observed.contract, f"{flag}.yaml"), figures_of(observed)
+        return contract, PlanningInputs({}, {}, None)
+    return contract or load_contract(observed.contract, f"{flag}.yaml"), planning_inputs(observed)
 
 
 def _parse_change(text: str) -> Margin:
@@ -98,7 +98,7 @@ def _parse_change(text: str) -> Margin:
         ) from None
 
 
-def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, Arm]:
+def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, ArmStats]:
     """Return the metric that a baseline is about, and its statistics, as if all `units` so far had had a value."""
     name, _, value = text.rpartition("=")
     if name:
@@ -115,24 +115,24 @@ def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, Arm
     mean = _MEAN.fullmatch(value.strip())
     if metric.kind == "proportion" and share and float(share[1]) <= 100:  # noqa: PLR2004 - per cent
         rate = float(share[1]) / 100
-        return metric.name, Arm(units, rate, rate * (1 - rate))
+        return metric.name, ArmStats(units, rate, rate * (1 - rate))
     if metric.kind in {"mean", "ratio"} and mean:
-        return metric.name, Arm(units, float(mean[1]), float(mean[2]) ** 2)
+        return metric.name, ArmStats(units, float(mean[1]), float(mean[2]) ** 2)
     needs = {"proportion": "a share such as 64%", "quantile": "the figures of a lake"}
     need = needs.get(metric.kind, "its standard deviation, such as 0.02+-0.01")
     raise SettingsError(f"--baseline {text[:64]}: {metric.name} is a {metric.kind}; it needs {need}")
 
 
-def _render(result: "Plan", contract: Contract) -> "RenderableType":
+def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
     from rich.console import Group  # noqa: PLC0415 - takes 40 ms
     from rich.text import Text  # noqa: PLC0415
 
-    from readout.format import label, listed, unit_name  # noqa: PLC0415
-    from readout.terminal import framed  # noqa: PLC0415
+    from readout.format import join_names, label, unit_name  # noqa: PLC0415
+    from readout.terminal import make_table  # noqa: PLC0415
 
     units = unit_name(contract.assignment_unit)
     rate = f", {result.units_a_day:,.0f} per day" if result.units_a_day else ""
-    table = framed("", "control", "change", units, "days", *(["shown today"] if result.units else []))
+    table = make_table("", "control", "change", units, "days", *(["shown today"] if result.units else []))
     measured_in = {metric.name: metric.measured_in for metric in contract.all_metrics}
     for metric in result.metrics:
         unit = measured_in[metric.name]
@@ -151,12 +151,14 @@ def _render(result: "Plan", contract: Contract) -> "RenderableType":
             f"{label(result.slowest)} takes longest. To wait for all metrics, set minimumUnits: {result.minimum_units}"
         )
     if unknown := [label(metric.name).lower() for metric in result.metrics if metric.control is None]:
-        lines.append(f"Unknown in control: {listed(unknown)}. Add --baseline; quantiles need the figures of a lake.")
+        lines.append(
+            f"Unknown in control: {join_names(unknown)}. Add --baseline; quantiles need the figures of a lake."
+        )
     if unreachable := [
         label(metric.name).lower() for metric in result.metrics if metric.control is not None and not metric.units
     ]:
         lines.append(
-            f"No test gets enough new units for {listed(unreachable)}: choose a larger change, or one in points."
+            f"No test gets enough new units for {join_names(unreachable)}: choose a larger change, or one in points."
         )
     if not result.units_a_day:
         lines.append("For the number of days, add --units-a-day.")

@@ -10,7 +10,7 @@ _DELAY_S: Final = 2.0
 
 
 @contextmanager
-def slow_progress(after: float = _DELAY_S) -> Iterator[Callable[[str, float | None], None]]:
+def delayed_progress(after: float = _DELAY_S) -> Iterator[Callable[[str, float | None], None]]:
     """Yield a function that takes the current step and the share of it that is done, if that is known.
 
     The line appears on stderr after some seconds, and is erased at the end.

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import typer
 
-from cli.console import JsonOption, say, write
-from cli.progress import slow_progress
+from cli.console import JsonOption, print_result, write_output_file
+from cli.progress import delayed_progress
 from contracts.errors import SettingsError
 from pipeline.runtime.settings import load
 
 if TYPE_CHECKING:
-    from readout.observed import Observed
+    from readout.observed import ObservedRelease
 
 
 def readout(  # noqa: PLR0913, PLR0917 - options
@@ -41,39 +41,39 @@ def readout(  # noqa: PLR0913, PLR0917 - options
     trace_url = load().trace_url
 
     if save is not None:
-        write(save, text_to_save(observed))
+        write_output_file(save, text_to_save(observed))
     if html is not None:
         from readout.web.page import page  # noqa: PLC0415
 
-        write(html, page(result, trace_url=trace_url))
+        write_output_file(html, page(result, trace_url=trace_url))
     if as_json:
-        say(msgspec.json.encode(result).decode())
+        print_result(msgspec.json.encode(result).decode())
     else:
         from rich.console import Console  # noqa: PLC0415
 
-        from readout.terminal import rendered  # noqa: PLC0415
+        from readout.terminal import render_readout  # noqa: PLC0415
 
         console = Console(width=None if sys.stdout.isatty() else 120)
-        console.print(rendered(result, console.width, trace_url), crop=False)
+        console.print(render_readout(result, console.width, trace_url), crop=False)
 
 
-def _read_lake(flag: str, experiment: str | None) -> "Observed":
+def _read_lake(flag: str, experiment: str | None) -> "ObservedRelease":
     from operations.local_flag import local_flag_file  # noqa: PLC0415
-    from pipeline.runtime.allocator import hold_memory  # noqa: PLC0415
+    from pipeline.runtime.allocator import retain_freed_memory  # noqa: PLC0415
     from readout.lake import observe  # noqa: PLC0415
 
-    hold_memory()
+    retain_freed_memory()
     settings = load()
     local = local_flag_file(settings.flags, settings.lake, flag)
-    with slow_progress() as progress:
+    with delayed_progress() as progress:
         now = datetime.now(UTC)
         observed = observe(settings.lake, flag, now, experiment=experiment, newer=local.newer, progress=progress)
     return replace(observed, notes=[local.note, *observed.notes]) if local.note else observed
 
 
-def _read_saved(flag: str, file: Path) -> "Observed":
-    from readout.lake import observe_again  # noqa: PLC0415
-    from readout.saved import Checkpoints, read_saved  # noqa: PLC0415
+def _read_saved(flag: str, file: Path) -> "ObservedRelease":
+    from readout.lake import observe_checkpoints  # noqa: PLC0415
+    from readout.saved import SavedCheckpoints, read_saved  # noqa: PLC0415
 
     saved = read_saved(file, flag)
-    return observe_again(load().lake, saved) if isinstance(saved, Checkpoints) else saved
+    return observe_checkpoints(load().lake, saved) if isinstance(saved, SavedCheckpoints) else saved

@@ -12,16 +12,16 @@ from typing import Annotated, Final
 
 import typer
 
-from cli.console import Exit, JsonOption, say, shown_progress
+from cli.console import ExitCode, JsonOption, print_result, progress_bar
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
-from contracts.text import safe
+from contracts.text import safe_text
 from operations.relay.metrics import serving_metrics
-from operations.relay.publisher import Tally
+from operations.relay.publisher import TopicTally
 from operations.relay.relay import Relay
-from operations.relay.retry import Retry, retire
-from operations.relay.sources import Source
-from operations.relay.trial import Trial, try_sources
+from operations.relay.retry import RelayRetry, retire_relay
+from operations.relay.sources import RelaySource
+from operations.relay.trial import SourceTrial, try_sources
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.logs import configure
 from pipeline.runtime.settings import Settings, load
@@ -69,8 +69,8 @@ def relay(  # noqa: PLR0913 - the options of the command
     elif retry:
         _retry(settings, since, as_json=as_json)
     elif retires:
-        retire(settings)
-        say("Workers no longer wait for a relay. One that starts now reads its sources from the beginning.")
+        retire_relay(settings)
+        print_result("Workers no longer wait for a relay. One that starts now reads its sources from the beginning.")
     else:
         _run(settings, stop_at_end=stop_at_end, as_json=as_json)
 
@@ -81,7 +81,7 @@ def _run(settings: Settings, *, stop_at_end: bool, as_json: bool) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
     threading.Thread(target=_enforce_stop_timeout, args=(stop,), daemon=True).start()
-    with serving_metrics(settings, instance), shown_progress("records") as progress:
+    with serving_metrics(settings, instance), progress_bar("records") as progress:
         instance.run(progress)
     if not stop.is_set():
         _report(instance.publisher.tallies, instance.sources, {}, as_json=as_json)
@@ -92,7 +92,7 @@ def _enforce_stop_timeout(stop: threading.Event) -> None:
     stop.wait()
     time.sleep(_STOP_TIMEOUT_S)
     typer.echo("evidence: the brokers do not answer; the next relay continues from the last commit", err=True)
-    os._exit(Exit.UNREACHABLE)
+    os._exit(ExitCode.UNREACHABLE)
 
 
 def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
@@ -100,7 +100,7 @@ def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
         start = None if since is None else Clock().now() - parse_duration(since)
     except ValueError as error:
         raise SettingsError(f"--since: {error}") from None
-    job = Retry(settings)
+    job = RelayRetry(settings)
     if start is None:
         job.dead_letters()
     else:
@@ -111,30 +111,30 @@ def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
             "the first form may count, unless workers refused it"
         )
         typer.echo(f"evidence: {problem}. Relay into new topics and a new lake before you decide", err=True)
-    _report(job.publisher.tallies, job.sources, job.gone, as_json=as_json)
+    _report(job.publisher.tallies, job.sources, job.expired_letters, as_json=as_json)
     if count:
-        raise typer.Exit(Exit.PARTLY)
+        raise typer.Exit(ExitCode.PARTLY)
 
 
 def _report(
-    tallies: Mapping[str, Tally], sources: Mapping[str, Source], expired: Mapping[str, int], *, as_json: bool
+    tallies: Mapping[str, TopicTally], sources: Mapping[str, RelaySource], expired: Mapping[str, int], *, as_json: bool
 ) -> None:
     has_letters = any(tally.dead_letters for tally in tallies.values())
     if as_json:
         topics = {topic: asdict(tally) | {"dead_letters": {**tally.dead_letters}} for topic, tally in tallies.items()}
-        say(json.dumps({"topics": topics, "gone": expired}))
+        print_result(json.dumps({"topics": topics, "gone": expired}))
     else:
         lines = [line for topic, tally in sorted(tallies.items()) for line in _tally_lines(topic, tally)]
         lines += _missing_field_lines(sources)
         lines += [f"{topic}: {_plural(count, 'record')} expired before the retry" for topic, count in expired.items()]
         if has_letters:
             lines.append("After a fix, relay the dead letters with: evidence relay --retry")
-        say("\n".join(map(safe, lines)) or "Nothing to relay.")
+        print_result("\n".join(map(safe_text, lines)) or "Nothing to relay.")
     if has_letters or expired:
-        raise typer.Exit(Exit.PARTLY)
+        raise typer.Exit(ExitCode.PARTLY)
 
 
-def _tally_lines(topic: str, tally: Tally) -> Iterator[str]:
+def _tally_lines(topic: str, tally: TopicTally) -> Iterator[str]:
     events = ", ".join(_plural(count, kind) for kind, count in tally.events.items() if count) or "no events"
     skipped = f"; {tally.skipped:,} matched no entry" if tally.skipped else ""
     yield f"{topic}: {_plural(tally.records, 'record')} gave {events}{skipped}"
@@ -142,7 +142,7 @@ def _tally_lines(topic: str, tally: Tally) -> Iterator[str]:
         yield f"  {_plural(count, 'dead letter')}: {reason}"
 
 
-def _missing_field_lines(sources: Mapping[str, Source]) -> Iterator[str]:
+def _missing_field_lines(sources: Mapping[str, RelaySource]) -> Iterator[str]:
     for source in dict.fromkeys(sources.values()):
         for (field, reason), count in sorted(source.mapping.absent.items()):
             yield f"{source.file}: {field.describe(reason)} in {_plural(count, 'record')}"
@@ -151,15 +151,15 @@ def _missing_field_lines(sources: Mapping[str, Source]) -> Iterator[str]:
 def _preview(settings: Settings, count: int, topics: list[str], *, as_json: bool) -> None:
     trials = try_sources(settings, count, topics)
     if as_json:
-        say(json.dumps([asdict(trial) for trial in trials]))
+        print_result(json.dumps([asdict(trial) for trial in trials]))
     else:
-        texts = (map(safe, _event_lines(trial) if trial.file else _path_lines(trial)) for trial in trials)
-        say("\n\n".join("\n".join(lines) for lines in texts))
+        texts = (map(safe_text, _event_lines(trial) if trial.file else _path_lines(trial)) for trial in trials)
+        print_result("\n\n".join("\n".join(lines) for lines in texts))
     if not all(trial.is_fine for trial in trials):
-        raise typer.Exit(Exit.WRONG)
+        raise typer.Exit(ExitCode.WRONG)
 
 
-def _event_lines(trial: Trial) -> Iterator[str]:
+def _event_lines(trial: SourceTrial) -> Iterator[str]:
     yield f"{trial.topic}: the newest {_plural(len(trial.records), 'record')}, read by {trial.file}"
     fates = Counter[tuple[str, str]]()
     for record in trial.records:
@@ -183,10 +183,10 @@ def _event_lines(trial: Trial) -> Iterator[str]:
         yield f"! {warning}"
 
 
-def _path_lines(trial: Trial) -> Iterator[str]:
+def _path_lines(trial: SourceTrial) -> Iterator[str]:
     yield f"{trial.topic} has no source file. Its newest {_plural(len(trial.records), 'record')}, in {trial.format}:"
     rows = [("path", "type", "records")]
-    rows += [(safe(field.path), " or ".join(field.types), f"{field.records:,}") for field in trial.paths]
+    rows += [(safe_text(field.path), " or ".join(field.types), f"{field.records:,}") for field in trial.paths]
     path_width, type_width, _ = (max(map(len, column)) for column in zip(*rows, strict=True))
     if trial.paths:
         yield ""

@@ -9,22 +9,22 @@ from typing import Annotated
 
 import typer
 
-from cli.console import JsonOption, say
+from cli.console import JsonOption, print_result
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
-from contracts.text import safe
+from contracts.text import safe_text
 from operations.respond.access import AccessChecks
 from operations.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
-from operations.respond.next_steps import NextSteps, StepChange
+from operations.respond.next_steps import NextStepWatcher, StepChange
 from operations.respond.notifications import Notifier
 from operations.respond.readout_process import ReadoutProcess
-from operations.respond.responder import TITLES, Policy, Responder, Update
+from operations.respond.responder import STATUS_TITLES, IncidentUpdate, Responder, ResponsePolicy
 from operations.respond.rollback import FlagService
 from operations.respond.services import ServiceName, flag_service
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.logs import configure
-from pipeline.runtime.monitor import Monitor
+from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import load
 
 
@@ -65,7 +65,7 @@ def respond(  # noqa: PLR0913 - the options of the command
     flags = _flag_service(service, url, project, environment)
     if apply and flags is None:
         raise SettingsError("--apply needs a flag service; set --service")
-    policy = Policy(
+    policy = ResponsePolicy(
         flags,
         apply,
         _parse_duration_option("--verify-for", verify_for),
@@ -76,9 +76,9 @@ def respond(  # noqa: PLR0913 - the options of the command
 
     print_lock = threading.Lock()
 
-    def show(update: Update | StepChange) -> None:
+    def show(update: IncidentUpdate | StepChange) -> None:
         with print_lock:
-            say(_as_json(update) if as_json else _as_text(update))
+            print_result(_as_json(update) if as_json else _as_text(update))
             sys.stdout.flush()
 
     responder = Responder(settings, policy, KafkaReader(settings), notifier, show)
@@ -90,7 +90,7 @@ def respond(  # noqa: PLR0913 - the options of the command
 
     clock = Clock().now
     process = ReadoutProcess()
-    steps = NextSteps(settings, process.compute, notifier, pages_url, show) if readouts else None
+    steps = NextStepWatcher(settings, process.compute, notifier, pages_url, show) if readouts else None
     access = AccessChecks(flags, lambda: responder.book, notifier, pages_url) if flags else None
     for background in (steps, access):
         if background is not None:
@@ -98,7 +98,7 @@ def respond(  # noqa: PLR0913 - the options of the command
 
     health = ResponderHealth(responder, notifier, access, steps, clock, started_at=clock())
     try:
-        with Monitor(RESPONDER_METRICS, health.samples, health.why_not_live).serving(settings, PORT):
+        with ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live).serving(settings, PORT):
             responder.run(clock, stop)
     finally:
         process.stop()
@@ -130,13 +130,15 @@ def _parse_duration_option(option: str, text: str) -> int:
     return duration
 
 
-def _as_text(update: Update | StepChange) -> str:
+def _as_text(update: IncidentUpdate | StepChange) -> str:
     if isinstance(update, StepChange):
-        return safe(f"{update.flag_key} next step: {update.detail} {update.link}")
-    return safe(f"{update.signal.flag_key} {update.signal.id} {TITLES[update.status].lower()}: {update.detail}")
+        return safe_text(f"{update.flag_key} next step: {update.detail} {update.link}")
+    return safe_text(
+        f"{update.signal.flag_key} {update.signal.id} {STATUS_TITLES[update.status].lower()}: {update.detail}"
+    )
 
 
-def _as_json(update: Update | StepChange) -> str:
+def _as_json(update: IncidentUpdate | StepChange) -> str:
     if isinstance(update, StepChange):
         return json.dumps({"signal": None, "status": "next_step", **update._asdict()})
     return json.dumps(update._asdict() | {"signal": json.loads(update.signal.to_bytes())})

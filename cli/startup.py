@@ -8,7 +8,7 @@ from functools import cache
 from importlib import import_module
 from types import ModuleType
 
-from operations.memory import without_collector
+from operations.memory import gc_disabled
 
 
 def trim_libraries() -> None:
@@ -25,7 +25,7 @@ def collect_rarely() -> None:
 @cache
 def import_command(module: str) -> ModuleType:
     """Import the module of a command, and exempt all that is loaded by then from garbage collection."""
-    with without_collector():
+    with gc_disabled():
         imported = import_module(module)
         gc.freeze()
     atexit.register(_shorten_exit, is_duckdb_frozen="duckdb" in sys.modules)

@@ -15,15 +15,15 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import Exit, JsonOption, print_table, say
+from cli.console import ExitCode, JsonOption, print_result, print_table
 from contracts.errors import SettingsError
 from contracts.figures import duration
-from contracts.text import safe, shortened
+from contracts.text import safe_text, shorten
 from contracts.times import format_time
-from operations.status import Status, look
+from operations.status import PipelineStatus, read_status
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings, load
-from signals.rule_progress import Rules
+from signals.rule_progress import RuleGroup
 
 _MAX_SIGNALS: Final = 3
 _MAX_FLAGS: Final = 3
@@ -45,34 +45,34 @@ def status(
         raise SettingsError("--watch needs a terminal; leave it out to see the status once")
     settings = load()
     if watch:
-        current = watched(settings, Console(), seconds)
+        current = watch_status(settings, Console(), seconds)
     else:
-        current = look(settings, Clock().now())
+        current = read_status(settings, Clock().now())
         if as_json:
-            say(json.dumps({**asdict(current), "fine": current.fine}))
+            print_result(json.dumps({**asdict(current), "fine": current.fine}))
         else:
-            print_table(screen(current))
+            print_table(render_status(current))
     if not current.reachable:
-        raise typer.Exit(Exit.UNREACHABLE)
+        raise typer.Exit(ExitCode.UNREACHABLE)
     if not current.fine:
-        raise typer.Exit(Exit.WRONG)
+        raise typer.Exit(ExitCode.WRONG)
 
 
-def watched(
+def watch_status(
     settings: Settings, console: Console, seconds: float, keep_running: Callable[[], bool] = lambda: True
-) -> Status:
+) -> PipelineStatus:
     """Show the status on the whole terminal until Ctrl-C; return the last one."""
-    current = look(settings, Clock().now())
+    current = read_status(settings, Clock().now())
     with suppress(KeyboardInterrupt), Live(console=console, screen=True, auto_refresh=False) as live:
-        live.update(screen(current), refresh=True)
+        live.update(render_status(current), refresh=True)
         while keep_running():
             time.sleep(seconds)
-            current = look(settings, Clock().now())
-            live.update(screen(current), refresh=True)
+            current = read_status(settings, Clock().now())
+            live.update(render_status(current), refresh=True)
     return current
 
 
-def screen(status: Status) -> RenderableType:
+def render_status(status: PipelineStatus) -> RenderableType:
     """Return the status for a terminal, in less than 30 lines."""
     parts: list[RenderableType] = [*_open_signal_lines(status), _verdict(status)]
     for problem in status.problems:
@@ -84,7 +84,7 @@ def screen(status: Status) -> RenderableType:
     return Group(*parts, Text(), _progress_table(status))
 
 
-def _verdict(status: Status) -> Text:
+def _verdict(status: PipelineStatus) -> Text:
     if status.problems:
         return Text("✗ Needs attention", "bold red")
     if not any(partition.checkpoint for partition in status.partitions):
@@ -96,12 +96,12 @@ def _verdict(status: Status) -> Text:
     return Text(f"✓ {count} of {count} partitions are healthy", "bold green")
 
 
-def _open_signal_lines(status: Status) -> Iterator[RenderableType]:
+def _open_signal_lines(status: PipelineStatus) -> Iterator[RenderableType]:
     for harm in status.harm[:_MAX_SIGNALS]:
         is_severe = harm.severity == "severe"
         title = ("✗ Harm continues  ", "bold red") if is_severe else ("! Telemetry is missing  ", "bold yellow")
-        yield Text.assemble(title, safe(harm.flag))
-        yield Text(safe(harm.summary))
+        yield Text.assemble(title, safe_text(harm.flag))
+        yield Text(safe_text(harm.summary))
         yield Text.assemble(
             _command_hint(f"evidence signals {harm.signal[:8]}"), f", for {duration(status.now - harm.since)}\n"
         )
@@ -109,7 +109,7 @@ def _open_signal_lines(status: Status) -> Iterator[RenderableType]:
         yield Text.assemble(f"{len(status.harm) - _MAX_SIGNALS} more", _command_hint("evidence signals"), "\n")
 
 
-def _rules_behind(status: Status) -> Iterator[RenderableType]:
+def _rules_behind(status: PipelineStatus) -> Iterator[RenderableType]:
     behind = sorted({progress.flag for progress in status.rules if progress.is_behind(status.now)})
     if behind:
         yield Text()
@@ -119,7 +119,7 @@ def _rules_behind(status: Status) -> Iterator[RenderableType]:
         )
 
 
-def _describe_rule_progress(status: Status, rules: Rules) -> str:
+def _describe_rule_progress(status: PipelineStatus, rules: RuleGroup) -> str:
     """Say how far one kind of rules has been evaluated: a line for each time, the oldest first."""
     flags: dict[int, list[str]] = {}
     for progress in status.rules:
@@ -132,17 +132,17 @@ def _describe_rule_progress(status: Status, rules: Rules) -> str:
     return "\n".join(lines)
 
 
-def _describe_relay(status: Status) -> str:
-    lines = [f"{source.waiting:,} waiting in {safe(source.topic)}" for source in status.sources]
+def _describe_relay(status: PipelineStatus) -> str:
+    lines = [f"{source.waiting:,} waiting in {safe_text(source.topic)}" for source in status.sources]
     if status.relay_dead_letters:
         lines.append(f"dead letters: {status.relay_dead_letters:,}; after a fix: evidence relay --retry")
     if status.relay_unknown:
-        lines.append(f"unknown: {safe(status.relay_unknown)}")
+        lines.append(f"unknown: {safe_text(status.relay_unknown)}")
     return "\n".join(lines)
 
 
 def _name_flags(flags: list[str]) -> str:
-    named = ", ".join(map(safe, flags[:_MAX_FLAGS]))
+    named = ", ".join(map(safe_text, flags[:_MAX_FLAGS]))
     return f"{named} and {len(flags) - _MAX_FLAGS} more" if len(flags) > _MAX_FLAGS else named
 
 
@@ -150,18 +150,18 @@ def _command_hint(command: str) -> Text:
     return Text.assemble(("  → ", "dim"), (command, "bold"))
 
 
-def _refusals_table(status: Status) -> Table:
+def _refusals_table(status: PipelineStatus) -> Table:
     table = Table.grid(padding=(0, 3, 0, 0))
     table.add_column(justify="right")
     table.add_column(overflow="fold")
     for refusal in status.refused[:_MAX_REFUSED]:
-        flag = Text("no flag named", "dim") if refusal.flag is None else Text(safe(shortened(refusal.flag, 50)))
-        owner = Text("" if refusal.owner is None else f"owner {safe(refusal.owner)}", "dim")
+        flag = Text("no flag named", "dim") if refusal.flag is None else Text(safe_text(shorten(refusal.flag, 50)))
+        owner = Text("" if refusal.owner is None else f"owner {safe_text(refusal.owner)}", "dim")
         table.add_row(f"  {refusal.records:,}", flag, refusal.reason, owner)
     return table
 
 
-def _progress_table(status: Status) -> Table:
+def _progress_table(status: PipelineStatus) -> Table:
     """Return a table of the pipeline's progress. "windows closed" is that of the partition that is furthest behind."""
     partitions = status.partitions
     waiting = Counter[str]()
@@ -174,7 +174,7 @@ def _progress_table(status: Status) -> Table:
         (partition.closed_through for partition in partitions if partition.closed_through is not None), default=None
     )
     rows = {
-        "waiting": ", ".join(f"{count:,} {safe(topic)}" for topic, count in waiting.items()),
+        "waiting": ", ".join(f"{count:,} {safe_text(topic)}" for topic, count in waiting.items()),
         "relay": _describe_relay(status),
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
@@ -182,7 +182,7 @@ def _progress_table(status: Status) -> Table:
         "segment rules": _describe_rule_progress(status, "segment"),
         "facts": f"{status.totals.get('facts', 0):,}",
         "open events": f"{sum(partition.open_events for partition in partitions):,}",
-        "lake": f"{safe(status.lake)}, group {safe(status.group)}, brokers {safe(status.brokers)}",
+        "lake": f"{safe_text(status.lake)}, group {safe_text(status.group)}, brokers {safe_text(status.brokers)}",
     }
     table = Table.grid(padding=(0, 3, 0, 0))
     table.add_column(style="dim")

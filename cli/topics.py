@@ -7,12 +7,12 @@ from typing import Annotated
 
 import typer
 
-from cli.console import Exit, JsonOption, confirm, say, shown_progress
+from cli.console import ExitCode, JsonOption, confirm, print_result, progress_bar
 from contracts.errors import SettingsError
 from contracts.flags import ContractBook
-from contracts.text import safe
+from contracts.text import safe_text
 from contracts.times import format_time
-from operations.topics.adoption import Plan
+from operations.topics.adoption import AdoptionPlan
 from operations.topics.checks import find_problems
 from operations.topics.cluster import fit_dead_letter_topics, open_adoption, unfit_dead_letter_topics
 from pipeline.flags_in_use import known_flags
@@ -36,12 +36,12 @@ def create(
     settings = load()
     results = cluster.create_topics(settings, _contracts(settings), partitions, replication)
     if as_json:
-        say(json.dumps([asdict(topic) for topic in results]))
+        print_result(json.dumps([asdict(topic) for topic in results]))
         return
     for topic in results:
         state = "created" if topic.made else "exists"
         caveat = f", but {topic.problem}" if topic.problem else ""
-        say(f"{topic.topic:<24} {topic.partitions:>4} partitions  {state}{caveat}")
+        print_result(f"{topic.topic:<24} {topic.partitions:>4} partitions  {state}{caveat}")
 
 
 @topics.command("check")
@@ -51,14 +51,14 @@ def check(as_json: JsonOption = False) -> None:
     problems = find_problems(settings, open_storage(settings.lake), _contracts(settings))
     if as_json:
         fields = ("severity", "topic", "message", "remedy")
-        say(json.dumps([{name: getattr(problem, name) for name in fields} for problem in problems]))
+        print_result(json.dumps([{name: getattr(problem, name) for name in fields} for problem in problems]))
     else:
         for problem in problems:
-            say(safe(f"{problem.severity}: {problem.topic}: {problem.message}; {problem.remedy}"))
+            print_result(safe_text(f"{problem.severity}: {problem.topic}: {problem.message}; {problem.remedy}"))
         if not problems:
-            say("the topics are fine")
+            print_result("the topics are fine")
     if any(problem.severity == "error" for problem in problems):
-        raise typer.Exit(Exit.WRONG)
+        raise typer.Exit(ExitCode.WRONG)
 
 
 @topics.command("adopt")
@@ -76,11 +76,11 @@ def adopt(
         raise SettingsError("--json cannot ask for confirmation; add --yes or --dry-run")
     settings = load()
     adoption = open_adoption(settings)
-    with shown_progress("records compared") as adoption.progress:
+    with progress_bar("records compared") as adoption.progress:
         plan = adoption.plan()
     unfit = unfit_dead_letter_topics(settings) if plan.changes else []
     if not as_json:
-        say("\n".join(_explain(plan, unfit)))
+        print_result("\n".join(_explain(plan, unfit)))
 
     adopts = bool(plan.changes) and not dry_run
     if adopts:
@@ -88,20 +88,22 @@ def adopt(
             confirm("Continue? This cannot be undone.", "add --yes")
         if unfit:
             fit_dead_letter_topics(settings)
-        with shown_progress("records compared") as adoption.progress:
+        with progress_bar("records compared") as adoption.progress:
             plan.gaps = adoption.apply()
 
     if as_json:
-        say(json.dumps({**asdict(plan), "gaps": [*map(dict, plan.gaps)], "dry_run": dry_run, "adopted": adopts}))
+        print_result(
+            json.dumps({**asdict(plan), "gaps": [*map(dict, plan.gaps)], "dry_run": dry_run, "adopted": adopts})
+        )
     elif adopts:
-        say(f"\nDone. The lake continues in generation {plan.generation}; start the workers again.")
+        print_result(f"\nDone. The lake continues in generation {plan.generation}; start the workers again.")
         if plan.gaps:
-            say('To see the recorded losses: evidence query "FROM gaps"')
+            print_result('To see the recorded losses: evidence query "FROM gaps"')
     elif plan.changes:
-        say("\nDry run: nothing was changed.")
+        print_result("\nDry run: nothing was changed.")
 
 
-def _explain(plan: Plan, unfit_dead_letters: Sequence[str]) -> Iterator[str]:
+def _explain(plan: AdoptionPlan, unfit_dead_letters: Sequence[str]) -> Iterator[str]:
     if not plan.changes:
         yield "Nothing to adopt: the topics continue where the lake ends."
         return
@@ -124,7 +126,7 @@ def _explain(plan: Plan, unfit_dead_letters: Sequence[str]) -> Iterator[str]:
     yield from (f"  {cost}" for cost in _costs(plan))
 
 
-def _costs(plan: Plan) -> Iterator[str]:
+def _costs(plan: AdoptionPlan) -> Iterator[str]:
     yield from map(_describe_gap, plan.gaps)
     if plan.events_in_lost_segments:
         yield f"Up to {plan.events_in_lost_segments:,} open events are lost. Restoring the files avoids this."
@@ -153,4 +155,4 @@ def _describe_gap(gap: Gap) -> str:
 
 def _contracts(settings: Settings) -> ContractBook:
     """Return the flags that workers know: how long their windows are decides how long topics must keep records."""
-    return known_flags(settings.flags, open_storage(settings.lake)).usable()
+    return known_flags(settings.flags, open_storage(settings.lake)).usable_contracts()

@@ -13,12 +13,12 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import JsonOption, print_table, say, typed
-from cli.progress import slow_progress
-from contracts.text import safe
+from cli.console import JsonOption, decode_argument, print_result, print_table
+from cli.progress import delayed_progress
+from contracts.text import safe_text
 from pipeline.runtime.settings import load
-from readout.format import address_of, label
-from readout.unit.result import PathOfUnit, UnderFlag
+from readout.format import label, trace_address
+from readout.unit.result import PathOfUnit, UnitUnderFlag
 from readout.unit.words import headline, metric_value, numbers, timeline
 
 _WIDTH: Final = 120  # columns of a line that goes to a file or a pipe
@@ -34,28 +34,28 @@ def unit(
     as_json: JsonOption = False,
 ) -> None:
     """Show all records of a unit, how each was processed, and whether the unit counts in the readout."""
-    from readout.unit.path import path_of  # noqa: PLC0415 - loads DuckDB
+    from readout.unit.path import read_unit_path  # noqa: PLC0415 - loads DuckDB
 
     settings = load()
-    with slow_progress() as progress:
-        path = path_of(settings.lake, typed(unit_id), progress)
+    with delayed_progress() as progress:
+        path = read_unit_path(settings.lake, decode_argument(unit_id), progress)
     if as_json:
-        say(msgspec.json.encode(path).decode())
+        print_result(msgspec.json.encode(path).decode())
         return
     width = get_terminal_size().columns if sys.stdout.isatty() else _WIDTH
-    print_table(rendered(path, width, settings.trace_url))
+    print_table(render_unit(path, width, settings.trace_url))
 
 
-def rendered(path: PathOfUnit, width: int, trace_url: str | None = None) -> RenderableType:
+def render_unit(path: PathOfUnit, width: int, trace_url: str | None = None) -> RenderableType:
     """Return what to print, for a terminal of this width; `trace_url` is the pattern for the address of a trace."""
     return Group(*(part for flag in path.flags for part in _render_flag(path.unit_id, flag, width, trace_url)))
 
 
-def _render_flag(unit: str, flag: UnderFlag, width: int, trace_url: str | None) -> Iterator[RenderableType]:
-    yield Text.assemble((safe(unit), "bold"), "  ", safe(flag.flag_key or "no flag"), "\n")
-    yield Text(safe(headline(flag)), "bold underline")
+def _render_flag(unit: str, flag: UnitUnderFlag, width: int, trace_url: str | None) -> Iterator[RenderableType]:
+    yield Text.assemble((safe_text(unit), "bold"), "  ", safe_text(flag.flag_key or "no flag"), "\n")
+    yield Text(safe_text(headline(flag)), "bold underline")
     if flag.counts_as is not None and flag.why:
-        yield Text(safe(flag.why))
+        yield Text(safe_text(flag.why))
     yield Text()
     yield _timeline(flag, max(width - _FIXED_COLUMNS_WIDTH, _MIN_DETAILS_WIDTH))
     if flag.metrics:
@@ -66,24 +66,24 @@ def _render_flag(unit: str, flag: UnderFlag, width: int, trace_url: str | None) 
         yield from _traces(flag, trace_url)
     refused = [record for record in flag.records if record.fate == "refused" and record.reason != "rerouted"]
     if refused:
-        yield Text(f"\nWhat is wrong with a refused record: evidence dlq show {safe(refused[0].place)}", "dim")
+        yield Text(f"\nWhat is wrong with a refused record: evidence dlq show {safe_text(refused[0].place)}", "dim")
     yield Text()
 
 
-def _traces(flag: UnderFlag, trace_url: str | None) -> Iterator[Text]:
+def _traces(flag: UnitUnderFlag, trace_url: str | None) -> Iterator[Text]:
     """Yield each trace on a line that is never wrapped, so that terminals can open it."""
     numbers_by_trace: dict[str, list[str]] = {}
     for number, record in enumerate(flag.records, 1):
         if record.trace_id is not None:
             numbers_by_trace.setdefault(record.trace_id, []).append(str(number))
     for trace_id, record_numbers in numbers_by_trace.items():
-        address = safe(address_of(trace_id, trace_url))
+        address = safe_text(trace_address(trace_id, trace_url))
         yield Text.assemble(
             (f"trace of {', '.join(record_numbers)}  ", "dim"), address, no_wrap=True, overflow="ignore"
         )
 
 
-def _timeline(flag: UnderFlag, width: int) -> Table:
+def _timeline(flag: UnitUnderFlag, width: int) -> Table:
     table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), pad_edge=False, show_edge=False)
     table.add_column("", justify="right", style="dim", no_wrap=True)
     for name in ("time (UTC)", "", "record", "fate", ""):
@@ -93,7 +93,7 @@ def _timeline(flag: UnderFlag, width: int) -> Table:
         date = f"{line.time.day:>2} {line.time:%b}"
         time = Text.assemble((date if date != day else " " * len(date), "bold"), f" {line.time:%H:%M:%S}")
         day = date
-        details = textwrap.wrap(safe(line.details), width)
+        details = textwrap.wrap(safe_text(line.details), width)
         table.add_row(
             str(line.number or ""),
             time,
@@ -106,12 +106,12 @@ def _timeline(flag: UnderFlag, width: int) -> Table:
     return table
 
 
-def _metrics(flag: UnderFlag) -> Table:
+def _metrics(flag: UnitUnderFlag) -> Table:
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     table.add_column("metric")
     table.add_column("value", justify="right")
     table.add_column("from record")
     for metric in flag.metrics:
         style = "" if metric.value is not None else "dim" if metric.is_known else "cyan"
-        table.add_row(Text(safe(label(metric.name))), Text(metric_value(metric), style), numbers(flag, metric))
+        table.add_row(Text(safe_text(label(metric.name))), Text(metric_value(metric), style), numbers(flag, metric))
     return table

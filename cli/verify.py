@@ -6,10 +6,10 @@ from typing import Annotated, Final
 
 import typer
 
-from cli.console import Exit, JsonOption, say, shown_progress
+from cli.console import ExitCode, JsonOption, print_result, progress_bar
 from contracts.errors import SettingsError
 from operations.audit.audit import audit
-from operations.audit.topics import Topics
+from operations.audit.topics import AuditedTopics
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.settings import Settings, load
 from sinks.storage import open_storage
@@ -29,16 +29,16 @@ def verify(
     """Audit the lake: join the topics again with separate code, and compare. Exits 1 if anything is wrong."""
     settings = load()
     starts = dict(_parse_start(settings, text) for text in start or ())
-    topics = None if lake_only else Topics(KafkaReader(settings), starts)
-    with shown_progress("offsets") as progress:
+    topics = None if lake_only else AuditedTopics(KafkaReader(settings), starts)
+    with progress_bar("offsets") as progress:
         report = audit(open_storage(settings.lake), topics, partitions=partition or None, progress=progress)
     if as_json:
-        say(json.dumps(report.as_json()))
+        print_result(json.dumps(report.as_json()))
     else:
         for line in report.lines():
-            say(line)
+            print_result(line)
     if not report.clean:
-        raise typer.Exit(Exit.WRONG)
+        raise typer.Exit(ExitCode.WRONG)
 
 
 def _parse_start(settings: Settings, text: str) -> tuple[tuple[str, int], int]:

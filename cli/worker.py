@@ -5,9 +5,9 @@ from typing import Annotated
 
 import typer
 
-from cli.console import shown_progress
+from cli.console import progress_bar
 from contracts.errors import SettingsError
-from pipeline.runtime.allocator import hold_memory
+from pipeline.runtime.allocator import retain_freed_memory
 from pipeline.runtime.logs import configure
 from pipeline.runtime.settings import load
 from pipeline.worker import Worker
@@ -26,7 +26,7 @@ def worker(
         raise SettingsError("--close-windows needs --stop-at-end: input that never ends is never complete; add it")
     settings = load()
     configure(settings)
-    hold_memory()
-    with shown_progress("offsets") as progress:
+    retain_freed_memory()
+    with progress_bar("offsets") as progress:
         instance = Worker(settings, stop_at_end=stop_at_end, close_windows=close_windows, progress=progress)
         asyncio.run(instance.run())

@@ -18,7 +18,7 @@ _Floats = npt.NDArray[np.float64]
 _Integers = npt.NDArray[np.integer]
 
 
-class Reduction(NamedTuple):
+class AggregateReduction(NamedTuple):
     """How several readings become one number."""
 
     sql: str
@@ -33,17 +33,17 @@ class Reduction(NamedTuple):
     """The single reading that is the result; None if the result depends on all readings."""
 
 
-class Traits(NamedTuple):
+class AggregateTraits(NamedTuple):
     """The properties of an aggregate."""
 
-    reduction: Reduction
+    reduction: AggregateReduction
     reads_values: bool = True
     """Whether the aggregate needs a field. If not, each event reads as 1, and a unit without events has 0."""
     is_boolean: bool = False
     """Whether the result is converted to yes (above 0) or no."""
 
     @property
-    def is_answer(self) -> bool:
+    def allows_proportion(self) -> bool:
         """Whether boolean readings give a boolean result, so that a proportion may use the aggregate."""
         return self.reduction.picks is not None
 
@@ -63,7 +63,7 @@ class Traits(NamedTuple):
         return self.reduction.picks in {"first", "last"}
 
 
-def traits(aggregate: Aggregate) -> Traits:
+def aggregate_traits(aggregate: Aggregate) -> AggregateTraits:
     return _TRAITS[aggregate]
 
 
@@ -88,45 +88,45 @@ def _fold_ranges(fold: np.ufunc, values: _Floats, start: _Integers, stop: _Integ
     return result
 
 
-_LAST: Final = Reduction(
+_LAST: Final = AggregateReduction(
     "arg_max({value}, row(event_time, checksum))",
     _last_of_groups,
     lambda values, _start, stop: values[stop - 1],
     picks="last",
 )
-_FIRST: Final = Reduction(
+_FIRST: Final = AggregateReduction(
     "arg_min({value}, row(event_time, checksum))",
     lambda values, group, sizes: _last_of_groups(values[::-1], group[::-1], sizes),
     lambda values, start, _stop: values[start],
     picks="first",
 )
-_MAX: Final = Reduction(
+_MAX: Final = AggregateReduction(
     "max({value})", partial(_extreme_of_groups, np.maximum), partial(_fold_ranges, np.maximum), "rises", "max"
 )
-_MIN: Final = Reduction(
+_MIN: Final = AggregateReduction(
     "min({value})", partial(_extreme_of_groups, np.minimum), partial(_fold_ranges, np.minimum), "falls", "min"
 )
-_SUM: Final = Reduction(
+_SUM: Final = AggregateReduction(
     "sum({value})",
     lambda values, group, sizes: np.asarray(np.bincount(group, values, len(sizes)), float),
     partial(_fold_ranges, np.add),
     "rises",
 )
-_MEAN: Final = Reduction(
+_MEAN: Final = AggregateReduction(
     "avg({value})",
     lambda values, group, sizes: _SUM.of_groups(values, group, sizes) / np.maximum(sizes, 1),
     lambda values, start, stop: _SUM.of_ranges(values, start, stop) / (stop - start),
 )
 
-_TRAITS: Final[Mapping[Aggregate, Traits]] = {
-    "last": Traits(_LAST),
-    "first": Traits(_FIRST),
-    "any": Traits(_MAX, is_boolean=True),
-    "all": Traits(_MIN, is_boolean=True),
-    "sum": Traits(_SUM),
-    "max": Traits(_MAX),
-    "min": Traits(_MIN),
-    "mean": Traits(_MEAN),
-    "count": Traits(_SUM, reads_values=False),
-    "happened": Traits(_MAX, reads_values=False, is_boolean=True),
+_TRAITS: Final[Mapping[Aggregate, AggregateTraits]] = {
+    "last": AggregateTraits(_LAST),
+    "first": AggregateTraits(_FIRST),
+    "any": AggregateTraits(_MAX, is_boolean=True),
+    "all": AggregateTraits(_MIN, is_boolean=True),
+    "sum": AggregateTraits(_SUM),
+    "max": AggregateTraits(_MAX),
+    "min": AggregateTraits(_MIN),
+    "mean": AggregateTraits(_MEAN),
+    "count": AggregateTraits(_SUM, reads_values=False),
+    "happened": AggregateTraits(_MAX, reads_values=False, is_boolean=True),
 }

@@ -46,7 +46,7 @@ _MAX_VALUE_LENGTH: Final = 60  # characters of a value in a message
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class ContractChange:
     """One change of one field. `file` and `line` (1-based) are the new file's, or the old one's for a removed field."""
 
     effect: ChangeEffect
@@ -57,7 +57,7 @@ class Change:
     what: str
 
 
-def changes(old: ContractBook, new: ContractBook, now_us: int) -> list[Change]:
+def changes(old: ContractBook, new: ContractBook, now_us: int) -> list[ContractChange]:
     """Return what changed from the old contracts to the new ones, worst first, then by file and line.
 
     Changes of an experiment that is not live at `now_us`, by its old states, are additive: there is no evidence to
@@ -91,7 +91,7 @@ def is_shared_change(before: Contract, after: Contract, candidate: str) -> bool:
     return others == [first]
 
 
-def undecided(contracts: Iterable[Contract]) -> list[str]:
+def versions_of_multi_epoch_flags(contracts: Iterable[Contract]) -> list[str]:
     """Return the versions of all flags that have several epochs. Their epoch numbers depend on the order of use."""
     versions: list[str] = []
     for by_epoch in _group_by_flag_and_epoch(contracts).values():
@@ -134,12 +134,14 @@ def _group_by_flag_and_epoch(contracts: Iterable[Contract]) -> dict[str, dict[st
     return flags
 
 
-def _change_of_whole_flag(contract: Contract, action: str) -> Change:
+def _change_of_whole_flag(contract: Contract, action: str) -> ContractChange:
     line = read_yaml(contract.text, contract.file).line(("flag", "key"))
-    return Change("additive", contract.flag_key, contract.file, line, "flag.key", f"{action}: {contract.flag_key}")
+    return ContractChange(
+        "additive", contract.flag_key, contract.file, line, "flag.key", f"{action}: {contract.flag_key}"
+    )
 
 
-def _compare_fields(before: Contract, after: Contract, *, live: bool) -> Iterator[Change]:
+def _compare_fields(before: Contract, after: Contract, *, live: bool) -> Iterator[ContractChange]:
     old = _fields(before)
     new = _fields(after)
     if old == new:
@@ -159,7 +161,7 @@ def _compare_fields(before: Contract, after: Contract, *, live: bool) -> Iterato
             description = f"{_format_value(old_yaml, path)} became {_format_value(new_yaml, path)}"
         yaml = new_yaml if path in new else old_yaml
         effect = _effect(path, old, new) if live else "additive"
-        yield Change(effect, after.flag_key, yaml.file, yaml.line(path), ".".join(path), description)
+        yield ContractChange(effect, after.flag_key, yaml.file, yaml.line(path), ".".join(path), description)
 
 
 def _effect(path: Path, old: Mapping[Path, Any], new: Mapping[Path, Any]) -> ChangeEffect:

@@ -7,10 +7,10 @@ from typing import Final, Literal
 
 from pydantic.alias_generators import to_snake
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.durations import format_duration
 from contracts.flag_files import (
-    SENTENCES,
+    FREE_TEXT_FIELDS,
     ComparisonRule,
     Experiment,
     FailureRule,
@@ -22,12 +22,12 @@ from contracts.flag_files import (
     TelemetryRule,
 )
 from contracts.flag_reader import FieldPath
-from contracts.flags import DIMENSIONS, Contract, Metric, Ratio, Route
+from contracts.flags import ROUTE_DIMENSIONS, Contract, Metric, RatioMetric, Route
 from contracts.margins import DEFAULT_MARGIN, Margin
-from contracts.times import LATEST
+from contracts.times import MAX_TIME
 
 Severity = Literal["error", "warning"]
-Breach = tuple[str, FieldPath, str]  # the rule, the field, and what is wrong with it
+RuleViolation = tuple[str, FieldPath, str]  # the rule, the field, and what is wrong with it
 
 RULES: Final[Mapping[str, Severity]] = {
     "invalid": "error",
@@ -116,7 +116,7 @@ def secret_lines(text: str) -> list[int]:
     return [number for number, line in enumerate(text.splitlines(), 1) if _SECRET.search(line)]
 
 
-def breaches(contract: Contract, today: date) -> Iterator[Breach]:
+def find_violations(contract: Contract, today: date) -> Iterator[RuleViolation]:
     """Yield the rules that a flag file violates, as of the end of the day `today`."""
     yield from _check_required_fields(contract)
     yield from _check_routes(contract)
@@ -131,7 +131,7 @@ def breaches(contract: Contract, today: date) -> Iterator[Breach]:
         yield from _check_decision_date(contract, contract.experiment, today)
 
 
-def _check_required_fields(contract: Contract) -> Iterator[Breach]:
+def _check_required_fields(contract: Contract) -> Iterator[RuleViolation]:
     """Yield the fields that a flag file needs and lacks."""
     if contract.experiment is None:
         yield "experiment", ("experiment",), "is missing, so facts only count exposures; add what you measure"
@@ -144,11 +144,11 @@ def _check_required_fields(contract: Contract) -> Iterator[Breach]:
             value = getattr(value, to_snake(field), None)
         if fields == ["owner"]:
             value = contract.owner  # the flag's owner is enough
-        if not value or (fields[-1] in SENTENCES and value.strip().lower() in _PLACEHOLDERS):
+        if not value or (fields[-1] in FREE_TEXT_FIELDS and value.strip().lower() in _PLACEHOLDERS):
             yield rule, (block, *fields), f"is missing; {remedy}"
 
 
-def _check_routes(contract: Contract) -> Iterator[Breach]:
+def _check_routes(contract: Contract) -> Iterator[RuleViolation]:
     if contract.flag.type in {"boolean", "number"} and not any(map(_is_named, contract.variations.values())):
         problem = (
             "have no routes, so nobody sees whether the right one ran; write them as {modelRoute: support_model_a}"
@@ -157,7 +157,7 @@ def _check_routes(contract: Contract) -> Iterator[Breach]:
         return
     for name, route in contract.variations.items():
         path = ("flag", "variations", name)
-        missing = [wire for field, wire in DIMENSIONS.items() if getattr(route, field) is None]
+        missing = [wire for field, wire in ROUTE_DIMENSIONS.items() if getattr(route, field) is None]
         if "modelRoute" in missing:
             yield "route", path, "has no modelRoute; add it"
         elif missing:
@@ -167,7 +167,7 @@ def _check_routes(contract: Contract) -> Iterator[Breach]:
                 yield "prompt", path, "holds a sentence; keep prompts in the service, and name their version here"
 
 
-def _check_comparison(contract: Contract) -> Iterator[Breach]:
+def _check_comparison(contract: Contract) -> Iterator[RuleViolation]:
     rollback = contract.flag.rollback
     target = rollback.default_variation if rollback else None
     route = contract.variations.get(target or "", Route())
@@ -184,7 +184,7 @@ def _check_comparison(contract: Contract) -> Iterator[Breach]:
     control = contract.variations[contract.control]
     for name in _tested_variations(contract):
         route = contract.variations[name]
-        changed = [DIMENSIONS.get(part, part) for part in route.differences(control)]
+        changed = [ROUTE_DIMENSIONS.get(part, part) for part in route.differences(control)]
         if not changed and _is_named(route):
             problem = f"runs the same route as {contract.control}; change one of them, or name what differs in settings"
             yield "one-change", ("flag", "variations", name), problem
@@ -207,7 +207,7 @@ def _is_named(route: Route) -> bool:
     return route != Route()
 
 
-def _check_window(contract: Contract) -> Iterator[Breach]:
+def _check_window(contract: Contract) -> Iterator[RuleViolation]:
     unit = contract.unit or ""
     window = contract.window_us
     problem = ""
@@ -221,7 +221,7 @@ def _check_window(contract: Contract) -> Iterator[Breach]:
         yield "unit-window", ("flag", "assignment", "unit"), f"a {unit} {problem}"
 
 
-def _check_latency_and_cost(contract: Contract) -> Iterator[Breach]:
+def _check_latency_and_cost(contract: Contract) -> Iterator[RuleViolation]:
     parts = {part for metric in contract.all_metrics for part in metric.parts}
     names = [part.name for part in parts] + [part.field for part in parts if part.field]
     for pattern, quantity, adjective in ((_LATENCY, "latency", "slower"), (_COST, "cost", "more expensive")):
@@ -230,7 +230,7 @@ def _check_latency_and_cost(contract: Contract) -> Iterator[Breach]:
             yield "latency-and-cost", ("experiment", "metrics"), problem
 
 
-def _check_test_design(experiment: Experiment) -> Iterator[Breach]:
+def _check_test_design(experiment: Experiment) -> Iterator[RuleViolation]:
     block = "experiment"
     if experiment.primary_metric in experiment.guardrail_metrics:
         yield "primary-metric", (block, "primaryMetric"), "is also in guardrailMetrics; remove it there"
@@ -246,7 +246,7 @@ def _check_test_design(experiment: Experiment) -> Iterator[Breach]:
         yield "segments", (block, "attributes"), "is empty, so segments cannot be compared; add some"
 
 
-def _check_rollback_rules(experiment: Experiment) -> Iterator[Breach]:
+def _check_rollback_rules(experiment: Experiment) -> Iterator[RuleViolation]:
     kinds = {type(rule) for rule in experiment.rollback_when.values()}
     for rule, kind, subject in (
         ("rollback-plan", TelemetryRule, "missing telemetry, such as {for: 10m}; add one"),
@@ -257,7 +257,7 @@ def _check_rollback_rules(experiment: Experiment) -> Iterator[Breach]:
             yield rule, ("experiment", "rollbackWhen"), f"has no rule for {subject}"
 
 
-def _check_primary_metric_rule(contract: Contract) -> Iterator[Breach]:
+def _check_primary_metric_rule(contract: Contract) -> Iterator[RuleViolation]:
     """Check that a rollback rule compares the primary metric with control."""
     rules = contract.rollback_rules.values()
     compared = {rule.metric for rule in rules if isinstance(rule, ComparisonRule)}
@@ -268,7 +268,7 @@ def _check_primary_metric_rule(contract: Contract) -> Iterator[Breach]:
             yield "rollback-plan", ("experiment", "rollbackWhen"), problem
 
 
-def _check_rule_limits(contract: Contract, experiment: Experiment) -> Iterator[Breach]:
+def _check_rule_limits(contract: Contract, experiment: Experiment) -> Iterator[RuleViolation]:
     """Yield the rollback rules that would fire on healthy traffic, or that can never fire."""
     metrics = {None, *(metric.name for metric in contract.all_metrics)}
     for name, rule in experiment.rollback_when.items():
@@ -322,8 +322,8 @@ def _check_worse_by(contract: Contract, name: str, margin: Margin, example: str)
         yield f"never fires: {name} cannot fall by more than 100%; set a lower worseBy, such as 10%"
 
 
-def _is_share(metric: Metric | Ratio) -> bool:
-    return isinstance(metric, Metric) and (metric.kind == "proportion" or traits(metric.aggregate).is_boolean)
+def _is_share(metric: Metric | RatioMetric) -> bool:
+    return isinstance(metric, Metric) and (metric.kind == "proportion" or aggregate_traits(metric.aggregate).is_boolean)
 
 
 def _check_share(allowed: float, direction: str = "lower") -> Iterator[str]:
@@ -337,14 +337,14 @@ def _check_share(allowed: float, direction: str = "lower") -> Iterator[str]:
         yield f"never fires: no more than all units can be affected; set a {direction} bound"
 
 
-def _is_never_negative(metric: Metric | Ratio) -> bool:
-    if isinstance(metric, Ratio):
+def _is_never_negative(metric: Metric | RatioMetric) -> bool:
+    if isinstance(metric, RatioMetric):
         return all(_is_share(part) or _is_never_negative(part) for part in metric.parts)
     names = f"{metric.name} {metric.field}"
     return metric.aggregate == "count" or bool(_LATENCY.search(names) or _COST.search(names))
 
 
-def _check_decision_date(contract: Contract, experiment: Experiment, today: date) -> Iterator[Breach]:
+def _check_decision_date(contract: Contract, experiment: Experiment, today: date) -> Iterator[RuleViolation]:
     path = ("experiment", "decisionDate")
     decision = experiment.decision_date
     if decision is None:
@@ -358,4 +358,4 @@ def _check_decision_date(contract: Contract, experiment: Experiment, today: date
 
 
 def _to_date(microseconds: int) -> date:
-    return datetime.fromtimestamp(min(microseconds, LATEST) // 1_000_000, UTC).date()
+    return datetime.fromtimestamp(min(microseconds, MAX_TIME) // 1_000_000, UTC).date()

@@ -66,7 +66,7 @@ EVENT: Final = pa.schema(
 )
 
 
-def utf8(schema: pa.Schema) -> pa.Schema:
+def plain_schema(schema: pa.Schema) -> pa.Schema:
     """Return the schema with strings in place of dictionary codes, as in the lake's tables."""
     return pa.schema([field.with_type(plain_type(field.type)) for field in schema], metadata=schema.metadata)
 

@@ -12,7 +12,7 @@ _DEFAULT_TUNED_TO: Final = 5_000  # units, where the flag file has no minimumUni
 
 
 @dataclass(frozen=True, slots=True)
-class Arm:
+class ArmStats:
     """The statistics of one metric in one variation."""
 
     count: int
@@ -23,13 +23,15 @@ class Arm:
     """The variance of one unit; `variance / count` is the square of the standard error."""
 
 
-def half_width(control: Arm, treatment: Arm, tuned_to: int, alpha: float, rare: float = 0.0) -> float:
+def half_width(control: ArmStats, treatment: ArmStats, tuned_to: int, alpha: float, rare: float = 0.0) -> float:
     """Return the half-width of the confidence sequence of a difference; `squared_error_margins` explains `rare`."""
-    errors = boundary(control.count + treatment.count, tuned_to, alpha)
-    return math.sqrt(sum(uncertainty(control, treatment, errors, rare)))
+    errors = sequential_boundary(control.count + treatment.count, tuned_to, alpha)
+    return math.sqrt(sum(squared_error_margins(control, treatment, errors, rare)))
 
 
-def uncertainty(control: Arm, treatment: Arm, errors: float, rare: float = 0.0) -> tuple[float, float]:
+def squared_error_margins(
+    control: ArmStats, treatment: ArmStats, errors: float, rare: float = 0.0
+) -> tuple[float, float]:
     """Return each arm's squared margin of error, at `errors` standard errors. Each arm needs at least two units.
 
     The larger of the unpooled (Welch) and the pooled standard error is used. With 5% of the units in one arm, the
@@ -69,7 +71,7 @@ def tuned_to(contract: "Contract") -> int:
     return 2 * experiment.minimum_units if experiment and experiment.minimum_units else _DEFAULT_TUNED_TO
 
 
-def boundary(count: int, tuned_to: int, alpha: float) -> float:
+def sequential_boundary(count: int, tuned_to: int, alpha: float) -> float:
     """Return half the width of a confidence sequence after `count` units, in standard errors.
 
     It is narrowest, compared with an ordinary interval, at `tuned_to` units. Asymptotic confidence sequences:

@@ -13,7 +13,7 @@ from pydantic import AfterValidator, WithJsonSchema
 
 from contracts.wire_forms import as_number
 
-OF_GUARDRAILS: Final = ("severity", "confirmed")
+GUARDRAIL_CONDITION_FIELDS: Final = ("severity", "confirmed")
 """Fields of the contract that a condition on guardrail events may name, besides `value`. They are columns."""
 
 BOOLEAN_WORDS: Final = {
@@ -117,5 +117,5 @@ def _validate(wanted: object) -> object:
     return wanted
 
 
-Wanted = Annotated[Any, AfterValidator(_validate), WithJsonSchema({"anyOf": [_VALUES, _NEGATION]})]
+WhereValue = Annotated[Any, AfterValidator(_validate), WithJsonSchema({"anyOf": [_VALUES, _NEGATION]})]
 """A field's entry in `where`, as files have it."""

@@ -11,9 +11,9 @@ from typing import Any, Final, Literal, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from contracts.record_paths import TYPE
-from contracts.source_files import Conversion, Origin
-from contracts.times import UNSET, epoch_time, parse_time, to_datetime
+from contracts.record_paths import TYPE_FIELD
+from contracts.source_files import Conversion, FieldOrigin
+from contracts.times import UNSET_TIMES, epoch_time, parse_time, to_datetime
 
 Absence = Literal["no_value", "not_in_map", "wrong_type"]
 
@@ -23,7 +23,7 @@ ABSENCES: Final[Mapping[Absence, str]] = {
     "wrong_type": "has a value of the wrong type",
 }
 
-NAMES: Final = frozenset({"event", "eventId", "unitId", "flagKey", "experimentKey", "variation"})
+IDENTIFIER_FIELDS: Final = frozenset({"event", "eventId", "unitId", "flagKey", "experimentKey", "variation"})
 _SCALAR_TYPES: Final = frozenset({str, int, float, bool})
 
 
@@ -44,27 +44,27 @@ def as_text(value: object) -> str | None:
             return None
 
 
-class Incomplete(Exception):
+class IncompleteRecord(Exception):
     """A record lacks what its event needs."""
 
 
-class Absent(NamedTuple):
+class AbsentValue(NamedTuple):
     """Stands for a value that is left out."""
 
     why: Absence
 
 
-_NOT_IN_MAP: Final = Absent("not_in_map")
-_WRONG_TYPE: Final = Absent("wrong_type")
+_NOT_IN_MAP: Final = AbsentValue("not_in_map")
+_WRONG_TYPE: Final = AbsentValue("wrong_type")
 
 Converter = Callable[[Any], Any]
 """Returns the value for the event, or an `AbsentValue`."""
 
 
-def converter(name: str, origin: Origin) -> Converter:
+def make_converter(name: str, origin: FieldOrigin) -> Converter:
     """Return the function that converts a record's value for the event field `name`."""
     by_field = {"segments": _to_segments, "attributes": _to_attributes, "settings": _to_attributes}
-    convert = _to_identifier if name in NAMES else by_field.get(name, _to_scalar)
+    convert = _to_identifier if name in IDENTIFIER_FIELDS else by_field.get(name, _to_scalar)
     if name == "timestamp":
         zone = origin.zone if isinstance(origin, Conversion) else None
         return partial(_to_time, ZoneInfo(zone) if zone else None)
@@ -72,7 +72,7 @@ def converter(name: str, origin: Origin) -> Converter:
         return convert
 
     if origin.map is not None:
-        table = {key: Absent("no_value") if value is None else convert(value) for key, value in origin.map.items()}
+        table = {key: AbsentValue("no_value") if value is None else convert(value) for key, value in origin.map.items()}
         otherwise = _NOT_IN_MAP if origin.otherwise is None else convert(origin.otherwise)
         return lambda value: table.get(as_text(value) or "", otherwise)
     if origin.times is not None:
@@ -103,7 +103,10 @@ def _to_identifier(value: object) -> object:
 def _to_scalar(value: object) -> Any:  # noqa: ANN401 - whatever a record holds
     if type(value) in _SCALAR_TYPES:
         return value
-    if isinstance(value, Mapping) and value.keys() - {TYPE} == {"scale", "value"}:  # Debezium's VariableScaleDecimal
+    if isinstance(value, Mapping) and value.keys() - {TYPE_FIELD} == {
+        "scale",
+        "value",
+    }:  # Debezium's VariableScaleDecimal
         value = _read_decimal(value["value"], value["scale"])
     return float(value) if isinstance(value, Decimal) else _to_identifier(value)
 
@@ -116,7 +119,7 @@ def _to_segments(value: object) -> object:
 def _to_attributes(value: object) -> object:
     if not isinstance(value, Mapping):
         return _WRONG_TYPE
-    return {str(name): text for name, part in value.items() if name != TYPE and (text := as_text(part))}
+    return {str(name): text for name, part in value.items() if name != TYPE_FIELD and (text := as_text(part))}
 
 
 def _multiply(factor: float, convert: Converter, value: object) -> object:
@@ -127,11 +130,11 @@ def _multiply(factor: float, convert: Converter, value: object) -> object:
     return convert(float(f"{product:.15g}")) if math.isfinite(product) else _WRONG_TYPE  # 7 * 0.01 is 0.07
 
 
-def _to_time(zone: tzinfo | None, value: object) -> datetime | Absent:
+def _to_time(zone: tzinfo | None, value: object) -> datetime | AbsentValue:
     """Read a time. An unreadable time fails the event, because the record's time could be far from the true time."""
     if isinstance(value, str):
-        if value in UNSET:
-            return Absent("no_value")
+        if value in UNSET_TIMES:
+            return AbsentValue("no_value")
         value = _parse_time_text(value)
     elif isinstance(value, date) and not isinstance(value, datetime):
         value = datetime.combine(value, time())
@@ -141,13 +144,13 @@ def _to_time(zone: tzinfo | None, value: object) -> datetime | Absent:
             return value if value.tzinfo is UTC else value.astimezone(UTC)
         if zone is not None:
             return value.replace(tzinfo=zone).astimezone(UTC)
-        raise Incomplete("timestamp has no time zone; name it, as in timestamp: {from: PATH, zone: UTC}")
+        raise IncompleteRecord("timestamp has no time zone; name it, as in timestamp: {from: PATH, zone: UTC}")
     if isinstance(value, int | float | Decimal):
         if value == 0:
-            return Absent("no_value")
+            return AbsentValue("no_value")
         if (microseconds := epoch_time(float(value))) is not None:
             return to_datetime(microseconds).replace(tzinfo=zone or UTC).astimezone(UTC)
-    raise Incomplete("timestamp is neither an ISO 8601 time nor a Unix time between 2000 and 2100")
+    raise IncompleteRecord("timestamp is neither an ISO 8601 time nor a Unix time between 2000 and 2100")
 
 
 def _parse_time_text(text: str) -> datetime | float | None:

@@ -77,7 +77,7 @@ _MAX_PROBLEMS: Final = 20  # in the details of a refusal, which must fit into a 
 _MAX_TEXT_LENGTH: Final = 256  # characters of a field's name or of a message in the details
 
 
-class Problem(TypedDict):
+class ValidationProblem(TypedDict):
     """What is wrong with a field, as pydantic reports it, without the field's value."""
 
     type: str
@@ -86,7 +86,7 @@ class Problem(TypedDict):
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class RecordRefusal:
     """A record that is not a valid event, and the reason. It becomes a dead letter."""
 
     reason: Reason
@@ -96,31 +96,31 @@ class Refusal:
     record: Record
 
 
-def problem(kind: str, path: Sequence[str | int], message: str) -> Problem:
+def problem(kind: str, path: Sequence[str | int], message: str) -> ValidationProblem:
     """Return a problem with the field at a path; long names and messages are cut."""
     short = [step[:_MAX_TEXT_LENGTH] if isinstance(step, str) else step for step in path]
     return {"type": kind, "loc": short, "msg": message[:_MAX_TEXT_LENGTH]}
 
 
-def problems_of(invalid: ValidationError) -> list[Problem]:
+def problems_of(invalid: ValidationError) -> list[ValidationProblem]:
     """Return the problems that pydantic found, at most twenty."""
     errors = invalid.errors(include_url=False, include_context=False, include_input=False)
     return [problem(error["type"], error["loc"], error["msg"]) for error in errors[:_MAX_PROBLEMS]]
 
 
-def refuse(record: Record, reason: Reason, stage: Stage, problems: Sequence[Problem]) -> Refusal:
+def refuse(record: Record, reason: Reason, stage: Stage, problems: Sequence[ValidationProblem]) -> RecordRefusal:
     """Refuse a record for one or more problems. The first problem becomes the message."""
     first = problems[0]
     more = len(problems) - 1
     line = ": ".join(filter(None, (".".join(map(str, first["loc"])), first["msg"])))
     line = " ".join(line.split()) + (f" (and {more} more)" if more else "")
-    return Refusal(reason, stage, line, msgspec.json.encode(problems).decode(), record)
+    return RecordRefusal(reason, stage, line, msgspec.json.encode(problems).decode(), record)
 
 
-def read_problems(details: str) -> list[Problem]:
+def read_problems(details: str) -> list[ValidationProblem]:
     """Return the problems in the details of a refusal; none if they are not as the worker writes them."""
     try:
-        return msgspec.json.decode(details, type=list[Problem])
+        return msgspec.json.decode(details, type=list[ValidationProblem])
     except (msgspec.DecodeError, RecursionError):
         return []
 
@@ -131,7 +131,7 @@ def wrong_field(details: str) -> str | None:
     return str(problems[0]["loc"][0]) if problems and problems[0]["loc"] else None
 
 
-def without_ours(headers: Iterable[Header]) -> list[Header]:
+def strip_dlq_headers(headers: Iterable[Header]) -> list[Header]:
     """Return the headers that the record had before it became a dead letter, in order."""
     return [header for header in headers if not header[0].startswith(_DLQ_HEADER_PREFIXES)]
 
@@ -194,7 +194,7 @@ class DeadLetter:
             replay_count=replay_count(headers),
             key=key,
             value=value,
-            original_headers=tuple(without_ours(headers)),
+            original_headers=tuple(strip_dlq_headers(headers)),
         )
 
     @property
@@ -214,11 +214,11 @@ class DeadLetter:
         if self.cut is not None:
             size, digest = self.cut
             dlq_headers |= {"evidence.dlq.truncated": "true", "evidence.dlq.size": size, "evidence.dlq.sha256": digest}
-        return without_ours(self.original_headers) + [
+        return strip_dlq_headers(self.original_headers) + [
             (name, str(value).encode(errors="replace")) for name, value in dlq_headers.items() if value is not None
         ]
 
-    def truncated(self, limit: int) -> "DeadLetter":
+    def truncate(self, limit: int) -> "DeadLetter":
         """Return the dead letter with at most `limit` bytes of the value, and the size and SHA-256 of the whole value.
 
         A longer key is cut, too, and the record's own headers are left out if they are longer in total.

@@ -1,7 +1,7 @@
 """The errors that this software reports. Each message is one line that says what is wrong and how to fix it."""
 
-from contracts.limits import MESSAGE_LENGTH
-from contracts.text import shortened
+from contracts.limits import MAX_MESSAGE_LENGTH
+from contracts.text import shorten
 
 
 class EvidenceError(Exception):
@@ -15,8 +15,8 @@ class ContractError(EvidenceError):
     """
 
     def __init__(self, file: str, line: int, field: str, problem: str) -> None:
-        field = shortened(field, MESSAGE_LENGTH)
-        problem = shortened(problem, MESSAGE_LENGTH)
+        field = shorten(field, MAX_MESSAGE_LENGTH)
+        problem = shorten(problem, MAX_MESSAGE_LENGTH)
         self.file = file
         self.line = line
         self.field = field
@@ -117,7 +117,7 @@ class TopicsUnfit(KafkaError):
     """Topics are missing, have unequal partition counts, were recreated, or have a batch that cannot be unpacked."""
 
 
-def lack_of_space(error: BaseException) -> StorageUnavailable | None:
+def as_disk_full_error(error: BaseException) -> StorageUnavailable | None:
     """Return the error to report if a library's error means a full disk. The lake's storage reports its own errors."""
     signs = ("No space left on device", "Disk quota exceeded", "max_temp_directory_size", "No usable temporary")
     if any(sign in str(error) for sign in signs):

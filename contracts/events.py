@@ -30,15 +30,15 @@ from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
 from contracts.columns import Kind
-from contracts.limits import NAME_LENGTH, UNIT_ID_LENGTH
-from contracts.times import EARLIEST, format_time, parse_time
+from contracts.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
+from contracts.times import MIN_TIME, format_time, parse_time
 
 HEARTBEAT_EVENT: Final = "ai_heartbeat"
 HEARTBEAT_UNIT_PREFIX: Final = "flag:"
 """An outcome with this name says that a service answers without a flag's assignment. Its unit names the flag."""
 
-Name = Annotated[str, StringConstraints(min_length=1, max_length=NAME_LENGTH)]
-UnitId = Annotated[str, StringConstraints(min_length=1, max_length=UNIT_ID_LENGTH)]
+Name = Annotated[str, StringConstraints(min_length=1, max_length=MAX_NAME_LENGTH)]
+UnitId = Annotated[str, StringConstraints(min_length=1, max_length=MAX_UNIT_ID_LENGTH)]
 
 
 _MAX_FLOAT: Final = sys.float_info.max
@@ -58,7 +58,7 @@ def _validate_event_time(value: object) -> int:
         raise PydanticCustomError(
             "time_parsing", "Input should be an RFC 3339 time with a zone, such as 2026-06-07T10:15:30Z"
         ) from None
-    if time < EARLIEST:
+    if time < MIN_TIME:
         raise PydanticCustomError("time_too_early", "Input should be a time in or after the year 2000")
     return time
 

@@ -61,9 +61,9 @@ def duration(microseconds: float, *, short: bool = False) -> str:
     return f"{count:,g} {unit}"
 
 
-def digits(value: float, most: int = 12) -> str:
+def digits(value: float, max_digits: int = 12) -> str:
     """Format a number with at most `max_digits` significant digits, and never with an exponent."""
-    return f"{Decimal(f'{value or 0:.{most}g}'):,f}".replace("-", "−")
+    return f"{Decimal(f'{value or 0:.{max_digits}g}'):,f}".replace("-", "−")
 
 
 def _format_number(value: float) -> str:

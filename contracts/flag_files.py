@@ -13,8 +13,8 @@ from typing import Annotated, Final, Literal
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Discriminator, Field, Tag, WithJsonSchema
 from pydantic.alias_generators import to_camel
 
-from contracts.aggregates import AGGREGATES, Aggregate, traits
-from contracts.conditions import Wanted
+from contracts.aggregates import AGGREGATES, Aggregate, aggregate_traits
+from contracts.conditions import WhereValue
 from contracts.durations import DAY, Duration
 from contracts.events import EventTime, Name
 from contracts.margins import MarginField
@@ -199,7 +199,7 @@ class MetricDefinition(_Block):
     field: Name | None = Field(
         None, description="Field of the outcome. `aggregate: count` and `aggregate: happened` work without one."
     )
-    where: dict[Name, Wanted] = Field(
+    where: dict[Name, WhereValue] = Field(
         default_factory=dict,
         description="Only events or rows count that have this value in a field or column, or one of a list, such as "
         "`{status: [escalated, reopened]}`.",
@@ -214,7 +214,7 @@ class MetricDefinition(_Block):
         description=f"Which value counts when a unit has several events: {_quote(AGGREGATES)}. `happened` is yes "
         "for units with an event. `each` compares calls rather than units, such as p95 latency per call. "
         "A `proportion` takes `each`, "
-        f"{_quote(name for name in AGGREGATES if traits(name).is_answer)}."
+        f"{_quote(name for name in AGGREGATES if aggregate_traits(name).allows_proportion)}."
     )
     missing: float | None = Field(
         None,
@@ -440,5 +440,5 @@ _FIELDS: Final = [field for block in _Block.__subclasses__() for field in block.
 FIELD_NAMES: Final = frozenset(str(field.alias) for field in _FIELDS)
 """Every name that a field can have, in whatever block."""
 
-SENTENCES: Final = frozenset(str(field.alias) for field in _FIELDS if field.annotation == Text | None)
+FREE_TEXT_FIELDS: Final = frozenset(str(field.alias) for field in _FIELDS if field.annotation == Text | None)
 """The fields that hold prose for people, such as descriptions."""

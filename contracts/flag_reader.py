@@ -13,11 +13,11 @@ from typing import Any, Final
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
-from contracts.aggregates import AGGREGATES, traits
+from contracts.aggregates import AGGREGATES, aggregate_traits
 from contracts.errors import ContractError
 from contracts.flag_files import (
     FIELD_NAMES,
-    SENTENCES,
+    FREE_TEXT_FIELDS,
     ComparisonRule,
     Experiment,
     Flag,
@@ -37,10 +37,12 @@ FieldPath = tuple[str | int, ...]
 FieldProblem = tuple[FieldPath, str]  # a field, and what is wrong with it
 
 _ROUNDING_ERROR: Final = 1e-9  # shares such as 0.1, 0.2 and 0.7 add up to a little more than 1
-YES_OR_NO: Final = frozenset(name for name in AGGREGATES if traits(name).is_answer) | {"each"}
+PROPORTION_AGGREGATES: Final = frozenset(name for name in AGGREGATES if aggregate_traits(name).allows_proportion) | {
+    "each"
+}
 """The aggregates that a proportion may have: they give a boolean for boolean readings."""
 
-_FIELDLESS_AGGREGATES: Final = frozenset(name for name in AGGREGATES if not traits(name).reads_values)
+_FIELDLESS_AGGREGATES: Final = frozenset(name for name in AGGREGATES if not aggregate_traits(name).reads_values)
 _EXPECTED_VALUES: Final = {
     "json": "a route, such as {modelRoute: support_model_a}",
     "string": "the name of a model route",
@@ -50,7 +52,7 @@ _EXPECTED_VALUES: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class ReadFlagFile:
+class ParsedFlagFile:
     """The valid part of a flag file, and its errors."""
 
     yaml: YamlFile
@@ -72,7 +74,7 @@ class ReadFlagFile:
         return _overlaps(path, self.invalid)
 
 
-def read_flag_file(text: str, file: str) -> ReadFlagFile:
+def read_flag_file(text: str, file: str) -> ParsedFlagFile:
     """Read a flag file; `file` is its name in messages. Raises ContractError for text that is not YAML."""
     yaml = read_yaml(text, file)
     document, field_errors, invalid_paths = _validate_leniently(yaml.content)
@@ -90,7 +92,7 @@ def read_flag_file(text: str, file: str) -> ReadFlagFile:
         invalid_paths |= {path for path, _ in contradictions + mistyped}
 
     errors = [yaml.error(*problem) for problem in problems]
-    return ReadFlagFile(yaml, document, invalid_paths, errors, [yaml.error(*problem) for problem in mistyped])
+    return ParsedFlagFile(yaml, document, invalid_paths, errors, [yaml.error(*problem) for problem in mistyped])
 
 
 def _overlaps(path: FieldPath, others: Collection[FieldPath]) -> bool:
@@ -190,7 +192,7 @@ def _find_invisible_characters(content: Any, path: FieldPath = ()) -> Iterator[F
         case list():
             for index, value in enumerate(content):
                 yield from _find_invisible_characters(value, (*path, index))
-        case str() if problem := (hidden_in_text if path and path[-1] in SENTENCES else hidden_in_name)(content):
+        case str() if problem := (hidden_in_text if path and path[-1] in FREE_TEXT_FIELDS else hidden_in_name)(content):
             yield path, problem
 
 
@@ -313,8 +315,8 @@ def _check_columns(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldP
 
 def _check_kind(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
     """Yield the fields that contradict the kind of a metric."""
-    if metric.kind == "proportion" and metric.aggregate not in YES_OR_NO:
-        yield (*path, "aggregate"), f"must be one of {', '.join(sorted(YES_OR_NO))} for a proportion"
+    if metric.kind == "proportion" and metric.aggregate not in PROPORTION_AGGREGATES:
+        yield (*path, "aggregate"), f"must be one of {', '.join(sorted(PROPORTION_AGGREGATES))} for a proportion"
     if metric.kind != "proportion" and metric.aggregate == "happened":
         yield (*path, "kind"), "must be proportion for aggregate: happened"
     if metric.missing is not None and metric.aggregate in _FIELDLESS_AGGREGATES and metric.missing != 0:

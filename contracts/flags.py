@@ -13,7 +13,7 @@ from typing import ClassVar, Final, Literal
 
 from pydantic_core import from_json
 
-from contracts.aggregates import Aggregate, traits
+from contracts.aggregates import Aggregate, aggregate_traits
 from contracts.conditions import Condition
 from contracts.durations import DAY
 from contracts.errors import ContractError
@@ -33,9 +33,9 @@ from contracts.flag_files import (
 )
 from contracts.flag_reader import read_flag_file
 from contracts.margins import Margin
-from contracts.models import pattern_of
+from contracts.models import model_name_pattern
 from contracts.route_settings import read_settings, step_models
-from contracts.times import LATEST
+from contracts.times import MAX_TIME
 from contracts.wire_forms import as_text
 from contracts.yaml_lines import read_yaml
 
@@ -52,14 +52,14 @@ _MEASURES: Final = {
     "hours": "h",
     **{currency.lower(): currency for currency in ("USD", "EUR", "GBP")},
 }
-DIMENSIONS: Final[Mapping[str, str]] = {
+ROUTE_DIMENSIONS: Final[Mapping[str, str]] = {
     "model_route": "modelRoute",
     "prompt_version": "promptVersion",
     "retrieval_profile": "retrievalProfile",
 }
 """The dimensions of a route, by their names here and on the wire."""
 
-REPORTED: Final = (*DIMENSIONS, "settings")
+ROUTE_COLUMNS: Final = (*ROUTE_DIMENSIONS, "settings")
 """The columns in which an exposure says what ran."""
 
 UNUSED_STATES: Final[frozenset[State | None]] = frozenset({None, "offline", "cleanup"})
@@ -92,7 +92,7 @@ class Route:
     @property
     def parts(self) -> dict[str, str]:
         """Every value that the route specifies: `ROUTE_DIMENSIONS`, and settings such as `settings.tools`."""
-        dimensions = {name: getattr(self, name) for name in DIMENSIONS if getattr(self, name) is not None}
+        dimensions = {name: getattr(self, name) for name in ROUTE_DIMENSIONS if getattr(self, name) is not None}
         return dimensions | {f"settings.{name}": value for name, value in self.settings.items()}
 
     def differences(self, other: "Route") -> list[str]:
@@ -113,7 +113,7 @@ class Route:
     def with_values_of(self, other: "Route") -> "Route":
         """Return this route with the other's value for each of their `conflicts`."""
         conflicts = self.conflicts(other)
-        dimensions = {name: getattr(other, name) for name in DIMENSIONS if name in conflicts}
+        dimensions = {name: getattr(other, name) for name in ROUTE_DIMENSIONS if name in conflicts}
         settings = {name: other.settings.get(name, value) for name, value in self.settings.items()}
         models = other.models if "model_route" in conflicts else self.models
         return replace(self, **dimensions, models=models, settings=settings)
@@ -122,7 +122,7 @@ class Route:
     def model_pattern(self) -> str | None:
         """A regular expression for all accepted model names, for Python and DuckDB; None accepts any."""
         names = filter(None, (self.model_route, *self.models))
-        return "|".join(map(pattern_of, names)) or None
+        return "|".join(map(model_name_pattern, names)) or None
 
     def accepts_model(self, model: str) -> bool:
         """Return whether an answer from this model is as planned."""
@@ -186,7 +186,7 @@ class Metric:
     """The unit of measurement, such as `ms`; None if it is unknown."""
 
     @property
-    def least_age(self) -> int:
+    def min_event_age(self) -> int:
         """How long after the window's start an event counts at the earliest, in µs."""
         return self.after_us or -ALLOWED_EARLINESS
 
@@ -197,7 +197,7 @@ class Metric:
 
 
 @dataclass(frozen=True, slots=True)
-class Ratio:
+class RatioMetric:
     """One metric divided by another, over all units of a variation."""
 
     name: str
@@ -249,7 +249,9 @@ class Contract:
     variations: Mapping[str, Route] = field(compare=False)
     states: tuple[tuple[State, int], ...] = field(compare=False)  # (state, from in µs), ascending
     fact_metrics: tuple[Metric, ...] = field(compare=False)  # the metrics of outcomes that facts store
-    all_metrics: tuple[Metric | Ratio, ...] = field(compare=False)  # all metrics, for readouts; in the file's order
+    all_metrics: tuple[Metric | RatioMetric, ...] = field(
+        compare=False
+    )  # all metrics, for readouts; in the file's order
     flag: Flag = field(compare=False, repr=False)  # the two blocks of the file, with all their fields
     experiment: Experiment | None = field(compare=False, repr=False)
 
@@ -291,7 +293,7 @@ class Contract:
         parts = (part for metric in self.all_metrics for part in metric.parts if part.reads == "outcome")
         return frozenset(condition.field for part in parts for condition in part.where if condition.quoted_numbers)
 
-    def metric(self, name: str) -> Metric | Ratio:
+    def metric(self, name: str) -> Metric | RatioMetric:
         """Return the metric with this name. Every metric that a rule names is sure to exist."""
         return next(metric for metric in self.all_metrics if metric.name == name)
 
@@ -310,7 +312,7 @@ class Contract:
     def live_since(self) -> int:
         """When the first state begins in which users may get a candidate, in µs; 0 for a flag without states."""
         live = (since for state, since in self.states if state != "offline")
-        return next(live, LATEST) if self.states else 0
+        return next(live, MAX_TIME) if self.states else 0
 
     def state_at(self, at_us: int) -> State | None:
         """Return the state of the experiment at a time; None before the first, and for a flag without states."""
@@ -405,7 +407,7 @@ def contract_of(document: FlagFile, text: str, file: str) -> Contract:
     )
 
 
-def serving(contract: Contract, value: str) -> list[str]:
+def variations_serving(contract: Contract, value: str) -> list[str]:
     """Return the variations that serve a value, given as text. For example, `true` may give the variation `on`."""
     return [name for name, serves in contract.flag.variations.items() if _is_served(value, serves)]
 
@@ -435,7 +437,9 @@ def _is_served(value: str, serves: VariationRoute | str | float) -> bool:
     except ValueError:
         return False
     if isinstance(serves, VariationRoute):
-        route = {wire: getattr(serves, name) for name, wire in DIMENSIONS.items() if getattr(serves, name) is not None}
+        route = {
+            wire: getattr(serves, name) for name, wire in ROUTE_DIMENSIONS.items() if getattr(serves, name) is not None
+        }
         if serves.settings:
             route["settings"] = serves.settings
         return (
@@ -444,7 +448,7 @@ def _is_served(value: str, serves: VariationRoute | str | float) -> bool:
     return isinstance(parsed, bool) == isinstance(serves, bool) and parsed == serves
 
 
-def _build_metrics(experiment: Experiment, flag_key: str) -> tuple[Metric | Ratio, ...]:
+def _build_metrics(experiment: Experiment, flag_key: str) -> tuple[Metric | RatioMetric, ...]:
     roles: dict[str | None, Role] = dict.fromkeys(experiment.guardrail_metrics, "guardrail")
     roles[experiment.primary_metric] = "primary"
     definitions = [(name, definition, roles.get(name, "other")) for name, definition in experiment.metrics.items()]
@@ -454,7 +458,7 @@ def _build_metrics(experiment: Experiment, flag_key: str) -> tuple[Metric | Rati
         if isinstance(definition, MetricDefinition)
     }
     return tuple(
-        Ratio(
+        RatioMetric(
             name,
             metrics[definition.numerator],
             metrics[definition.denominator],
@@ -477,11 +481,13 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key:
     }
     aggregate: Aggregate = "mean" if definition.aggregate == "each" else definition.aggregate
     has_amounts = (
-        definition.kind != "proportion" and traits(aggregate).reads_values and not traits(aggregate).is_boolean
+        definition.kind != "proportion"
+        and aggregate_traits(aggregate).reads_values
+        and not aggregate_traits(aggregate).is_boolean
     )
     measured_in = definition.measured_in or (_unit_from_field_name(fields[reads]) if has_amounts else None)
     conditions = tuple(Condition.of(field, values) for field, values in sorted(definition.where.items()))
-    missing = definition.missing if traits(aggregate).reads_values else 0.0
+    missing = definition.missing if aggregate_traits(aggregate).reads_values else 0.0
 
     return Metric(
         name=name,

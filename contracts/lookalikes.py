@@ -53,7 +53,7 @@ def _check_quote(character: str) -> str | None:
     return f"has the typographic quote {character}; use ' or \", or none" if character in _QUOTES else None
 
 
-def most_alike(name: str, names: Iterable[str]) -> str | None:
+def closest_name(name: str, names: Iterable[str]) -> str | None:
     """Return the name that is most easily confused with `name`: in another case or style, misspelt, or longer."""
     originals = {_normalise(other): other for other in sorted(names) if other != name}
     target = _normalise(name)

@@ -13,12 +13,30 @@ from uuid import UUID
 
 from contracts.columns import Kind
 from contracts.conditions import Condition
-from contracts.conversions import ABSENCES, NAMES, Absence, Absent, Converter, Incomplete, as_text, converter
+from contracts.conversions import (
+    ABSENCES,
+    IDENTIFIER_FIELDS,
+    Absence,
+    AbsentValue,
+    Converter,
+    IncompleteRecord,
+    as_text,
+    make_converter,
+)
 from contracts.durations import HOUR
-from contracts.record_paths import Fields, Finder, expander, finder
-from contracts.source_files import ATTRIBUTE, EVENT_FIELDS, NESTED, REQUIRED, Changes, EventEntry, Origin, paths_of
+from contracts.record_paths import Fields, Finder, make_expander, make_finder
+from contracts.source_files import (
+    ATTRIBUTE_PREFIX,
+    EVENT_FIELDS,
+    MAP_PREFIXES,
+    REQUIRED_FIELDS,
+    Changes,
+    EventEntry,
+    FieldOrigin,
+    paths_of,
+)
 from contracts.times import to_datetime, to_microseconds
-from contracts.versions import DELETED, SEQUENCE, UNREADABLE, VERSION
+from contracts.versions import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.wire_forms import as_number
 
 _MAX_ID_LENGTH: Final = 256
@@ -63,7 +81,7 @@ class LostEvent(NamedTuple):
     """Whether the event was published, and only lacks a value."""
 
 
-class Mapped(NamedTuple):
+class MappedRecord(NamedTuple):
     """The result of mapping a record. It has neither events nor a problem if no entry matches the record."""
 
     events: list[MappedEvent]
@@ -96,7 +114,7 @@ class SourceMapping:
         """The events that an unread record could have produced."""
         return tuple(dict.fromkeys(entry.possible_event for entry in self.entries))
 
-    def apply(self, record: Fields, record_id: str, record_time: int, sequence: int = 0) -> Mapped:
+    def apply(self, record: Fields, record_id: str, record_time: int, sequence: int = 0) -> MappedRecord:
         """Map a record to events. `record_id` and `record_time` (µs) are the defaults for their ID and time.
 
         The changes of a row are ordered by `record_time`, and then by `sequence`.
@@ -119,11 +137,11 @@ class SourceMapping:
                 if "timestamp" not in event.fields:
                     event.fields["timestamp"] = to_datetime(record_time)
                 if entry.has_changes:
-                    event.fields.update({VERSION: record_time, SEQUENCE: sequence})
+                    event.fields.update({VERSION_MARKER: record_time, SEQUENCE_MARKER: sequence})
                 else:
                     event.fields["eventId"] = _make_event_id(event, repeats)
                 events.append(event)
-        return Mapped(events, problem, lost)
+        return MappedRecord(events, problem, lost)
 
     def deletions(self, tombstone: Fields, record_time: int, sequence: int) -> list[MappedEvent]:
         """Return the deletions for a tombstone (a record without a value): the rows whose ID is in its key."""
@@ -133,7 +151,7 @@ class SourceMapping:
                 event, fault = entry.build(tombstone, "", is_match=False)
                 if not fault:
                     event.fields.update(
-                        {"timestamp": to_datetime(record_time), VERSION: record_time, SEQUENCE: sequence}
+                        {"timestamp": to_datetime(record_time), VERSION_MARKER: record_time, SEQUENCE_MARKER: sequence}
                     )
                     events.append(event)
         return events
@@ -146,17 +164,19 @@ class CompiledEntry:
         changes = entry.changes or Changes.model_validate({})
         self.kind = entry.kind
         self.has_changes = entry.changes is not None
-        self.elements = expander(entry.lists)
+        self.elements = make_expander(entry.lists)
         """Returns a record once for each element of the lists that the entry's paths name."""
         self._number = number
         self._absent = absent
-        self._required = REQUIRED[entry.kind] + (("eventId",) if self.has_changes else ())
+        self._required = REQUIRED_FIELDS[entry.kind] + (("eventId",) if self.has_changes else ())
         self._is_wanted = _predicate(entry.where)
         self._is_of_table = _predicate(changes.of)
         self._is_deleted = _predicate(changes.deleted_when) if changes.deleted_when else lambda _: False
-        self._constants = {name: as_text(value) if name in NAMES else value for name, value in entry.set.items()}
+        self._constants = {
+            name: as_text(value) if name in IDENTIFIER_FIELDS else value for name, value in entry.set.items()
+        }
         self._fields = [_compile(number, name, origin) for name, origin in entry.fields.items()]
-        self._nested = [name for name in {**entry.set, **entry.fields} if name.startswith(NESTED[entry.kind])]
+        self._nested = [name for name in {**entry.set, **entry.fields} if name.startswith(MAP_PREFIXES[entry.kind])]
 
         fixed = {name: value for name, value in self._constants.items() if name not in entry.fields}
         self.possible_event = MappedEvent(entry.kind, fixed).as_lost()
@@ -176,7 +196,7 @@ class CompiledEntry:
             identity: Fields = {
                 name: fields[name] for name in ("event", "eventId", "unitId", "timestamp") if name in fields
             }
-            deletion = MappedEvent(self.kind, {"unitId": DELETED, **identity, DELETED: True})
+            deletion = MappedEvent(self.kind, {"unitId": DELETED_MARKER, **identity, DELETED_MARKER: True})
             return deletion, self._explain_missing_field(["eventId"], fields, absences)
 
         for absence in absences:
@@ -203,11 +223,11 @@ class CompiledEntry:
             try:
                 if value is None:
                     absences.append((field, "no_value"))
-                elif type(value := convert(value)) is Absent:
+                elif type(value := convert(value)) is AbsentValue:
                     absences.append((field, value.why))
                 else:
                     fields[field.name] = value
-            except Incomplete as incomplete:
+            except IncompleteRecord as incomplete:
                 fault = str(incomplete)
         return fields, absences, fault
 
@@ -232,14 +252,14 @@ def mark_unreadable(event: MappedEvent) -> str | None:
     names = [name for name in fields if name not in EVENT_FIELDS["outcome"] and type(as_number(fields[name])) is str]
     fault = None
     for mapped, why in event.unreadable:
-        if mapped.name in EVENT_FIELDS["outcome"] or mapped.name.startswith(ATTRIBUTE):
+        if mapped.name in EVENT_FIELDS["outcome"] or mapped.name.startswith(ATTRIBUTE_PREFIX):
             continue
         if why == "wrong_type":
             fault = mapped.describe(why)
         if why == "wrong_type" or mapped.name not in fields:  # a default stands for the values that `map` lacks
             names.append(mapped.name)
     for name in names:
-        fields[UNREADABLE + name] = True
+        fields[UNREADABLE_PREFIX + name] = True
     return fault
 
 
@@ -268,7 +288,7 @@ def _printable_name(name: object) -> str | None:
 
 
 def _predicate(where: Mapping[str, object]) -> Callable[[Fields], bool]:
-    conditions = [(finder([path]), Condition.of(path, wanted)) for path, wanted in where.items()]
+    conditions = [(make_finder([path]), Condition.of(path, wanted)) for path, wanted in where.items()]
 
     def holds(record: Fields) -> bool:
         for find, condition in conditions:
@@ -280,6 +300,6 @@ def _predicate(where: Mapping[str, object]) -> Callable[[Fields], bool]:
     return holds
 
 
-def _compile(number: int, name: str, origin: Origin) -> tuple[Finder, Converter, MappedField]:
+def _compile(number: int, name: str, origin: FieldOrigin) -> tuple[Finder, Converter, MappedField]:
     paths = paths_of(origin)
-    return finder(paths), converter(name, origin), MappedField(number, name, " or ".join(paths))
+    return make_finder(paths), make_converter(name, origin), MappedField(number, name, " or ".join(paths))

@@ -59,7 +59,7 @@ def parse_model(name: str) -> ModelName:
     return ModelName(*match.groups(default=""))
 
 
-def pins(name: str, alias: str) -> bool:
+def is_snapshot_of(name: str, alias: str) -> bool:
     """Return whether a name is a dated version of an alias at the same provider. Only Vertex AI writes `@`."""
     dated = parse_model(name)
     undated = parse_model(alias)
@@ -68,7 +68,7 @@ def pins(name: str, alias: str) -> bool:
 
 
 @lru_cache(maxsize=4096)
-def pattern_of(planned: str) -> str:
+def model_name_pattern(planned: str) -> str:
     """Return a regular expression for all names of a model that a flag file names.
 
     A date in the flag file pins that version. A provider in the flag file rules out other providers, but also matches

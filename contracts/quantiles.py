@@ -14,7 +14,7 @@ _PILOT_SIZE: Final = 5_000  # a pilot sample of this size locates a quantile rou
 _PILOT_TOLERANCE: Final = 0.025  # how far the rank of the pilot's quantile may be off
 
 
-class Distribution:
+class WeightedDistribution:
     """Weighted values. Only the values near the requested quantiles are sorted, which saves 80% of the time."""
 
     def __init__(self, values: "Floats", weights: "Floats | None" = None) -> None:
@@ -54,7 +54,7 @@ class Distribution:
         if len(values) > 3 * _PILOT_SIZE:
             # The pilot is random, because evenly spaced rows could coincide with a periodic pattern.
             pilot = np.random.default_rng(0).integers(len(values), size=_PILOT_SIZE)
-            rough = Distribution(values[pilot], None if weights is None else weights[pilot])
+            rough = WeightedDistribution(values[pilot], None if weights is None else weights[pilot])
             low, high = rough.quantiles(
                 np.array([shares.min() - _PILOT_TOLERANCE, shares.max() + _PILOT_TOLERANCE]).clip(0, 1)
             )

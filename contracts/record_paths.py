@@ -19,10 +19,10 @@ Fields = Mapping[str, Any]
 
 Finder = Callable[[Fields], Any]
 
-TYPE: Final = "$type"
+TYPE_FIELD: Final = "$type"
 """The field of an Avro record or a Protobuf message that has the name of its type."""
 
-IS_UNSET: Final = "$unset"
+UNSET_SUFFIX: Final = "$unset"
 """Appended to the name of a Protobuf field, it asks whether the field only has its default value."""
 
 _MAX_DEPTH: Final = 12  # levels that `list_paths` shows
@@ -36,13 +36,13 @@ _TYPES: Final = (
 )
 
 
-def finder(paths: Sequence[str]) -> Finder:
+def make_finder(paths: Sequence[str]) -> Finder:
     """Return a function that returns the first value at these paths in a record, or None."""
     finders = [*map(_path_finder, paths)]
     if len(finders) == 1:
         return finders[0]
 
-    unset_finders = [_path_finder(path + IS_UNSET) for path in paths]
+    unset_finders = [_path_finder(path + UNSET_SUFFIX) for path in paths]
 
     def find_first(record: Fields) -> Any:  # noqa: ANN401 - whatever a record holds
         default = None
@@ -64,7 +64,7 @@ def lists_in(path: str) -> list[str]:
     return [path[: star.end()] for star in re.finditer(r"\.\*(?=\.|$)", path)]
 
 
-def expander(lists: Sequence[str]) -> Callable[[Fields], list[Fields]]:
+def make_expander(lists: Sequence[str]) -> Callable[[Fields], list[Fields]]:
     """Return a function that repeats a record for each element of nested lists, with the element at the list's path."""
     finders = {path: _path_finder(path.removesuffix(".*")) for path in lists}
 

@@ -7,13 +7,13 @@ from typing import Final, NamedTuple, Self
 Header = tuple[str, bytes | None]
 Headers = Sequence[Header]
 
-LONGEST_VALUE: Final = 16 * 2**20
+MAX_VALUE_BYTES: Final = 16 * 2**20
 """A longer value is truncated when it is read, because a compressed record of a few KB can hold gigabytes."""
 
 _FRAME_SIZES: Final = {0: 1 + 4, 1: 1 + 16}  # bytes of schema-registry framing, by the magic byte
 
 
-class CutValue(bytes):
+class TruncatedValue(bytes):
     """The first bytes of a value that is longer than `MAX_VALUE_BYTES`."""
 
     whole: tuple[int, str]
@@ -51,7 +51,7 @@ class TopicOffsets:
     """By partition: the next offset of a reader that has read all committed records."""
 
 
-def unframed(value: bytes) -> bytes | None:
+def strip_registry_framing(value: bytes) -> bytes | None:
     """Return the payload behind a magic byte and a schema ID; None where the value begins with no magic byte."""
     frame = _FRAME_SIZES.get(value[0]) if value else None
     return None if frame is None else value[frame:]

@@ -15,8 +15,8 @@ from pydantic.json_schema import GenerateJsonSchema
 from contracts.columns import Kind
 from contracts.events import MODELS, UNIT_ALONE
 from contracts.flag_files import FlagFile
-from contracts.flag_reader import YES_OR_NO
-from contracts.flags import DIMENSIONS, Contract, ContractBook
+from contracts.flag_reader import PROPORTION_AGGREGATES
+from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook
 from contracts.source_files import SourceFile
 
 Schema = dict[str, Any]
@@ -96,7 +96,7 @@ def _ways_to_name(contract: Contract) -> list[Schema]:
 
 
 def _name_routes(properties: Schema, book: ContractBook) -> None:
-    for field, wire in DIMENSIONS.items():
+    for field, wire in ROUTE_DIMENSIONS.items():
         routes = {getattr(route, field) for contract in book for route in contract.variations.values()}
         properties[wire] |= {"description": _ROUTE_DESCRIPTION} | _examples(routes)
     units = {contract.assignment_unit for contract in book}
@@ -186,7 +186,7 @@ _METRIC_RULES: Final[tuple[Schema, ...]] = (
     },
     {
         "if": _has("kind", {"const": "proportion"}),
-        "then": {"properties": {"aggregate": {"enum": sorted(YES_OR_NO)}}},
+        "then": {"properties": {"aggregate": {"enum": sorted(PROPORTION_AGGREGATES)}}},
         "else": {"properties": {"aggregate": {"not": {"const": "happened"}}}},
     },
     {

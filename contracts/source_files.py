@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 from pydantic import AfterValidator, BaseModel, ConfigDict, Discriminator, Field, Tag, ValidationError
 
 from contracts.columns import Kind
-from contracts.conditions import Wanted
+from contracts.conditions import WhereValue
 from contracts.errors import ContractError
 from contracts.events import MODELS, Name
 from contracts.flag_reader import FieldProblem, field_problem
@@ -30,18 +30,18 @@ EVENT_FIELDS: Final[Mapping[Kind, frozenset[str]]] = {
 }
 """The fields of each kind, as JSON names them. Further fields of an outcome are its values."""
 
-REQUIRED: Final[Mapping[Kind, tuple[str, ...]]] = {
+REQUIRED_FIELDS: Final[Mapping[Kind, tuple[str, ...]]] = {
     "exposure": ("event", "unitId", "variation", "assignmentUnit"),
     "outcome": ("event", "unitId"),
     "guardrail": ("event", "unitId", "guardrail", "value", "severity"),
 }
 
-ATTRIBUTE: Final = "attributes."
+ATTRIBUTE_PREFIX: Final = "attributes."
 
-NESTED: Final[Mapping[Kind, tuple[str, ...]]] = {
-    "exposure": (ATTRIBUTE, "settings."),
-    "outcome": (ATTRIBUTE,),
-    "guardrail": (ATTRIBUTE,),
+MAP_PREFIXES: Final[Mapping[Kind, tuple[str, ...]]] = {
+    "exposure": (ATTRIBUTE_PREFIX, "settings."),
+    "outcome": (ATTRIBUTE_PREFIX,),
+    "guardrail": (ATTRIBUTE_PREFIX,),
 }
 """The prefixes of field names that set one entry of a map, as in `attributes.plan`."""
 
@@ -99,10 +99,10 @@ class Conversion(_Block):
     )
 
 
-Origin = Annotated[_OnePath | _Paths | Annotated[Conversion, Tag("[block]")], Discriminator(_block_or_shape)]
+FieldOrigin = Annotated[_OnePath | _Paths | Annotated[Conversion, Tag("[block]")], Discriminator(_block_or_shape)]
 
 
-def paths_of(origin: Origin) -> Sequence[str]:
+def paths_of(origin: FieldOrigin) -> Sequence[str]:
     paths = origin.from_ if isinstance(origin, Conversion) else origin
     return [paths] if isinstance(paths, str) else paths
 
@@ -110,21 +110,23 @@ def paths_of(origin: Origin) -> Sequence[str]:
 class Changes(_Block):
     """The records are changes of a table's rows. Only the last version of each `eventId` counts, if it matches."""
 
-    of: dict[RecordPath, Wanted] = Field({}, description="Conditions that select the table, if the topic has several.")
-    deleted_when: dict[RecordPath, Wanted] = Field({}, alias="deletedWhen", description="Conditions of a deletion.")
+    of: dict[RecordPath, WhereValue] = Field(
+        {}, description="Conditions that select the table, if the topic has several."
+    )
+    deleted_when: dict[RecordPath, WhereValue] = Field({}, alias="deletedWhen", description="Conditions of a deletion.")
 
 
 class EventEntry(_Block):
     """Gives one event for each record that matches."""
 
     kind: Kind = Field(description="The kind of event.")
-    where: dict[RecordPath, Wanted] = Field(
+    where: dict[RecordPath, WhereValue] = Field(
         {}, description="By path: the value that it must have, or a list of values. `null` stands for no value."
     )
     set: dict[Name, Constant] = Field(
         {}, description="Constant fields of the event. For a field that `fields` names too, this is its default."
     )
-    fields: dict[Name, Origin] = Field({}, description="By field of the event: its path in the record.")
+    fields: dict[Name, FieldOrigin] = Field({}, description="By field of the event: its path in the record.")
     changes: Changes | None = Field(None, description="For change data capture: the last version of a row counts.")
 
     @property
@@ -233,10 +235,10 @@ def _check_field_names(entry: EventEntry) -> Iterator[FieldProblem]:
     known = EVENT_FIELDS[entry.kind]
     for block, names in (("set", entry.set), ("fields", entry.fields)):
         for name in names:
-            if name in known or name.startswith(NESTED[entry.kind]) or entry.kind == "outcome":
+            if name in known or name.startswith(MAP_PREFIXES[entry.kind]) or entry.kind == "outcome":
                 continue
             alike = get_close_matches(name, known, n=1)
-            fix = f"did you mean {alike[0]}?" if alike else f"write {ATTRIBUTE}{name}, or move it to an outcome"
+            fix = f"did you mean {alike[0]}?" if alike else f"write {ATTRIBUTE_PREFIX}{name}, or move it to an outcome"
             yield (block, name), f"is not a field of {entry.kind}s; {fix}"
 
     for name in ("eventId", "timestamp", "attributes", *({"settings"} & known)):
@@ -261,7 +263,7 @@ def _check_conversions(entry: EventEntry) -> Iterator[FieldProblem]:
 def _check_required_fields(entry: EventEntry) -> Iterator[FieldProblem]:
     defined = entry.set.keys() | entry.fields.keys()
     names_flag = not defined.isdisjoint({"flagKey", "experimentKey"})
-    required = {*REQUIRED[entry.kind]}
+    required = {*REQUIRED_FIELDS[entry.kind]}
     if names_flag:
         required.add("variation")
     elif "variation" in defined | required:

@@ -7,7 +7,7 @@ _UNSAFE_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"}
 """Unicode categories: control, format (among them bidirectional overrides), surrogates, private, unassigned, breaks."""
 
 
-def safe(text: str) -> str:
+def safe_text(text: str) -> str:
     r"""Return the text with every control or invisible character escaped, as `\n`, `\x1b` or `\u202e`.
 
     Nothing in it can then move the cursor, set colours or hide other text.
@@ -22,9 +22,9 @@ def safe(text: str) -> str:
 
 def safe_bytes(data: bytes | None) -> str:
     """Return bytes as safe text: UTF-8 is decoded, invalid bytes are escaped, and None becomes `(none)`."""
-    return "(none)" if data is None else safe(data.decode("utf-8", errors="backslashreplace"))
+    return "(none)" if data is None else safe_text(data.decode("utf-8", errors="backslashreplace"))
 
 
-def shortened(text: str, most: int) -> str:
+def shorten(text: str, max_length: int) -> str:
     """Return at most `max_length` characters of the text. A shortened text ends with an ellipsis."""
-    return text if len(text) <= most else f"{text[: most - 1]}…"
+    return text if len(text) <= max_length else f"{text[: max_length - 1]}…"

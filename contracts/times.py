@@ -15,10 +15,12 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-EARLIEST: Final = 946_684_800_000_000  # 2000-01-01T00:00:00Z: earlier times come from clocks that were never set
-LATEST: Final = 253_402_300_799_999_999  # the last microsecond of the year 9999; Python and SQL cannot print later ones
+MIN_TIME: Final = 946_684_800_000_000  # 2000-01-01T00:00:00Z: earlier times come from clocks that were never set
+MAX_TIME: Final = (
+    253_402_300_799_999_999  # the last microsecond of the year 9999; Python and SQL cannot print later ones
+)
 
-UNSET: Final = frozenset({"", "0001-01-01T00:00:00Z", "0001-01-01T00:00:00"})
+UNSET_TIMES: Final = frozenset({"", "0001-01-01T00:00:00Z", "0001-01-01T00:00:00"})
 """The texts that services write for a time that was never set. Go and .NET write the year 1."""
 
 _YEAR_2100: Final = 4_102_444_800_000_000
@@ -80,9 +82,9 @@ def epoch_time(number: float) -> int | None:
     The unit is inferred from the magnitude, for times from 2000 to 2100. Other numbers give None.
     """
     for factor in (1_000_000, 1_000, 1):
-        if EARLIEST <= number * factor < _YEAR_2100:
+        if MIN_TIME <= number * factor < _YEAR_2100:
             return round(number * factor)
-    if EARLIEST * 1_000 <= number < _YEAR_2100 * 1_000:
+    if MIN_TIME * 1_000 <= number < _YEAR_2100 * 1_000:
         return round(number * 0.001)
     return None
 
@@ -93,12 +95,12 @@ def record_time(milliseconds: int) -> int:
     Producers may send any 64-bit number, such as -1 for none or microseconds in place of milliseconds. Times before
     1970 and after 9999 are clamped, so that every library can store and print them.
     """
-    return max(0, min(milliseconds, LATEST // 1000)) * 1000
+    return max(0, min(milliseconds, MAX_TIME // 1000)) * 1000
 
 
 def to_datetime(microseconds: int) -> datetime:
     """Return the time as a datetime in UTC, clamped to the years 1970 to 9999."""
-    return _EPOCH + timedelta(microseconds=max(0, min(microseconds, LATEST)))
+    return _EPOCH + timedelta(microseconds=max(0, min(microseconds, MAX_TIME)))
 
 
 def to_microseconds(time: datetime) -> int:
@@ -108,7 +110,7 @@ def to_microseconds(time: datetime) -> int:
 
 def format_time(microseconds: int, timespec: Literal["milliseconds", "microseconds"] = "milliseconds") -> str:
     """Return the time as RFC 3339 in UTC, truncated, and clamped to the years 1970 to 9999."""
-    seconds, fraction = divmod(max(0, min(microseconds, LATEST)), 1_000_000)
+    seconds, fraction = divmod(max(0, min(microseconds, MAX_TIME)), 1_000_000)
     if timespec == "milliseconds":
         return f"{_format_seconds(seconds)}.{fraction // 1_000:03}Z"
     return f"{_format_seconds(seconds)}.{fraction:06}Z"

@@ -6,23 +6,23 @@ They travel among the outcome's own values, so the join and the lake's format do
 
 from typing import Final
 
-RESERVED: Final = "evidence."
+MARKER_PREFIX: Final = "evidence."
 
-VERSION: Final = "evidence.version"
+VERSION_MARKER: Final = "evidence.version"
 """A time in µs.
 
 Among a unit's outcomes with the same name and ID, the latest version counts. An outcome without a version is the
 oldest.
 """
 
-SEQUENCE: Final = "evidence.sequence"
+SEQUENCE_MARKER: Final = "evidence.sequence"
 """Orders the changes of a row that have the same time.
 
 A row's ID applies across units, because deletions often name no unit.
 """
 
-DELETED: Final = "evidence.deleted"
+DELETED_MARKER: Final = "evidence.deleted"
 """Marks a version that counts as no event. It is also the unit ID of a deletion that names no unit."""
 
-UNREADABLE: Final = "evidence.unreadable."
+UNREADABLE_PREFIX: Final = "evidence.unreadable."
 """Precedes the name of a field whose value was not a number."""

@@ -20,15 +20,15 @@ from pydantic_core import from_json
 
 from contracts.columns import Kind
 from contracts.events import MODELS, Event
-from contracts.limits import NAME_LENGTH
-from contracts.times import UNSET, epoch_time, format_time
+from contracts.limits import MAX_NAME_LENGTH
+from contracts.times import UNSET_TIMES, epoch_time, format_time
 
 Json = Any  # a parsed JSON value
 Standardizer = Callable[[Json], Json]
 """Returns the value as the model reads it, None if it is absent, or the same value if its meaning is not clear."""
 
 _MAX_REASON_LENGTH: Final = 1024  # characters
-_MAX_INT_AS_TEXT: Final = 10**NAME_LENGTH
+_MAX_INT_AS_TEXT: Final = 10**MAX_NAME_LENGTH
 _MAX_FLOAT: Final = sys.float_info.max
 _NUMBER_TYPES: Final = (bool, int, float)
 _MAX_EXACT_INT: Final = 2**53  # doubles skip whole numbers beyond it
@@ -64,28 +64,28 @@ def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
         raw = None
     if not isinstance(raw, dict):
         return MODELS[kind].model_validate_json(text), ()  # which raises the error that says why
-    fields, odd = standardized(kind, raw)
+    fields, odd = standardize(kind, raw)
     return MODELS[kind].model_validate(fields), odd
 
 
-def standardized(kind: Kind, given: Mapping[str, Json]) -> tuple[dict[str, Json], tuple[OddField, ...]]:
+def standardize(kind: Kind, raw: Mapping[str, Json]) -> tuple[dict[str, Json], tuple[OddField, ...]]:
     """Convert the fields of a JSON object to the form that the event's model reads; also return the odd fields.
 
     A valid event is unchanged. An unreadable value that must not be ignored is also unchanged, so the model refuses it.
     """
     readers = FIELD_READERS[kind]
     odd: list[OddField] = []
-    fields = {name: readers[name](value, odd) for name, value in given.items() if name in readers}
-    extra_fields = {name: value for name, value in given.items() if name not in readers}
-    if is_other_kind(kind, given):
+    fields = {name: readers[name](value, odd) for name, value in raw.items() if name in readers}
+    extra_fields = {name: value for name, value in raw.items() if name not in readers}
+    if is_other_kind(kind, raw):
         return fields | extra_fields, tuple(odd)
 
     metrics = {}
     for name, value in extra_fields.items():
-        canonical = field_meant(kind, name, value)
+        canonical = canonical_field(kind, name, value)
         if canonical is not None and fields.get(canonical) is None:
             fields[canonical] = readers[canonical](value, odd)
-        elif (number := read_other(kind, name, value, odd)) is not None:
+        elif (number := read_extra_field(kind, name, value, odd)) is not None:
             metrics[name] = number
     if kind == "exposure" and fields.get("fallbackUsed") is None:
         fields["fallbackUsed"] = False
@@ -93,7 +93,7 @@ def standardized(kind: Kind, given: Mapping[str, Json]) -> tuple[dict[str, Json]
     return fields | metrics, tuple(odd)
 
 
-def field_meant(kind: Kind, name: str, value: Json) -> str | None:
+def canonical_field(kind: Kind, name: str, value: Json) -> str | None:
     """Return the contract's field for a name in another spelling, such as `unit_id`.
 
     A number in an outcome is always a metric.
@@ -103,7 +103,7 @@ def field_meant(kind: Kind, name: str, value: Json) -> str | None:
     return _FIELDS_BY_NORMALISED_NAME[kind].get(_normalise_name(name))
 
 
-def read_other(kind: Kind, name: str, value: Json, odd: list[OddField]) -> bool | float | None:
+def read_extra_field(kind: Kind, name: str, value: Json, odd: list[OddField]) -> bool | float | None:
     """Return the value of a field that is not the contract's, if it is a metric; otherwise add it to the odd fields."""
     if kind != "outcome":
         odd.append(_make_odd_field(name, f"no field of {kind}s", as_text(value)))
@@ -111,7 +111,7 @@ def read_other(kind: Kind, name: str, value: Json, odd: list[OddField]) -> bool 
     if value is None or value == "":
         return None
     number = as_number(value)
-    if isinstance(number, _NUMBER_TYPES) and abs(number) <= _MAX_FLOAT and 0 < len(name) <= NAME_LENGTH:
+    if isinstance(number, _NUMBER_TYPES) and abs(number) <= _MAX_FLOAT and 0 < len(name) <= MAX_NAME_LENGTH:
         return number
     odd.append(_make_odd_field(name, "no number or boolean, so no metric", value))
     return None
@@ -132,20 +132,20 @@ def unix_time(value: Json) -> int | None:
     return epoch_time(value) if type(value) in {int, float} else None
 
 
-def resembled(kind: Kind, names: AbstractSet[str]) -> set[str]:
+def fields_of_similar_kinds(kind: Kind, names: AbstractSet[str]) -> set[str]:
     """Return the fields of the other kinds of event that an outcome with these names resembles."""
     others = [other for other, required in _DISTINCTIVE_FIELDS.items() if kind == "outcome" and required <= names]
     return {name for other in others for name in FIELD_READERS[other]}
 
 
-def is_other_kind(kind: Kind, given: Mapping[str, Json]) -> bool:
+def is_other_kind(kind: Kind, raw: Mapping[str, Json]) -> bool:
     """Return whether an outcome is really another kind of event, in the wrong topic: it has no metric of its own."""
     if kind != "outcome":
         return False
 
-    numbers = {name for name, value in given.items() if isinstance(value, _NUMBER_TYPES)}
+    numbers = {name for name, value in raw.items() if isinstance(value, _NUMBER_TYPES)}
     return any(
-        required <= given.keys() and numbers <= FIELD_READERS[other].keys()
+        required <= raw.keys() and numbers <= FIELD_READERS[other].keys()
         for other, required in _DISTINCTIVE_FIELDS.items()
     )
 
@@ -208,7 +208,7 @@ def _as_severity(value: Json) -> Json:
 
 
 def _as_time(value: Json) -> Json:
-    if isinstance(value, str) and value in UNSET:
+    if isinstance(value, str) and value in UNSET_TIMES:
         return None
     time = unix_time(value)
     return value if time is None else format_time(time, "microseconds")
@@ -225,7 +225,7 @@ def _read_text_map(field: str, value: Json, odd: list[OddField]) -> dict[str, st
     texts = {}
     for name, entry in value.items():
         text = entry if isinstance(entry, str) else as_text(entry)
-        if isinstance(text, str) and 0 < len(name) <= NAME_LENGTH:
+        if isinstance(text, str) and 0 < len(name) <= MAX_NAME_LENGTH:
             texts[name] = text
         elif text is not None:
             odd.append(OddField(f"{field}.{name}", "no text"))
@@ -235,7 +235,7 @@ def _read_text_map(field: str, value: Json, odd: list[OddField]) -> dict[str, st
 def _read_segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
     elements = value if isinstance(value, list) else [value]
     texts = [as_text(element) for element in elements if element not in (None, "", {})]
-    names = tuple(text for text in texts if isinstance(text, str) and len(text) <= NAME_LENGTH)
+    names = tuple(text for text in texts if isinstance(text, str) and len(text) <= MAX_NAME_LENGTH)
     if len(names) < len(texts):
         odd.append(OddField("segments", "not only texts of up to 256 characters"))
     return names if names or isinstance(value, list) else None
@@ -280,7 +280,7 @@ _SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
     "segments": _read_segments,
     "cancelled": _read_cancelled,
     "reason": _text_reader(_MAX_REASON_LENGTH, "reason"),
-    "traceId": _text_reader(NAME_LENGTH, "traceId"),
+    "traceId": _text_reader(MAX_NAME_LENGTH, "traceId"),
 }
 FIELD_READERS: Final[Mapping[Kind, Mapping[str, FieldReader]]] = {
     kind: {

@@ -16,7 +16,7 @@ from ruamel.yaml.nodes import MappingNode, ScalarNode
 from ruamel.yaml.reader import ReaderError
 
 from contracts.errors import ContractError
-from contracts.limits import FLAG_FILE_DEPTH, FLAG_FILE_VALUES
+from contracts.limits import MAX_FLAG_FILE_DEPTH, MAX_FLAG_FILE_VALUES
 from contracts.lookalikes import hidden_in_line
 
 _TEXT: Final = "tag:yaml.org,2002:str"
@@ -54,11 +54,11 @@ def read_yaml(text: str, file: str) -> YamlFile:
     reader = YAML()
     reader.Composer = _Composer
     reader.Constructor = _Constructor
-    reader.max_depth = FLAG_FILE_DEPTH
+    reader.max_depth = MAX_FLAG_FILE_DEPTH
     try:
         content = reader.load(text)
     except MaxDepthExceededError as error:
-        problem = f"is nested too deeply; use at most {FLAG_FILE_DEPTH} levels"
+        problem = f"is nested too deeply; use at most {MAX_FLAG_FILE_DEPTH} levels"
         raise ContractError(file, error.problem_mark.line + 1, "file", problem) from None
     except MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
@@ -77,7 +77,9 @@ def read_yaml(text: str, file: str) -> YamlFile:
     if content is None:
         raise ContractError(file, 1, "file", "is empty; write a flag: block")
     if _has_too_many_values(content):
-        raise ContractError(file, 1, "file", f"has more than {FLAG_FILE_VALUES:,} values with its aliases; repeat less")
+        raise ContractError(
+            file, 1, "file", f"has more than {MAX_FLAG_FILE_VALUES:,} values with its aliases; repeat less"
+        )
     return YamlFile(file, content)
 
 
@@ -85,7 +87,7 @@ def _has_too_many_values(content: Any) -> bool:  # noqa: ANN401 - whatever YAML 
     """Return whether the content has too many values once its aliases are expanded, or contains itself."""
     count = 0
     pending = [content]
-    while pending and count < FLAG_FILE_VALUES:
+    while pending and count < MAX_FLAG_FILE_VALUES:
         value = pending.pop()
         count += 1
         if isinstance(value, dict):

@@ -23,14 +23,14 @@ import msgspec
 
 from contracts.errors import DamagedFile, Fenced
 from contracts.flags import Metric
-from operations.erasure_subjects import Attribute, units_with
-from sinks.committing.commit import fencing
+from operations.erasure_subjects import Attribute, units_with_attributes
+from sinks.committing.commit import detect_fencing
 from sinks.committing.contract_store import stored_contracts
-from sinks.committing.lineage import Lineage, lineages, newest_manifests, read_lake
-from sinks.maintenance.forgetting import Forgetter, RowsOfUnits
-from sinks.maintenance.mentions import SHORTEST, Mention, Mentions
+from sinks.committing.lineage import Lineage, lineages, newest_manifests, read_lake_id
+from sinks.maintenance.forgetting import UnitMatches, UnitRemover
+from sinks.maintenance.mentions import MIN_SEARCHED_ID_LENGTH, IdMention, MentionEraser
 from sinks.maintenance.side_files import erase_in_histories, unreachable_files
-from sinks.maintenance.tombstones import Cutoff, Tombstones, attribute_id
+from sinks.maintenance.tombstones import TombstoneCutoff, TombstoneStore, attribute_id
 from sinks.storage import open_storage
 from sinks.storage.temporary import process_directory
 
@@ -44,22 +44,22 @@ class _Journal(msgspec.Struct):
 
 
 @dataclass(slots=True)
-class Erased:
+class ErasureResult:
     """The result of a request."""
 
-    rows: RowsOfUnits = field(default_factory=RowsOfUnits)
+    rows: UnitMatches = field(default_factory=UnitMatches)
     replaced: Counter[str] = field(default_factory=Counter)
     """How often a pseudonym has replaced an ID, by column."""
     not_found: list[str] = field(default_factory=list)
     remaining: list[str] = field(default_factory=list)
     """Where IDs may still be in the lake, and what to do."""
     notes: list[str] = field(default_factory=list)
-    trouble: str = ""
+    incomplete_reason: str = ""
     """Why the lake may still receive rows of the units; usually empty."""
 
 
 @dataclass
-class Erasure:
+class ErasureRequest:
     """One request to forget units. Call either `preview` or `run`, once."""
 
     lake: str
@@ -75,8 +75,8 @@ class Erasure:
     def __post_init__(self) -> None:
         """Open the lake; raises LakeError if there is none."""
         self._storage = open_storage(self.lake)
-        lake_id = read_lake(self._storage)
-        self._tombstones = Tombstones(self._storage, lake_id)
+        lake_id = read_lake_id(self._storage)
+        self._tombstones = TombstoneStore(self._storage, lake_id)
         self._manifests = newest_manifests(self._storage)
         self._contracts = stored_contracts(self._storage, self._manifests)
         self.metrics = [
@@ -95,9 +95,9 @@ class Erasure:
         self._journal = _Journal(secrets.token_bytes(32), set())
         with suppress(FileNotFoundError):
             self._journal = msgspec.json.decode(self._storage.read(self._journal_name), type=_Journal)
-        self._result = Erased()
+        self._result = ErasureResult()
 
-    def preview(self) -> Erased:
+    def preview(self) -> ErasureResult:
         """Return what `run` would do, and write nothing."""
         self._find_units()
         remover = self._new_remover()
@@ -105,7 +105,7 @@ class Erasure:
             self._result.rows.add(self._search_partition(remover, lineage))
         return self._finish(dry_run=True)
 
-    def run(self, await_workers: Callable[[], str]) -> Erased:
+    def run(self, await_workers: Callable[[], str]) -> ErasureResult:
         """Forget the IDs. `await_workers` waits until the lake has all published records, or returns why it cannot."""
         began = self.clock()
         process_directory()  # deletes the temporary files of commands that were killed
@@ -113,17 +113,17 @@ class Erasure:
         remover = self._save_journal_and_start()
         self._remove(remover)
 
-        while not self._result.trouble:
-            self._result.trouble = await_workers()
+        while not self._result.incomplete_reason:
+            self._result.incomplete_reason = await_workers()
             if self._find_units():
                 remover = self._save_journal_and_start()
             removed = self._remove(remover)
             if not removed["refused.rerouted"]:  # otherwise their copies may still be unread
                 break
 
-        cutoff = Cutoff(began, began) if self.has_sources else Cutoff(record_time=began)
+        cutoff = TombstoneCutoff(began, began) if self.has_sources else TombstoneCutoff(record_time=began)
         cutoffs = dict.fromkeys(self._journal.units, cutoff)
-        if not self._result.trouble:  # otherwise the next run needs the unread records to find their units
+        if not self._result.incomplete_reason:  # otherwise the next run needs the unread records to find their units
             cutoffs |= {attribute_id(*attribute): cutoff for attribute in self._attributes}
         self._tombstones.add(cutoffs, self.new_id)
 
@@ -135,18 +135,18 @@ class Erasure:
         """Add the matching units to the journal in memory; return whether any of them is new."""
         known = len(self._journal.units)
         self._journal.units |= self._requested_ids
-        for unit, value in units_with(self.lake, self._attributes):
+        for unit, value in units_with_attributes(self.lake, self._attributes):
             if not (self.keep_facts and unit.startswith("forgotten-")):
                 self._journal.units.add(unit)
                 self._matched_values.add(value)
         return len(self._journal.units) > known
 
-    def _save_journal_and_start(self) -> Forgetter:
+    def _save_journal_and_start(self) -> UnitRemover:
         self._storage.replace(self._journal_name, msgspec.json.encode(self._journal))
         return self._new_remover()
 
-    def _new_remover(self) -> Forgetter:
-        return Forgetter(
+    def _new_remover(self) -> UnitRemover:
+        return UnitRemover(
             self._storage,
             frozenset(self._journal.units),
             clock=self.clock,
@@ -156,19 +156,23 @@ class Erasure:
             on_found=self._add_tombstones,
         )
 
-    def _mentions(self) -> Mentions:
-        return Mentions(self._journal.units, self._pseudonym, {metric.field for metric in self.metrics if metric.field})
+    def _mentions(self) -> MentionEraser:
+        return MentionEraser(
+            self._journal.units, self._pseudonym, {metric.field for metric in self.metrics if metric.field}
+        )
 
     def _pseudonym(self, text: str) -> str:
         return f"forgotten-{hmac.digest(self._journal.key, text.encode(), hashlib.sha256).hex()[:32]}"
 
-    def _add_tombstones(self, matches: RowsOfUnits) -> None:
+    def _add_tombstones(self, matches: UnitMatches) -> None:
         if matches.units:
-            self._tombstones.add({unit: Cutoff(event_time=time) for unit, time in matches.units.items()}, self.new_id)
+            self._tombstones.add(
+                {unit: TombstoneCutoff(event_time=time) for unit, time in matches.units.items()}, self.new_id
+            )
 
-    def _remove(self, remover: Forgetter) -> Counter[str]:
+    def _remove(self, remover: UnitRemover) -> Counter[str]:
         """Remove the units from all partitions; return the number of their rows by fate."""
-        matches = RowsOfUnits()
+        matches = UnitMatches()
         self._result.remaining.clear()
         self._result.rows.remaining.clear()
         for lineage in lineages(self._storage):
@@ -179,13 +183,13 @@ class Erasure:
         self._result.rows.add(matches)
         return matches.removed + matches.renamed
 
-    def _search_partition(self, remover: Forgetter, lineage: Lineage) -> RowsOfUnits:
+    def _search_partition(self, remover: UnitRemover, lineage: Lineage) -> UnitMatches:
         while (manifest := lineage.newest()) is not None:
-            with suppress(Fenced), fencing(self._storage, manifest):  # workers have replaced a file
+            with suppress(Fenced), detect_fencing(self._storage, manifest):  # workers have replaced a file
                 return remover.find(manifest)
-        return RowsOfUnits()
+        return UnitMatches()
 
-    def _finish(self, *, dry_run: bool) -> Erased:
+    def _finish(self, *, dry_run: bool) -> ErasureResult:
         result = self._result
         mentions = self._mentions()
         for mention, count in result.rows.erased.items():
@@ -201,7 +205,7 @@ class Erasure:
         result.notes += self._notes(dry_run=dry_run)
         return result
 
-    def _describe_unsearchable(self, mentions: Mentions) -> Iterator[str]:
+    def _describe_unsearchable(self, mentions: MentionEraser) -> Iterator[str]:
         used = {version for manifest in self._manifests for version in manifest.contracts}
         restricted = [
             contract for contract in self._contracts if contract.version in used and contract.attributes is not None
@@ -221,10 +225,12 @@ class Erasure:
                     yield f"{name} is the journal of an unfinished evidence forget; run that command again"
 
     def _notes(self, *, dry_run: bool) -> Iterator[str]:
-        if short := sorted(identifier for identifier in self._requested_ids if len(identifier) < SHORTEST):
+        if short := sorted(
+            identifier for identifier in self._requested_ids if len(identifier) < MIN_SEARCHED_ID_LENGTH
+        ):
             yield (
-                f"IDs of under {SHORTEST} characters, such as {short[0]}, are not searched in the texts and numbers of "
-                "other units' records."
+                f"IDs of under {MIN_SEARCHED_ID_LENGTH} characters, such as {short[0]}, are not searched in the texts "
+                "and numbers of other units' records."
             )
         if self.keep_facts:
             yield from self._changed_metrics()
@@ -246,7 +252,7 @@ class Erasure:
             )
 
 
-def _explain_remaining(mention: Mention) -> str:
+def _explain_remaining(mention: IdMention) -> str:
     identifier, column, name = mention
     if column == "unit_id":
         return f"the ID of the unit {name} contains {identifier}; if it is the same person, forget that unit too"

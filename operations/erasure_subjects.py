@@ -7,8 +7,8 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from contracts.wire_forms import standardized
-from unit_metrics.views import reading
+from contracts.wire_forms import standardize
+from unit_metrics.views import read_with_retries
 
 Attribute = tuple[str, str]
 """Name and value."""
@@ -28,7 +28,7 @@ _RAW_RECORDS: Final = "SELECT unit_id, value FROM unjoined WHERE kind IS NULL"
 _FETCH_ROWS: Final = 10_000
 
 
-def units_with(lake: str, attributes: Collection[Attribute]) -> set[tuple[str, str]]:
+def units_with_attributes(lake: str, attributes: Collection[Attribute]) -> set[tuple[str, str]]:
     """Return the units that have one of the attributes in any row of the lake, each with the value."""
     if not attributes:
         return set()
@@ -42,7 +42,7 @@ def units_with(lake: str, attributes: Collection[Attribute]) -> set[tuple[str, s
                 units.update((unit, value) for name, value in _attributes_in(text) if (name, value) in attributes)
         return units
 
-    with reading(lake, search, flag_views=False) as units:
+    with read_with_retries(lake, search, flag_views=False) as units:
         return units
 
 
@@ -52,7 +52,7 @@ def _attributes_in(text: str) -> Iterator[Attribute]:
         pending = [msgspec.json.decode(text)]
         while pending:
             if isinstance(body := pending.pop(), dict):
-                attributes = standardized("exposure", body)[0].get("attributes")
+                attributes = standardize("exposure", body)[0].get("attributes")
                 if isinstance(attributes, dict):
                     yield from ((name, str(value)) for name, value in attributes.items())
                 pending += body.values()

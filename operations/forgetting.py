@@ -17,12 +17,12 @@ from operations.relay.sources import source_texts
 from operations.status import partition_states
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.relay_progress import read_relay_progress
-from pipeline.runtime.kafka.topic_checks import Topic
+from pipeline.runtime.kafka.topic_checks import TopicDescription
 from pipeline.runtime.kafka.topics import await_brokers, topic_offsets
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
-from sinks.exports import exported_to
+from sinks.exports import export_destinations
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import is_bucket, open_storage
 
@@ -31,7 +31,7 @@ _RELAY_TIMEOUT_S: Final = 15.0  # without progress; a relay commits every two se
 _POLL_INTERVAL_S: Final = 0.5
 
 
-class Copies(msgspec.Struct, frozen=True):
+class ExternalCopy(msgspec.Struct, frozen=True):
     """A place outside the lake that may still have the forgotten units."""
 
     place: str
@@ -108,7 +108,9 @@ def unread_partitions(manifests: Iterable[Manifest], ends: Mapping[str, TopicOff
     return [partition.number for partition in partitions if any(partition.lag.values())]
 
 
-def copies_outside(settings: Settings, metrics: Iterable[Metric], topics: Mapping[str, Topic]) -> Iterator[Copies]:
+def copies_outside(
+    settings: Settings, metrics: Iterable[Metric], topics: Mapping[str, TopicDescription]
+) -> Iterator[ExternalCopy]:
     """Yield the places outside the lake that may have copies. `topics` lacks any topic that could not be described."""
     letters = [topic + DLQ_SUFFIX for topic in settings.topics]
     for content, names, until_then in (
@@ -122,19 +124,21 @@ def copies_outside(settings: Settings, metrics: Iterable[Metric], topics: Mappin
             remedy = "some topics keep them forever: run kafka-delete-records"
         else:
             remedy = f"they expire after {duration(1_000 * max(filter(None, retentions_ms), default=0))}"
-        yield Copies(f"{content} in {', '.join(names)}", f"{remedy}; {until_then}")
+        yield ExternalCopy(f"{content} in {', '.join(names)}", f"{remedy}; {until_then}")
     storage = open_storage(settings.lake)
     if sources := source_topics(settings):
         remedy = "ask their owners to delete them; until then, a relay into a new lake reads them"
-        yield Copies(f"records in the source topics {', '.join(sources)}", remedy)
-    for place in exported_to(storage):
-        yield Copies(f"the results in {place}", f"run: evidence export results --to {shlex.quote(place)}")
+        yield ExternalCopy(f"records in the source topics {', '.join(sources)}", remedy)
+    for place in export_destinations(storage):
+        yield ExternalCopy(f"the results in {place}", f"run: evidence export results --to {shlex.quote(place)}")
     if any("/_delta_log/" in name for name in storage.list("tables")):
-        yield Copies("the Delta log", "run: evidence export delta; delete the units where its tables were copied to")
+        yield ExternalCopy(
+            "the Delta log", "run: evidence export delta; delete the units where its tables were copied to"
+        )
     if is_bucket(settings.lake):
-        yield Copies("old versions of objects", "if the bucket keeps them, let a lifecycle rule delete them")
+        yield ExternalCopy("old versions of objects", "if the bucket keeps them, let a lifecycle rule delete them")
     if settings.lake.startswith("gs://"):
-        yield Copies("soft-deleted objects", "Google Cloud Storage keeps them for 7 days by default")
+        yield ExternalCopy("soft-deleted objects", "Google Cloud Storage keeps them for 7 days by default")
     for path in sorted({metric.table.path for metric in metrics if metric.table}):
-        yield Copies(f"the table {path}", "delete the units in the system that writes it")
-    yield Copies("backups, exports and notebooks", "delete the units there; after a restore, run this again")
+        yield ExternalCopy(f"the table {path}", "delete the units in the system that writes it")
+    yield ExternalCopy("backups, exports and notebooks", "delete the units there; after a restore, run this again")

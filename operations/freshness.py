@@ -11,14 +11,14 @@ from typing import Final
 
 from contracts.durations import HOUR
 from contracts.flags import Contract
-from readout.gate.results import GATES, directory_of
+from readout.gate.results import GATES_DIRECTORY, directory_of
 from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import open_storage
 
-GROWTH: Final = 0.1
+MAX_DATA_GROWTH: Final = 0.1
 """A tenth more data narrows an interval by 5%."""
 
 
@@ -36,10 +36,12 @@ class ReadoutInputs:
         """Return whether these inputs outdate a readout that was computed from `used`."""
         if used is None or self.state != used.state or self.at - used.at >= HOUR:
             return True
-        return any(count > used.records.get(category, 0) * (1 + GROWTH) for category, count in self.records.items())
+        return any(
+            count > used.records.get(category, 0) * (1 + MAX_DATA_GROWTH) for category, count in self.records.items()
+        )
 
 
-class InputsReader:
+class ReadoutInputsReader:
     """Reads the inputs for a long-running process, and evicts the lake's deleted files from that process's cache."""
 
     def __init__(self, lake: str) -> None:
@@ -55,7 +57,7 @@ class InputsReader:
         gaps = sum(len(manifest.gaps) for manifest in manifests)
         records = _count_records(manifests)
         signals = self._read_signals()
-        gate_results = self._storage.list(GATES)
+        gate_results = self._storage.list(GATES_DIRECTORY)
 
         inputs = {}
         for contract in contracts:

@@ -5,9 +5,9 @@ from typing import NamedTuple
 
 from contracts.errors import SettingsError
 from contracts.flags import Contract
-from pipeline.flag_directory import flag_files, texts_at
+from pipeline.flag_directory import read_flag_files, read_flag_texts
 from sinks.committing.contract_store import ContractStore, releases_of
-from sinks.committing.lineage import read_lake
+from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 
 
@@ -23,18 +23,18 @@ class LocalFlagFile(NamedTuple):
 def local_flag_file(directory: Path, lake: str | Path, flag_key: str) -> LocalFlagFile:
     """Compare a flag's file in a directory with the lake's. Raises LakeError if there is no lake."""
     try:
-        files = flag_files(directory)
+        files = read_flag_files(directory)
     except SettingsError:  # a release owner's machine need not have flag files
         return LocalFlagFile()
 
     local = files.contracts.flags.get(flag_key)
     if local is None:
-        texts = texts_at([directory])
-        errors = [error for error in files.wrong if flag_key in f"{error.file} {texts.get(error.file)}"]
+        texts = read_flag_texts([directory])
+        errors = [error for error in files.errors if flag_key in f"{error.file} {texts.get(error.file)}"]
         return LocalFlagFile(note=f"Uses the flag file in the lake, because of {errors[0]}." if errors else None)
 
     storage = open_storage(str(lake))
-    read_lake(storage)
+    read_lake_id(storage)
     releases = releases_of(storage, flag_key)
     in_use = [releases[-1].version] if releases else ContractStore(storage).versions()
     if local.version in in_use:

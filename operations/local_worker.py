@@ -9,23 +9,23 @@ from uuid import uuid4
 from contracts.columns import KINDS, Kind
 from contracts.flags import ContractBook
 from contracts.records import Record, TopicOffsets
-from pipeline.decode.decoder import Decoder
-from pipeline.partition import Partition, PartitionOptions
-from pipeline.read.continuity import beginning
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.partition import PartitionOptions, PartitionReader
+from pipeline.read.continuity import initial_topic_state
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.fetch import FetchPart
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.runtime.settings import Settings
-from pipeline.suppression import Suppression
-from pipeline.write.checkpoint import Checkpointer, Closes, first_manifest
-from pipeline.write.dead_letters import DeadLetters
-from pipeline.write.unsaved import Unsaved
-from sinks.committing.archives import ranges, ranges_by_log
+from pipeline.suppression import SuppressionRules
+from pipeline.write.checkpoint import CheckpointWriter, CloseMode, first_manifest
+from pipeline.write.dead_letters import DeadLetterFactory
+from pipeline.write.unsaved import PartitionBuffer
+from sinks.committing.archives import ranges_by_log, read_ranges
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.takeover import take_over
-from sinks.maintenance.tombstones import Tombstones
+from sinks.maintenance.tombstones import TombstoneStore
 from sinks.storage import Storage
 
 NO_TOPIC: Final = TopicOffsets("local-import", 1, {0: 0}, {0: 0})
@@ -63,15 +63,17 @@ class LocalWorker:
         """The newest manifest."""
 
         options = PartitionOptions(
-            dead_letters=DeadLetters(self.base.group, release),
+            dead_letters=DeadLetterFactory(self.base.group, release),
             partitions=first.topics["exposure"].partitions,
             reroute=settings.reroute,
             out_of_orderness=settings.out_of_orderness,
             idle_timeout=settings.idle_timeout,
             decode_bytes=self.decode_bytes,
         )
-        self.partition = Partition(self.base, options, self._decoder(ContractBook()), self.send, self._suppression())
-        self.checkpointer = Checkpointer(
+        self.partition = PartitionReader(
+            self.base, options, self._decoder(ContractBook()), self.send, self._suppression()
+        )
+        self.checkpointer = CheckpointWriter(
             storage,
             ContractStore(storage),
             send=self.send,
@@ -97,17 +99,17 @@ class LocalWorker:
         part = FetchPart(start, end, records, end, at_end)
         self.partition.accept(self.base.topics[kind].name, part, self.clock(), self.mono)
 
-    def checkpoint(self, closes: Closes = "nothing") -> None:
+    def checkpoint(self, closes: CloseMode = "nothing") -> None:
         """Write what was read. A checkpoint that closes windows treats all topics as read to their ends."""
         if closes != "nothing":
-            self.partition.end(self.partition.next_offsets, self.mono)
+            self.partition.mark_end(self.partition.next_offsets, self.mono)
         self.commit(self.freeze(), closes)
 
-    def freeze(self) -> Unsaved:
+    def freeze(self) -> PartitionBuffer:
         """Return what was read since the last call, for `commit`."""
         return self.partition.freeze(self.mono)
 
-    def commit(self, unsaved: Unsaved, closes: Closes = "nothing") -> None:
+    def commit(self, unsaved: PartitionBuffer, closes: CloseMode = "nothing") -> None:
         """Make frozen records durable. After StorageUnavailable, call it again with the same arguments."""
         self.base = self.checkpointer.checkpoint(self.base, unsaved, closes)
 
@@ -118,13 +120,13 @@ class LocalWorker:
             lake_id=open_lake(self.storage, lambda: uuid4().hex),
             group=self.settings.group,
             version=version("evidence-pipeline"),
-            topics={kind: beginning(name, NO_TOPIC, 0) for kind, name in names},
+            topics={kind: initial_topic_state(name, NO_TOPIC, 0) for kind, name in names},
         )
 
-    def _suppression(self) -> Suppression:
-        mirrored = ranges_by_log(ranges(self.storage, self.base, "mirrored"))
-        tombstones = Tombstones(self.storage, self.base.lake_id)
-        return Suppression(tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
+    def _suppression(self) -> SuppressionRules:
+        mirrored = ranges_by_log(read_ranges(self.storage, self.base, "mirrored"))
+        tombstones = TombstoneStore(self.storage, self.base.lake_id)
+        return SuppressionRules(tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
 
-    def _decoder(self, book: ContractBook) -> Decoder:
-        return Decoder(book, self.settings.max_value_bytes, self.settings.max_future)
+    def _decoder(self, book: ContractBook) -> BatchDecoder:
+        return BatchDecoder(book, self.settings.max_value_bytes, self.settings.max_future)

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def without_collector() -> Iterator[None]:
+def gc_disabled() -> Iterator[None]:
     """Disable the garbage collector, which would repeatedly scan rows or imported modules without freeing any."""
     enabled = gc.isenabled()
     gc.disable()

@@ -12,7 +12,7 @@ from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUna
 from contracts.figures import duration
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
-from contracts.text import safe
+from contracts.text import safe_text
 from pipeline.flag_directory import FlagFiles
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import known_start_problems
@@ -27,9 +27,9 @@ from pipeline.runtime.settings import Settings
 from pipeline.telemetry.health import overdue_after
 from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
 from signals.store import SignalStore
-from sinks.committing.lineage import newest_manifests, read_lake
+from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
-from sinks.snapshot import Selection
+from sinks.snapshot import TableSelection
 from sinks.storage import Storage, open_storage
 from unit_metrics.views import query_tables
 
@@ -82,7 +82,7 @@ class RefusedCount:
 
 
 @dataclass(frozen=True, slots=True)
-class Blocker:
+class PipelineBlocker:
     """Something that blocks the pipeline, and the command or setting that fixes it."""
 
     text: str
@@ -90,7 +90,7 @@ class Blocker:
 
 
 @dataclass(frozen=True, slots=True)
-class Harm:
+class OngoingHarm:
     """A rollback signal whose harm continues."""
 
     signal: str
@@ -104,7 +104,7 @@ class Harm:
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class PipelineStatus:
     """Everything that `evidence status` shows."""
 
     now: int
@@ -114,10 +114,10 @@ class Status:
     brokers: str
     partitions: Sequence[PartitionStatus]
     refused: Sequence[RefusedCount]
-    problems: Sequence[Blocker]
+    problems: Sequence[PipelineBlocker]
     totals: Mapping[str, int]
     """Offsets by their fate, since the lake began."""
-    harm: Sequence[Harm] = ()
+    harm: Sequence[OngoingHarm] = ()
     """Severe signals first, then warnings such as missing telemetry. Within both groups, the newest first."""
     reachable: bool = True
     """Whether a broker answers."""
@@ -136,14 +136,14 @@ class Status:
         return not self.problems and all(signal.severity != "severe" for signal in self.harm)
 
 
-def look(settings: Settings, now: int) -> Status:
+def read_status(settings: Settings, now: int) -> PipelineStatus:
     """Return the status at `now`; LakeError if there is no lake. If no broker answers, the status says so."""
     storage = open_storage(settings.lake)
-    lake_id = read_lake(storage)
+    lake_id = read_lake_id(storage)
     manifests = {manifest.partition: manifest for manifest in newest_manifests(storage)}
     names = [name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)]
 
-    unreachable: list[Blocker] = []
+    unreachable: list[PipelineBlocker] = []
     topics: dict[str, TopicOffsets] = {}
     relayed: Sequence[SourceProgress] = ()
     relay_dead_letters = 0
@@ -160,7 +160,7 @@ def look(settings: Settings, now: int) -> Status:
             relay_unknown = str(error)
     except KafkaUnavailable as error:
         text, _, fix = str(error).partition("; ")
-        unreachable = [Blocker(f"{text[0].upper()}{text[1:]}.", fix)]
+        unreachable = [PipelineBlocker(f"{text[0].upper()}{text[1:]}.", fix)]
         names = []
 
     try:
@@ -180,11 +180,11 @@ def look(settings: Settings, now: int) -> Status:
         refused = _count_refused(settings.lake, now - HOUR)
     except DamagedFile as error:
         text, _, fix = str(error).partition("; ")
-        damage.append(Blocker(f"{text}.", fix))
+        damage.append(PipelineBlocker(f"{text}.", fix))
         refused = []
 
     totals = sum((Counter(manifest.totals) for manifest in manifests.values()), Counter[str]())
-    return Status(
+    return PipelineStatus(
         now=now,
         lake=settings.lake,
         lake_id=lake_id,
@@ -196,7 +196,7 @@ def look(settings: Settings, now: int) -> Status:
             *unreachable,
             *damage,
             *disk_blockers(settings.lake),
-            *blockers(worker_problems, names, topics, partitions, flags.wrong, now),
+            *blockers(worker_problems, names, topics, partitions, flags.errors, now),
             *relay_blockers(relayed, now),
         ],
         totals=dict(sorted(totals.items())),
@@ -209,18 +209,22 @@ def look(settings: Settings, now: int) -> Status:
     )
 
 
-def _ongoing_harm(storage: Storage, now: int) -> list[Harm]:
+def _ongoing_harm(storage: Storage, now: int) -> list[OngoingHarm]:
     signals = [signal for signal in SignalStore(storage).all() if signal.is_open(now)]
     signals.sort(key=lambda signal: (signal.severity == "severe", signal.time), reverse=True)
     return [
-        Harm(signal.id, signal.flag_key, signal.rule, signal.variation, signal.severity, signal.time, signal.summary)
+        OngoingHarm(
+            signal.id, signal.flag_key, signal.rule, signal.variation, signal.severity, signal.time, signal.summary
+        )
         for signal in signals
     ]
 
 
 def _count_refused(lake: str, since: int) -> list[tuple[str, str, int]]:
     query = _REFUSED.format(since=since)
-    return query_tables(lake, lambda connection: connection.sql(query).fetchall(), Selection(["refused"], since=since))
+    return query_tables(
+        lake, lambda connection: connection.sql(query).fetchall(), TableSelection(["refused"], since=since)
+    )
 
 
 def _rule_progress(storage: Storage, contracts: Iterable[Contract]) -> list[RuleProgress]:
@@ -277,27 +281,27 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
     partitions: Iterable[PartitionStatus],
     wrong_files: Iterable[ContractError],
     now: int,
-) -> Iterator[Blocker]:
+) -> Iterator[PipelineBlocker]:
     """Yield what blocks the pipeline. `names` are the required topics, and `topics` the existing topics."""
     for problem in worker_problems:
         text, _, fix = str(problem).partition("; ")
-        yield Blocker(f"Workers cannot start: {text}.", fix)
+        yield PipelineBlocker(f"Workers cannot start: {text}.", fix)
     for name in names:
         if name not in topics:
-            yield Blocker(f"The topic {name} does not exist.", "evidence topics create")
+            yield PipelineBlocker(f"The topic {name} does not exist.", "evidence topics create")
     stuck = [partition for partition in partitions if partition.state == "stuck"]
     if stuck:
         waiting = sum(sum(partition.lag.values()) for partition in stuck)
         oldest = max(now - (partition.committed_at or now) for partition in stuck)
         numbers = ", ".join(str(partition.number) for partition in stuck)
         text = f"Partition {numbers}: {waiting:,} records wait, and the last checkpoint was {duration(oldest)} ago."
-        yield Blocker(text, "on the worker: curl http://127.0.0.1:6066/readyz")
+        yield PipelineBlocker(text, "on the worker: curl http://127.0.0.1:6066/readyz")
     for error in wrong_files:
         text = f"{error}. Workers use the last valid version of this file; without one, its flag is unknown."
-        yield Blocker(text, f"correct the file, then: evidence contracts check {error.file}")
+        yield PipelineBlocker(text, f"correct the file, then: evidence contracts check {error.file}")
 
 
-def disk_blockers(lake: str) -> Iterator[Blocker]:
+def disk_blockers(lake: str) -> Iterator[PipelineBlocker]:
     """Yield a blocker if the lake is on a local disk that is too full for a checkpoint."""
     try:
         usage = shutil.disk_usage(lake)
@@ -305,18 +309,22 @@ def disk_blockers(lake: str) -> Iterator[Blocker]:
         return
     if usage.free < min(_MIN_FREE_BYTES, usage.total // 100):
         text = f"The lake's disk is full: {usage.free / 1e6:,.0f} of {usage.total / 1e6:,.0f} MB are free."
-        yield Blocker(f"{text} Records wait in Kafka.", "free space on that disk, or enlarge it; workers then continue")
+        yield PipelineBlocker(
+            f"{text} Records wait in Kafka.", "free space on that disk, or enlarge it; workers then continue"
+        )
 
 
-def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Blocker]:
+def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[PipelineBlocker]:
     """Yield a blocker for each source topic in which the relay is behind or paused."""
     for source in sources:
         if not source.is_behind(now) and not source.trouble:
             continue
         lag = f"{duration(now - source.through)} behind" if source.through else "behind"
         text = f"The relay is {lag} in {source.topic}: {source.waiting:,} records wait, and so does closing windows."
-        cause, _, fix = safe(source.trouble).partition("; ")
+        cause, _, fix = safe_text(source.trouble).partition("; ")
         if cause:
-            yield Blocker(f"{text} It is paused: {cause}.", fix)
+            yield PipelineBlocker(f"{text} It is paused: {cause}.", fix)
         else:
-            yield Blocker(text, "evidence relay, if none runs; to end relaying for good: evidence relay --retire")
+            yield PipelineBlocker(
+                text, "evidence relay, if none runs; to end relaying for good: evidence relay --retire"
+            )

@@ -14,7 +14,7 @@ from sinks.storage import Storage
 
 
 @dataclass(slots=True)
-class Backlog:
+class RepartitionBacklog:
     """Tracks whether all workers have copied the backlog to its new partitions."""
 
     storage: Storage

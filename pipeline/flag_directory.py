@@ -16,14 +16,14 @@ from typing import Final
 
 from contracts.errors import ContractError, SettingsError
 from contracts.flags import Contract, ContractBook, read_contracts
-from contracts.limits import FLAG_FILE_BYTES
+from contracts.limits import MAX_FLAG_FILE_BYTES
 
 log = logging.getLogger(__name__)
 
 _SUFFIXES: Final = (".yaml", ".yml")
 
 
-Sources = Mapping[str, tuple[str, str | None]]
+FlagOrigins = Mapping[str, tuple[str, str | None]]
 """By flag key: the name of the file that the flag comes from, and its experiment key."""
 
 
@@ -33,26 +33,26 @@ class FlagFiles:
 
     contracts: ContractBook = field(default_factory=ContractBook)
     """The contracts of the valid files."""
-    wrong: Sequence[ContractError] = ()
+    errors: Sequence[ContractError] = ()
     """The first error of each invalid file."""
 
-    def usable(self) -> ContractBook:
+    def usable_contracts(self) -> ContractBook:
         """Return the contracts, and log what is wrong with other files. Raises ContractError if no file is valid."""
-        if self.wrong and not self.contracts:
-            raise self.wrong[0]
-        for error in self.wrong:
+        if self.errors and not self.contracts:
+            raise self.errors[0]
+        for error in self.errors:
             log.warning("%s; this file is left out", error)
         return self.contracts
 
 
-def flag_files(directory: Path, sources: Sources = MappingProxyType({})) -> FlagFiles:
+def read_flag_files(directory: Path, sources: FlagOrigins = MappingProxyType({})) -> FlagFiles:
     """Return the flag files of a directory. Raises SettingsError if there is none.
 
     If several files share a flag key or experiment key, only the file that `sources` names is valid, or else the first
     file by name.
     """
     try:
-        texts = texts_at([directory])
+        texts = read_flag_texts([directory])
     except SettingsError as error:
         raise SettingsError(f"EVIDENCE_FLAGS={error}") from None
     contracts: list[Contract] = []
@@ -93,7 +93,7 @@ def _parse_contract(file: str, text: str) -> Contract | ContractError:
     return contract
 
 
-def texts_at(paths: Sequence[Path], *, may_be_empty: bool = False) -> dict[str, str | ContractError]:
+def read_flag_texts(paths: Sequence[Path], *, may_be_empty: bool = False) -> dict[str, str | ContractError]:
     """Return the text of each flag file at the paths by its name, or the error that keeps it from being read.
 
     In a directory, reads all `*.yaml` and `*.yml`. Raises SettingsError if a path does not exist, or no file is found.
@@ -106,9 +106,9 @@ def texts_at(paths: Sequence[Path], *, may_be_empty: bool = False) -> dict[str, 
     return {str(file): _read_text(file) for file in files}
 
 
-def contracts_at(path: Path, *, may_be_empty: bool = False) -> ContractBook:
+def load_contracts(path: Path, *, may_be_empty: bool = False) -> ContractBook:
     """Return the contracts in the flag files at a path. Raises SettingsError, or the first ContractError."""
-    texts = texts_at([path], may_be_empty=may_be_empty)
+    texts = read_flag_texts([path], may_be_empty=may_be_empty)
     for text in texts.values():
         if isinstance(text, ContractError):
             raise text
@@ -135,13 +135,13 @@ def _read_text(file: Path) -> str | ContractError:
         try:
             if not stat.S_ISREG(os.fstat(handle).st_mode):
                 return ContractError(str(file), 0, "file", "is not a regular file; remove it, or name another")
-            data = os.read(handle, FLAG_FILE_BYTES + 1)
+            data = os.read(handle, MAX_FLAG_FILE_BYTES + 1)
         finally:
             os.close(handle)
     except OSError as error:
         return ContractError(str(file), 0, "file", f"cannot be read ({_describe_error(error)}); fix it, or remove it")
-    if len(data) > FLAG_FILE_BYTES:
-        problem = f"has more than {FLAG_FILE_BYTES // 1024} KiB; shorten it, or remove it if it is not a flag file"
+    if len(data) > MAX_FLAG_FILE_BYTES:
+        problem = f"has more than {MAX_FLAG_FILE_BYTES // 1024} KiB; shorten it, or remove it if it is not a flag file"
         return ContractError(str(file), 0, "file", problem)
     try:
         return data.decode("utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8")

@@ -15,8 +15,8 @@ from pathlib import Path
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
 from contracts.flags import Contract, ContractBook
 from contracts.times import format_time
-from pipeline.flag_directory import FlagFiles, Sources, flag_files
-from sinks.committing.contract_store import ContractStore, Release
+from pipeline.flag_directory import FlagFiles, FlagOrigins, read_flag_files
+from sinks.committing.contract_store import ContractRelease, ContractStore
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -30,20 +30,22 @@ class FlagsInUse:
         self._directory = directory
         self._store = store
         self._clock = clock
-        self._local_files = flag_files(directory)
+        self._local_files = read_flag_files(directory)
         self._book = ContractBook()
-        self._in_use: Mapping[str, tuple[Release, str | None]] = {}  # by flag key: with the version of the own file
+        self._in_use: Mapping[
+            str, tuple[ContractRelease, str | None]
+        ] = {}  # by flag key: with the version of the own file
         self._problems: Sequence[str] = ()
 
     @property
-    def outdated(self) -> int:
+    def outdated_count(self) -> int:
         """Number of flag files of this worker that are not used, because another worker has a newer one."""
         return sum(local not in {None, release.version} for release, local in self._in_use.values())
 
     @property
-    def wrong(self) -> Sequence[str]:
+    def invalid_files(self) -> Sequence[str]:
         """The paths of the flag files of this worker that are invalid."""
-        return [error.file for error in self._local_files.wrong]
+        return [error.file for error in self._local_files.errors]
 
     def read(self) -> ContractBook:
         """Return the contracts in use; the lake has the text of each.
@@ -52,11 +54,11 @@ class FlagsInUse:
         """
         problems = self._update()
         if not self._book:
-            raise self._local_files.wrong[0]
+            raise self._local_files.errors[0]
         self._log_new_problems(problems)
         return self._book
 
-    def changed(self) -> ContractBook | None:
+    def reload(self) -> ContractBook | None:
         """Return the contracts in use if they have changed since the last call, here or in the lake; otherwise None.
 
         While the lake cannot be read or written nothing changes; that is logged once.
@@ -73,20 +75,22 @@ class FlagsInUse:
         releases = self._store.releases()
         problems = list[str]()
         try:
-            self._local_files = flag_files(self._directory, _sources(self._store, _latest_releases(releases)))
+            self._local_files = read_flag_files(self._directory, _sources(self._store, _latest_releases(releases)))
         except SettingsError as error:
             problems.append(f"{error}; the contracts read before stay in force")
         for contract in self._local_files.contracts:
             while (changed_at := self._release_time(contract, releases)) is not None:
-                self._store.keep(contract)
+                self._store.save(contract)
                 source = f"{socket.gethostname()}:{contract.file}"
-                self._store.release(Release(contract.flag_key, contract.version, changed_at, source), len(releases))
+                self._store.add_release(
+                    ContractRelease(contract.flag_key, contract.version, changed_at, source), len(releases)
+                )
                 releases = self._store.releases()
         self._store.index_releases()
         latest = _latest_releases(releases)
         self._book = _book_of(self._store, latest)
         self._log_changes(latest)
-        return problems + [f"{error}; {_describe_fallback(error.file, latest)}" for error in self._local_files.wrong]
+        return problems + [f"{error}; {_describe_fallback(error.file, latest)}" for error in self._local_files.errors]
 
     def _log_new_problems(self, problems: Sequence[str]) -> None:
         for problem in problems:
@@ -94,7 +98,7 @@ class FlagsInUse:
                 log.error("%s", problem)
         self._problems = problems
 
-    def _release_time(self, contract: Contract, releases: Sequence[Release]) -> int | None:
+    def _release_time(self, contract: Contract, releases: Sequence[ContractRelease]) -> int | None:
         """Return when the file was changed (µs) if all workers should use it now; otherwise None."""
         current = _latest_releases(releases).get(contract.flag_key)
         if current is not None and current.version == contract.version:
@@ -107,7 +111,7 @@ class FlagsInUse:
             return max(changed_at, self._clock())
         return changed_at if current is None or changed_at > current.changed_at else None
 
-    def _log_changes(self, latest: Mapping[str, Release]) -> None:
+    def _log_changes(self, latest: Mapping[str, ContractRelease]) -> None:
         """Log what has changed since the last call."""
         files = self._local_files.contracts.flags
         before = self._in_use
@@ -117,7 +121,7 @@ class FlagsInUse:
         for flag, (release, local_version) in self._in_use.items():
             if before.get(flag) == (release, local_version):
                 continue
-            if local_version is None and _file_name(release) not in {Path(file).name for file in self.wrong}:
+            if local_version is None and _file_name(release) not in {Path(file).name for file in self.invalid_files}:
                 log.info("flag %s: there is no file for it here; using %s", flag, release.source)
             elif local_version not in {None, release.version}:
                 log.warning(
@@ -133,15 +137,15 @@ class FlagsInUse:
 
 
 @dataclass(frozen=True, slots=True)
-class Released:
+class ReleasedFlags:
     """The latest version of each flag file in the lake."""
 
     book: ContractBook = field(default_factory=ContractBook)
-    sources: Sources = field(default_factory=dict)
+    sources: FlagOrigins = field(default_factory=dict)
 
     def with_files(self, directory: Path) -> FlagFiles:
         """Return the files of a directory, with the released versions of other flags. Raises SettingsError."""
-        local_files = flag_files(directory, self.sources)
+        local_files = read_flag_files(directory, self.sources)
         flags = local_files.contracts.flags
         experiments = local_files.contracts.experiments
         others = [
@@ -160,24 +164,24 @@ def known_flags(directory: Path, storage: Storage) -> FlagFiles:
     try:
         return read_released(ContractStore(storage)).with_files(directory)
     except EvidenceError:
-        return flag_files(directory)
+        return read_flag_files(directory)
 
 
-def read_released(store: ContractStore) -> Released:
+def read_released(store: ContractStore) -> ReleasedFlags:
     """Return the flag files that workers use. After the first call on a store, this takes one listing."""
     latest = _latest_releases(store.releases())
-    return Released(_book_of(store, latest), _sources(store, latest))
+    return ReleasedFlags(_book_of(store, latest), _sources(store, latest))
 
 
-def _latest_releases(releases: Sequence[Release]) -> dict[str, Release]:
+def _latest_releases(releases: Sequence[ContractRelease]) -> dict[str, ContractRelease]:
     """Return the latest release of each flag, the newest first."""
-    latest: dict[str, Release] = {}
+    latest: dict[str, ContractRelease] = {}
     for release in reversed(releases):
         latest.setdefault(release.flag_key, release)
     return latest
 
 
-def _book_of(store: ContractStore, latest: Mapping[str, Release]) -> ContractBook:
+def _book_of(store: ContractStore, latest: Mapping[str, ContractRelease]) -> ContractBook:
     """Return the latest version of each flag; of several flags with one experiment key only the newest stays."""
     contracts: dict[object, Contract] = {}
     for contract in (store.load(release.version) for release in latest.values()):
@@ -185,16 +189,16 @@ def _book_of(store: ContractStore, latest: Mapping[str, Release]) -> ContractBoo
     return ContractBook(sorted(contracts.values(), key=lambda contract: contract.flag_key))
 
 
-def _sources(store: ContractStore, latest: Mapping[str, Release]) -> Sources:
+def _sources(store: ContractStore, latest: Mapping[str, ContractRelease]) -> FlagOrigins:
     """Return where the latest version of each flag comes from."""
     return {flag: (_file_name(release), store.load(release.version).experiment_key) for flag, release in latest.items()}
 
 
-def _file_name(release: Release) -> str:
+def _file_name(release: ContractRelease) -> str:
     return Path(release.source.partition(":")[2]).name
 
 
-def _describe_fallback(file: str, latest: Mapping[str, Release]) -> str:
+def _describe_fallback(file: str, latest: Mapping[str, ContractRelease]) -> str:
     """Describe which version is used instead of an invalid file."""
     flags = sorted(flag for flag, release in latest.items() if _file_name(release) == Path(file).name)
     if not flags:

@@ -16,15 +16,15 @@ from contracts.durations import MINUTE
 from contracts.errors import KafkaError
 from contracts.flags import ContractBook
 from contracts.times import record_time
-from pipeline.decode.decoder import Decoder
-from pipeline.lane import Lane
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.lane import BackgroundJob
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.topic_reader import Tail, TopicReader
+from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 
-STALLED: Final = 5_000_000
+STALL_TIMEOUT: Final = 5_000_000
 """After so many µs without a fetch, a worker counts as stalled. Even idle topics are reported every two seconds."""
 
 _INTERVAL: Final = 2_000_000
@@ -40,23 +40,23 @@ class GuardrailWatch:
     connect: Callable[[], TopicReader]
     notice: Callable[[pa.RecordBatch, int], object]
     clock: Clock
-    _job: Lane = field(default_factory=Lane)
-    _tail: Tail | None = None
+    _job: BackgroundJob = field(default_factory=BackgroundJob)
+    _tail: TopicTail | None = None
     _stalled_since: int = 0
 
     def start_due(self, book: ContractBook, read_at: int) -> None:
         """Start a background read if the worker is stalled. `read_at` is the time of its last read, in monotonic µs."""
         mono = self.clock.mono()
-        if mono - read_at >= STALLED and any(contract.rollback_rules for contract in book):
+        if mono - read_at >= STALL_TIMEOUT and any(contract.rollback_rules for contract in book):
             self._job.start(partial(self._read, book, read_at), mono)
 
     def _read(self, book: ContractBook, stalled_since: int) -> None:
         topic = self.settings.guardrails_topic
         now = self.clock.now()
-        decoder = Decoder(book, self.settings.max_value_bytes, self.settings.max_future)
+        decoder = BatchDecoder(book, self.settings.max_value_bytes, self.settings.max_future)
         try:
             if self._tail is None or stalled_since != self._stalled_since:
-                self._tail = Tail(self.connect(), topic, _LOOK_BACK)
+                self._tail = TopicTail(self.connect(), topic, _LOOK_BACK)
                 self._stalled_since = stalled_since
             for partition, records in self._tail.read():
                 recent = [record for record in records if record_time(record.timestamp) > now - _MAX_AGE]

@@ -12,8 +12,8 @@ from typing import Final
 from contracts.times import record_time
 from pipeline.owned_partitions import OwnedPartition, OwnedPartitions
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.fetch import Fetch
-from pipeline.telemetry.metrics import Metrics
+from pipeline.runtime.kafka.fetch import PartitionFetch
+from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.triggers import BufferLimits
 
 WAIT_S: Final = 0.2
@@ -21,14 +21,14 @@ WAIT_S: Final = 0.2
 
 
 @dataclass(slots=True)
-class Intake:
+class FetchIntake:
     """Reads fetches into the partitions that this worker owns."""
 
     partitions: OwnedPartitions
     limits: BufferLimits
     cpu_lock: asyncio.Lock
     """Held while a backlog is decoded; see `pipeline.worker`. Live records may be urgent, so they never wait."""
-    metrics: Metrics
+    metrics: WorkerMetrics
     clock: Clock
     read_at: int = 0
     """Monotonic µs at which something was read last."""
@@ -36,7 +36,7 @@ class Intake:
     """Ignore all further fetches."""
     _copy_ends: dict[tuple[str, int], int] = field(default_factory=dict)
 
-    async def take(self, topic: str, number: int, fetch: Fetch) -> None:
+    async def read_fetch(self, topic: str, number: int, fetch: PartitionFetch) -> None:
         """Read a fetch of a topic's partition. Raises OffsetsLost if the topic no longer has the next offset."""
         owned = self.partitions.owned.get(number)
         if owned is None:
@@ -70,7 +70,7 @@ class Intake:
     async def _wait_for_memory(self) -> None:
         """Let the event loop do other work, and wait for checkpoints while the partitions hold as much as they may."""
         await asyncio.sleep(0)
-        while self.limits.reached(self.partitions.owned.values()) and not self.stopped:
+        while self.limits.are_reached(self.partitions.owned.values()) and not self.stopped:
             for owned in self.partitions.owned.values():
                 owned.partition.unsaved.is_urgent = True
             await asyncio.sleep(WAIT_S)
@@ -96,7 +96,7 @@ class Intake:
         `flush` waits for the copies. `progress` is called with the number of offsets read, and their total.
         """
         partitions = self.partitions.owned.values()
-        if not self.partitions.known or any(
+        if not self.partitions.has_assignment or any(
             owned.running or any(topic.first_end is None for topic in owned.fetches.values()) for owned in partitions
         ):
             return False
@@ -113,7 +113,7 @@ class Intake:
         partitions = self.partitions.owned.values()
         mono = self.clock.mono()
         for owned in partitions:
-            owned.partition.end(self._end_offsets(owned), mono)
+            owned.partition.mark_end(self._end_offsets(owned), mono)
 
         watermarks = (owned.partition.advance(mono) for owned in partitions)
         latest = max((time for time in watermarks if time is not None), default=None)

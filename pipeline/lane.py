@@ -8,7 +8,7 @@ from functools import partial
 
 
 @dataclass(slots=True)
-class Lane:
+class BackgroundJob:
     """Runs in its own thread, one run at a time. A shared pool would fill up with requests to a lake that hangs."""
 
     due_at: int = 0

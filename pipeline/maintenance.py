@@ -5,14 +5,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from contracts.errors import EvidenceError, Fenced
-from pipeline.telemetry.metrics import Metrics
-from pipeline.write.staging import Maintenance
+from pipeline.telemetry.metrics import WorkerMetrics
+from pipeline.write.staging import MaintenanceStep
 
 log = logging.getLogger(__name__)
 
 
 @contextmanager
-def tolerated(metrics: Metrics, step: Maintenance, partition: int) -> Iterator[None]:
+def tolerate_failure(metrics: WorkerMetrics, step: MaintenanceStep, partition: int) -> Iterator[None]:
     """Log and count an error of a maintenance step instead of raising it. Fenced is still raised."""
     try:
         yield

@@ -18,14 +18,14 @@ from faust.types import TP
 from contracts.columns import KINDS
 from contracts.errors import KafkaUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
-from pipeline.decode.decoder import Decoder
-from pipeline.partition import Partition, PartitionOptions
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.partition import PartitionOptions, PartitionReader
 from pipeline.read.continuity import (
-    adopt_ids,
-    beginning,
+    adopt_topic_ids,
     check_continuity,
-    lake_mark,
-    lost_offsets,
+    commit_metadata,
+    initial_topic_state,
+    lost_offsets_error,
     partition_count,
 )
 from pipeline.runtime.clock import Clock
@@ -33,15 +33,15 @@ from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.runtime.kafka.relay_progress import RelayProgress
 from pipeline.runtime.kafka.topics import topic_offsets
 from pipeline.runtime.settings import Settings
-from pipeline.suppression import Suppression
+from pipeline.suppression import SuppressionRules
 from pipeline.write.checkpoint import first_manifest
-from pipeline.write.unsaved import Unsaved
-from sinks.committing.archives import ranges, ranges_by_log
+from pipeline.write.unsaved import PartitionBuffer
+from sinks.committing.archives import ranges_by_log, read_ranges
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.compaction import lacks_columns
 from sinks.maintenance.takeover import take_over
-from sinks.maintenance.tombstones import Tombstones
+from sinks.maintenance.tombstones import TombstoneStore
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -68,7 +68,7 @@ class TopicFetches:
 class OwnedPartition:
     """A partition that this worker owns. Times are monotonic µs."""
 
-    partition: Partition
+    partition: PartitionReader
     base: Manifest
     """The newest manifest."""
     fetches: dict[str, TopicFetches]
@@ -76,16 +76,16 @@ class OwnedPartition:
     closed_at: int
     chores_at: int
     """The earliest time of the next retention or compaction."""
-    close_took: int = 0
+    close_duration: int = 0
     running: asyncio.Task[None] | None = None
     """The checkpoint or compaction that runs now."""
-    unsaved: Unsaved | None = None
+    unsaved: PartitionBuffer | None = None
     """What the running checkpoint makes durable."""
-    trouble: str = ""
+    checkpoint_error: str = ""
     """Why the running checkpoint fails."""
 
     @property
-    def held(self) -> tuple[int, int]:
+    def buffered(self) -> tuple[int, int]:
         """Number and bytes of the events in memory."""
         partition = self.partition
         unsaved = self.unsaved
@@ -107,7 +107,7 @@ class OwnedPartitions:
     storage: Storage
     lake_id: str
     options: PartitionOptions
-    decoder: Decoder
+    decoder: BatchDecoder
     """Decodes the records of all partitions."""
     send: Callable[[OutgoingRecord], None]
     clock: Clock
@@ -115,22 +115,22 @@ class OwnedPartitions:
     """Returns a new writer ID, like `CheckpointWriter.new_id`."""
     owned: dict[int, OwnedPartition] = field(default_factory=dict)
     """By number."""
-    known: bool = False
+    has_assignment: bool = False
     """Whether Kafka has sent an assignment yet, even an empty one."""
     taking_over_since: int | None = None
     """Monotonic µs."""
     _relay_progress: RelayProgress | None = None
     _generation: int | None = None
-    _tombstones: Tombstones | None = None
+    _tombstones: TombstoneStore | None = None
     _assignment_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    def use(self, decoder: Decoder) -> None:
+    def set_decoder(self, decoder: BatchDecoder) -> None:
         """Read all further records with other flag files. Each event names the version that validated it."""
         self.decoder = decoder
         for owned in self.owned.values():
             owned.partition.decoder = decoder
 
-    def follow(self, relayed: RelayProgress | None) -> None:
+    def set_relay_progress(self, relayed: RelayProgress | None) -> None:
         """Limit the watermarks to what relays have published; None if there is no relay."""
         self._relay_progress = relayed
         for owned in self.owned.values():
@@ -172,7 +172,7 @@ class OwnedPartitions:
                     if error is not None:  # of the first partition, so that the same topics give the same error
                         raise error
                 missing = sorted(numbers - self.owned.keys())  # fenced while the others were recovered
-            self.known = True
+            self.has_assignment = True
             return {
                 TP(topic, n): offset for n in numbers for topic, offset in self.owned[n].partition.next_offsets.items()
             }
@@ -196,14 +196,14 @@ class OwnedPartitions:
         partition = owned.partition
         await self.app.consumer.rewind({TP(topic, partition.number): partition.next_offsets[topic] for topic in topics})
 
-    async def report(self, owned: OwnedPartition, offsets: Mapping[str, int]) -> None:
+    async def report_offsets(self, owned: OwnedPartition, offsets: Mapping[str, int]) -> None:
         """Commit offsets to Kafka, for tools that show consumer lag. The authoritative offsets are in the lake."""
         number = owned.partition.number
         if self.owned.get(number) is not owned:
             return
         try:
             await self.app.consumer.commit_for_tools(
-                {TP(topic, number): offset for topic, offset in offsets.items()}, lake_mark(self.lake_id)
+                {TP(topic, number): offset for topic, offset in offsets.items()}, commit_metadata(self.lake_id)
             )
         except Exception as error:  # noqa: BLE001 - a rebalance or outage; the next checkpoint reports them again
             log.info("partition %d: offsets not committed to Kafka: %s", number, str(error) or type(error).__name__)
@@ -220,7 +220,7 @@ class OwnedPartitions:
             first = state.first[number]
             end = state.end[number]
             if not first <= next_offset <= end:
-                raise lost_offsets(topic, number, next_offset, first, end)
+                raise lost_offsets_error(topic, number, next_offset, first, end)
         await self.rewind(owned, topic)
 
     async def check_topics(self) -> None:
@@ -237,7 +237,7 @@ class OwnedPartitions:
     async def refresh_tombstones(self) -> None:
         """Read the IDs that were forgotten since the last call."""
         if self._tombstones is None:
-            tombstones = await asyncio.to_thread(Tombstones, self.storage, self.lake_id)
+            tombstones = await asyncio.to_thread(TombstoneStore, self.storage, self.lake_id)
             self._tombstones = self._tombstones or tombstones  # partitions may hold that of a faster call
         else:
             await asyncio.to_thread(self._tombstones.refresh)
@@ -260,7 +260,7 @@ class OwnedPartitions:
                 group=self.settings.group,
                 version=VERSION,
                 topics={
-                    kind: beginning(topic, states[topic], number)
+                    kind: initial_topic_state(topic, states[topic], number)
                     for kind, topic in zip(KINDS, self.settings.topics, strict=True)
                 },
             )
@@ -268,13 +268,13 @@ class OwnedPartitions:
         self._generation = self._generation or manifest.generation
         if manifest.generation != self._generation or not manifest.topics:
             raise TopicsUnfit(f"the lake has moved to generation {manifest.generation}; restart this worker")
-        manifest = adopt_ids(manifest, states)
-        mirrored = ranges_by_log(await asyncio.to_thread(ranges, self.storage, manifest, "mirrored"))
-        suppression = Suppression(self._tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
+        manifest = adopt_topic_ids(manifest, states)
+        mirrored = ranges_by_log(await asyncio.to_thread(read_ranges, self.storage, manifest, "mirrored"))
+        suppression = SuppressionRules(self._tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
         mono = self.clock.mono()
         is_upgrading = any(map(lacks_columns, manifest.files))
         self.owned[number] = OwnedPartition(
-            partition=Partition(
+            partition=PartitionReader(
                 manifest,
                 replace(self.options, partitions=partition_count(states)),
                 self.decoder,

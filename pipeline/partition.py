@@ -15,19 +15,19 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, Refusal, wrong_field
+from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, RecordRefusal, wrong_field
 from contracts.placement import partition_of_hashes, partitioner_of, unit_hashes
 from contracts.records import Record
-from contracts.times import LATEST, format_time, record_time
-from pipeline.decode.decoder import Decoder
-from pipeline.decode.judge import names_in
+from contracts.times import MAX_TIME, format_time, record_time
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.decode.judge import extract_names
 from pipeline.join.watermark import JointWatermark
 from pipeline.runtime.kafka.fetch import FetchPart
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.runtime.kafka.relay_progress import RelayLimit
-from pipeline.suppression import Suppression
-from pipeline.write.dead_letters import DeadLetters
-from pipeline.write.unsaved import RefusedRecord, Unsaved
+from pipeline.suppression import SuppressionRules
+from pipeline.write.dead_letters import DeadLetterFactory
+from pipeline.write.unsaved import PartitionBuffer, RefusedRecord
 from sinks.committing.manifest import Manifest
 from sinks.formats.segments import UNIT_HASH
 from sinks.maintenance.tombstones import NOT_FORGOTTEN
@@ -45,7 +45,7 @@ _RECORD_BYTES: Final = 200  # that a record takes in memory, besides its content
 class PartitionOptions:
     """How partitions are read; the same for all of a worker."""
 
-    dead_letters: DeadLetters
+    dead_letters: DeadLetterFactory
     partitions: int
     """Partitions of each topic."""
     reroute: bool
@@ -72,7 +72,7 @@ class _PendingRecords:
     """When the last record arrived, in wall-clock µs."""
 
 
-class Partition:
+class PartitionReader:
     """Decodes the records of one partition and buffers valid events.
 
     Refused records become dead letters, and misplaced ones are copied to their right partition. Both go to `send`
@@ -83,16 +83,16 @@ class Partition:
         self,
         manifest: Manifest,
         options: PartitionOptions,
-        decoder: Decoder,
+        decoder: BatchDecoder,
         send: Callable[[OutgoingRecord], None],
-        suppression: Suppression | None = None,
+        suppression: SuppressionRules | None = None,
     ) -> None:
         """Continue where `manifest` ends."""
         self.number = manifest.partition
         self.decoder = decoder
         """Reads the next records."""
         self.next_offsets = {topic.name: topic.next_offset for topic in manifest.topics.values()}
-        self.suppression = suppression or Suppression()
+        self.suppression = suppression or SuppressionRules()
         self.suppression.follow(manifest)
         self._logs = {topic.name: manifest.log(topic.name) for topic in manifest.topics.values()}
         self._backlog_ends = {topic.name: topic.backlog_end for topic in manifest.topics.values()}
@@ -109,7 +109,7 @@ class Partition:
         self._saved_watermark = manifest.watermark
         self._unread: dict[str, int] = {}  # offsets by topic, according to its last fetch
         self._undecoded: dict[str, _PendingRecords] = {}  # by topic, the oldest first
-        self.unsaved = Unsaved()
+        self.unsaved = PartitionBuffer()
         """What was read since the last freeze; its `rows` and `size` include records that wait to be decoded."""
 
     @property
@@ -149,17 +149,17 @@ class Partition:
         """Return the watermark at `mono`, in µs of event time; None before the first event."""
         return self.relay_limit.apply(self._watermark.advance(mono), self._saved_watermark, self.next_offsets)
 
-    def freeze(self, mono: int) -> Unsaved:
+    def freeze(self, mono: int) -> PartitionBuffer:
         """Return the buffer with the current offsets and watermark, and start an empty buffer."""
         self.decode()
         frozen = self.unsaved
         frozen.next_offsets = dict(self.next_offsets)
         frozen.unread = sum(self._unread.values())
         frozen.watermark = self._saved_watermark = self.advance(mono)
-        self.unsaved = Unsaved()
+        self.unsaved = PartitionBuffer()
         return frozen
 
-    def end(self, ends: dict[str, int], mono: int) -> None:
+    def mark_end(self, ends: dict[str, int], mono: int) -> None:
         """Mark a topic as at its end if it was read exactly to its offset in `ends`."""
         for topic, end in ends.items():
             if self.next_offsets[topic] == end:
@@ -167,11 +167,11 @@ class Partition:
 
     def catch_up(self, watermark: int) -> None:
         """Take over the watermark of another partition, once both are read to their ends."""
-        self._watermark.reach(watermark)
+        self._watermark.advance_to(watermark)
 
     def _note_end(self, topic: str, mono: int) -> None:
         if topic not in self._undecoded:  # the watermark must not pass records that wait
-            self._watermark.at_end(topic, mono)
+            self._watermark.mark_at_end(topic, mono)
 
     def _move_offset(self, topic: str, fetched: FetchPart, mono: int) -> None:
         """Move the next offset past a part, and note the offsets in it that have no record."""
@@ -210,7 +210,7 @@ class Partition:
         records = self._drop_mirrored(topic, records)
 
         decoded = self.decoder.decode(kind, topic, records, now)
-        self.unsaved.odd_fields += decoded.count_odd()
+        self.unsaved.odd_fields += decoded.count_odd_fields()
         self._note_versions(topic, decoded.events)
         for refusal in decoded.refused:
             self._refuse(topic, refusal, now)
@@ -288,7 +288,7 @@ class Partition:
             f"the key of unit {unit[:80]!r} was placed in partition {self.number} by {partitioner}; "
             "set partitioner=murmur2_random in the producer"
         )
-        self._refuse(topic, Refusal("misplaced", "placement", message, "[]", record), now)
+        self._refuse(topic, RecordRefusal("misplaced", "placement", message, "[]", record), now)
 
     def _copy(self, topic: str, record: Record, target: int) -> None:
         """Publish a record again in another partition of its topic."""
@@ -299,17 +299,17 @@ class Partition:
         headers.append((ORIGIN_HEADER, f"{topic}/{self.number}/{record.offset}".encode()))
         self._send(OutgoingRecord(topic, target, record.key, record.value, headers, time // 1000))
 
-        names = names_in(record, self.decoder.book)
+        names = extract_names(record, self.decoder.book)
         self.unsaved.refused.append(RefusedRecord("rerouted", "placement", topic, record.offset, time, *names))
 
-    def _refuse(self, topic: str, refusal: Refusal, now: int) -> None:
+    def _refuse(self, topic: str, refusal: RecordRefusal, now: int) -> None:
         """Send the dead letter of a record, and note it for the table `refused`."""
         record = refusal.record
         time = record_time(record.timestamp)
-        names = names_in(record, self.decoder.book)
+        names = extract_names(record, self.decoder.book)
 
         cutoff = self.suppression.cutoff(names.unit)
-        if time <= cutoff.record_time or (names.event_time or LATEST) <= cutoff.event_time:
+        if time <= cutoff.record_time or (names.event_time or MAX_TIME) <= cutoff.event_time:
             self._note_suppressed("forget", topic, [record.offset])
             return
         if cutoff != NOT_FORGOTTEN and names.event_time is None:  # it may be an old record, published again
@@ -317,7 +317,7 @@ class Partition:
 
         refused = RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names)
         self.unsaved.refused.append(refused._replace(field=wrong_field(refusal.details)))
-        self._send(self._options.dead_letters.refused(refusal, names, self._logs[topic], now))
+        self._send(self._options.dead_letters.for_refusal(refusal, names, self._logs[topic], now))
 
     def _note_suppressed(self, rule: str, topic: str, offsets: Sequence[int]) -> None:
         self.unsaved.suppressed.setdefault(rule, {}).setdefault(topic, []).extend(offsets)

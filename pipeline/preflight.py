@@ -7,19 +7,19 @@ from contracts.columns import KINDS
 from contracts.errors import DamagedFile, EvidenceError, KafkaUnavailable, SettingsError, TopicsUnfit
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
-from pipeline.read.continuity import check_continuity, check_group, lost_offsets, partition_count
+from pipeline.read.continuity import check_continuity, check_group, lost_offsets_error, partition_count
 from pipeline.runtime.kafka.topics import out_of_range
 from pipeline.runtime.settings import Settings
-from sinks.committing.lineage import LAKE_FILE, Lineage, newest_manifests, read_lake
+from sinks.committing.lineage import LAKE_FILE, Lineage, newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
-from sinks.storage import Storage, way_out
+from sinks.storage import Storage, damaged_file_fix
 
 
 def start_problems(
     settings: Settings, storage: Storage, topics: Mapping[str, TopicOffsets], contracts: Iterable[Contract]
 ) -> Iterator[EvidenceError]:
     """Yield each reason why a worker cannot start, once. `topics` has the state of all three source topics."""
-    lake_id = read_lake(storage) if storage.exists(LAKE_FILE) else "(not created yet)"
+    lake_id = read_lake_id(storage) if storage.exists(LAKE_FILE) else "(not created yet)"
     manifests = newest_manifests(storage)
     checks: list[Callable[[], object]] = [
         partial(partition_count, topics),
@@ -67,7 +67,7 @@ def truncated_partitions(
 
 
 def _check_retention(settings: Settings, contracts: Iterable[Contract]) -> None:
-    if problem := settings.too_short(contracts):
+    if problem := settings.retention_problem(contracts):
         raise SettingsError(problem)
 
 
@@ -85,16 +85,18 @@ def _check_kinds(settings: Settings, manifests: Sequence[Manifest]) -> None:
 
 def _check_ends(settings: Settings, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> None:
     for (name, partition), next_offset in truncated_partitions(settings, manifests, topics).items():
-        raise lost_offsets(name, partition, next_offset, topics[name].first[partition], topics[name].end[partition])
+        raise lost_offsets_error(
+            name, partition, next_offset, topics[name].first[partition], topics[name].end[partition]
+        )
 
 
 def _check_segments(storage: Storage, manifests: Sequence[Manifest]) -> None:
     existing = set(storage.list("segments"))
     for manifest in manifests:
-        missing = manifest.live() - existing
+        missing = manifest.state_file_names() - existing
         if missing and Lineage(storage, manifest.partition).seqs()[-1] <= manifest.seq:
             name = min(missing)
             raise DamagedFile(
                 f"{name} is named by manifest {manifest.seq} of partition {manifest.partition} but is gone; "
-                f"{way_out(name)}"
+                f"{damaged_file_fix(name)}"
             )

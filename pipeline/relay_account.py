@@ -22,7 +22,7 @@ from sinks.storage import Storage
 log = logging.getLogger(__name__)
 
 
-class RelayAccount:
+class RelayLossRecorder:
     """Keeps the counts up to date. Accesses the lake only when the dead letters have changed."""
 
     def __init__(self, settings: Settings, storage: Storage) -> None:

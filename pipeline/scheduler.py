@@ -18,16 +18,16 @@ from typing import Any, Final
 from contracts.durations import HOUR
 from contracts.errors import Fenced, StorageUnavailable
 from contracts.times import format_time
-from pipeline.backlog import Backlog
-from pipeline.maintenance import tolerated
+from pipeline.backlog import RepartitionBacklog
+from pipeline.maintenance import tolerate_failure
 from pipeline.owned_partitions import OwnedPartition, OwnedPartitions
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
-from pipeline.telemetry.metrics import Metrics
+from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.triggers import PAUSE_FACTOR, BufferLimits, close_is_due
-from pipeline.write.checkpoint import Checkpointer, Closes
-from pipeline.write.staging import Maintenance
-from pipeline.write.unsaved import Unsaved
+from pipeline.write.checkpoint import CheckpointWriter, CloseMode
+from pipeline.write.staging import MaintenanceStep
+from pipeline.write.unsaved import PartitionBuffer
 from sinks.committing.manifest import Manifest
 from sinks.storage import is_bucket
 
@@ -46,7 +46,7 @@ Chore = Callable[[Manifest], Manifest | None]
 
 
 @dataclass(slots=True)
-class Scheduler:
+class CheckpointScheduler:
     """Runs the checkpoints and compactions of this worker: one at a time for each partition, and all in one thread.
 
     If the lake is in a bucket, checkpoints that close no windows run in parallel with each other and with reading: they
@@ -54,17 +54,17 @@ class Scheduler:
     """
 
     settings: Settings
-    checkpointer: Checkpointer
+    checkpointer: CheckpointWriter
     expire: Chore
     """Deletes rows that are too old."""
     compact: Chore | None
     """Merges small files."""
-    backlog: Backlog
+    backlog: RepartitionBacklog
     partitions: OwnedPartitions
     limits: BufferLimits
     cpu_lock: asyncio.Lock
     """Held during a checkpoint; see `pipeline.worker`."""
-    metrics: Metrics
+    metrics: WorkerMetrics
     clock: Clock
     _cpu_thread: ThreadPoolExecutor = field(default_factory=partial(ThreadPoolExecutor, 1, "checkpoint"))
     _io_threads: ThreadPoolExecutor = field(
@@ -89,7 +89,7 @@ class Scheduler:
                 owned.running = asyncio.ensure_future(self._run(owned, work))
                 self._tasks.add(owned.running)
 
-    async def finish(self, closes: Closes) -> None:
+    async def finish(self, closes: CloseMode) -> None:
         """Wait for running work, then make a last checkpoint of each partition that needs one.
 
         A worker that closes windows now has reached the end of its input. It also applies retention, since it may be a
@@ -135,7 +135,7 @@ class Scheduler:
             watermark,
             buffered=owned.partition.unsaved.rows,
             waited=mono - owned.closed_at,
-            took=owned.close_took,
+            took=owned.close_duration,
             interval=self.settings.close_interval,
             due_rows=self.settings.close_rows,
             lateness=self.settings.allowed_lateness,
@@ -161,7 +161,7 @@ class Scheduler:
             owned.running = None
             owned.unsaved = None
 
-    async def _finish_partition(self, owned: OwnedPartition, closes: Closes) -> None:
+    async def _finish_partition(self, owned: OwnedPartition, closes: CloseMode) -> None:
         if closes == "nothing":
             if owned.partition.age(self.clock.mono()):
                 await self._checkpoint(owned, closes)
@@ -183,7 +183,7 @@ class Scheduler:
             await self._checkpoint(owned, "nothing")
         await self._checkpoint(owned, "due")
 
-    async def _checkpoint(self, owned: OwnedPartition, closes: Closes) -> None:
+    async def _checkpoint(self, owned: OwnedPartition, closes: CloseMode) -> None:
         """Freeze what a partition has read, write it to the lake, and report it."""
         started_at = self.clock.mono()
         unsaved = owned.partition.freeze(started_at)
@@ -195,13 +195,13 @@ class Scheduler:
 
         if closes == "due" and unsaved.watermark is not None:
             owned.closed_at = started_at + duration
-            owned.close_took = duration
+            owned.close_duration = duration
 
-        self.metrics.committed(previous, owned.base, unsaved, duration / 1_000_000)
+        self.metrics.record_checkpoint(previous, owned.base, unsaved, duration / 1_000_000)
         _log_commit(owned.base, _describe_checkpoint(unsaved, closes), duration)
-        await self.partitions.report(owned, unsaved.next_offsets)
+        await self.partitions.report_offsets(owned, unsaved.next_offsets)
 
-    async def _write_checkpoint(self, owned: OwnedPartition, unsaved: Unsaved, closes: Closes) -> Manifest:
+    async def _write_checkpoint(self, owned: OwnedPartition, unsaved: PartitionBuffer, closes: CloseMode) -> Manifest:
         """Write the checkpoint, in as many attempts as the storage needs."""
         while True:
             try:
@@ -209,16 +209,16 @@ class Scheduler:
             except StorageUnavailable as error:
                 if self._stopping:
                     raise
-                owned.trouble = str(error)
+                owned.checkpoint_error = str(error)
                 self.metrics.count("evidence_storage_failures_total")
                 number = owned.partition.number
                 log.error("partition %d: %s; trying again in %g s", number, error, RETRY_S)  # noqa: TRY400
                 await asyncio.sleep(RETRY_S)
             else:
-                owned.trouble = ""
+                owned.checkpoint_error = ""
                 return manifest
 
-    async def _attempt_checkpoint(self, base: Manifest, unsaved: Unsaved, closes: Closes) -> Manifest:
+    async def _attempt_checkpoint(self, base: Manifest, unsaved: PartitionBuffer, closes: CloseMode) -> Manifest:
         checkpoint = partial(self.checkpointer.checkpoint, base, unsaved, closes)
         loop = asyncio.get_running_loop()
         if closes == "nothing" and is_bucket(self.settings.lake):
@@ -240,9 +240,9 @@ class Scheduler:
             self._busy_with_chores = False
             self._chores_at = started_at + (1 + PAUSE_FACTOR) * duration
 
-    async def _try_chore(self, owned: OwnedPartition, step: Maintenance, chore: Chore | None) -> bool:
+    async def _try_chore(self, owned: OwnedPartition, step: MaintenanceStep, chore: Chore | None) -> bool:
         """Run one round of a chore that may fail; return whether it committed anything."""
-        with tolerated(self.metrics, step, owned.partition.number):
+        with tolerate_failure(self.metrics, step, owned.partition.number):
             try:
                 return await self._do_chore(owned, chore)
             except StorageUnavailable:  # again soon, since queries may fail until all files are replaced
@@ -261,7 +261,7 @@ class Scheduler:
 
         owned.base = manifest
         owned.partition.suppression.follow(manifest)
-        if new_files := len(manifest.unpublished()):
+        if new_files := len(manifest.unpublished_files()):
             summary = f"{len(manifest.replaced)} files became {new_files}"
         else:
             summary = f"rows that were too old are deleted, with {len(manifest.replaced)} files"
@@ -269,7 +269,7 @@ class Scheduler:
         return True
 
 
-def _describe_checkpoint(unsaved: Unsaved, closes: Closes) -> str:
+def _describe_checkpoint(unsaved: PartitionBuffer, closes: CloseMode) -> str:
     read = f"{unsaved.rows} events read"
     if closes == "everything":
         return f"{read}, closed all windows"

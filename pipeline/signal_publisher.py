@@ -19,12 +19,12 @@ import pyarrow as pa
 from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
-from pipeline.lane import Lane
+from pipeline.lane import BackgroundJob
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
 from pipeline.runtime.settings import Settings
 from signals.rules.severe_issue import severe_issues
-from signals.signal import Scope, Signal
+from signals.signal import Signal, SignalScope
 from signals.store import SignalStore
 
 log = logging.getLogger(__name__)
@@ -59,8 +59,8 @@ class SignalPublisher:
         self._clock = clock
         self._on_change = on_change
         self._contracts: Sequence[Contract] = ()
-        self._lake_job = Lane()
-        self._kafka_job = Lane()
+        self._lake_job = BackgroundJob()
+        self._kafka_job = BackgroundJob()
         self._checked_at = 0
         self._needs_sync = False
         """Whether a signal was delivered or has ended since the last sync with the lake."""
@@ -71,18 +71,18 @@ class SignalPublisher:
         """
 
         self._lock = threading.RLock()  # for all that follows; never held during a request
-        self._reported: dict[Scope, int] = {}
+        self._reported: dict[SignalScope, int] = {}
         """When a severe issue was last reported, in µs."""
         self._unrecorded: dict[str, _PendingIssue] = {}  # by ID, oldest first
         self._ended: set[str] = set()  # by this worker
         self._queue: dict[_MessageKey, Signal] = {}
         self._delivered: set[_MessageKey] = set()
 
-    def use(self, book: ContractBook) -> None:
+    def set_contracts(self, book: ContractBook) -> None:
         """Look for the severe issues of these flags from now on."""
         self._contracts = [contract for contract in book if contract.rollback_rules]
 
-    def notice(self, events: pa.RecordBatch, partition: int) -> bool:
+    def detect_severe_issues(self, events: pa.RecordBatch, partition: int) -> bool:
         """Return whether events report a severe issue that may need a signal; if so, it is raised in the background.
 
         The signal does not wait for the events' checkpoint, which may be queued behind other checkpoints or a long
@@ -97,7 +97,7 @@ class SignalPublisher:
                     is_urgent = True
         return is_urgent
 
-    def report(self, events: Iterable[pa.RecordBatch], partition: int) -> None:
+    def record_severe_issues(self, events: Iterable[pa.RecordBatch], partition: int) -> None:
         """Raise the severe issues among events that are about to be committed. Raises StorageUnavailable.
 
         If the worker dies before the commit, the next one reads the events again, and finds the signals raised.
@@ -141,7 +141,7 @@ class SignalPublisher:
     def _publish_overdue(self, noticed_by: int) -> None:
         """Publish the first unrecorded issue of each harm that has no signal, as far as this worker knows."""
         with self._lock:
-            first: dict[Scope, Signal] = {}
+            first: dict[SignalScope, Signal] = {}
             for signal, noticed_at in self._unrecorded.values():
                 if noticed_at <= noticed_by and not self.store.covers(signal):
                     first.setdefault(signal.scope, signal)

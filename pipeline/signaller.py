@@ -12,14 +12,14 @@ from typing import Final
 from contracts.durations import DAY, MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
-from pipeline.lane import Lane
+from pipeline.lane import BackgroundJob
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topics import topic_offsets
 from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.windows import WindowEvaluator
-from signals.rule_progress import RuleProgress, Rules, kinds_of_rules, write_progress
+from signals.rule_progress import RuleGroup, RuleProgress, kinds_of_rules, write_progress
 from signals.statistics.windows import STEP
 from sinks.storage import Storage
 
@@ -35,7 +35,7 @@ _WINDOW_CPU_SHARE: Final = 0.015
 """The share of a core that window rules aim at, by pausing after each turn."""
 
 
-class Signaller:
+class RuleScheduler:
     """Evaluates the rules that read the lake, and gives their signals to the publisher."""
 
     def __init__(  # noqa: PLR0913 - what the worker provides, one argument each
@@ -65,23 +65,23 @@ class Signaller:
         self._contracts: Sequence[Contract] = ()
         self._is_needed = False
         """Whether there are rules to evaluate, or signals that may have ended."""
-        self._window_rules = Lane()
-        self._comparison_rules = Lane()
+        self._window_rules = BackgroundJob()
+        self._comparison_rules = BackgroundJob()
         self._has_evaluated = False
         """The first evaluation reads hours of events, so its cost must not set the pause."""
         self._responsible_since: dict[str, int] = {}
         """By flag: since when this worker is responsible for its rules, in µs."""
         self._recorded_at = 0
 
-    def use(self, book: ContractBook) -> None:
+    def set_contracts(self, book: ContractBook) -> None:
         """Evaluate the rules of these flags from now on."""
         self._contracts = [contract for contract in book if contract.rollback_rules]
         self._is_needed = True
 
-    def start_due(self, *, judges: bool) -> None:
+    def start_due(self, *, is_evaluator: bool) -> None:
         """Start the evaluations that are due, in threads, if this worker is responsible for the rules."""
         mono = self._clock.mono()
-        if not judges:
+        if not is_evaluator:
             self._responsible_since.clear()
         elif self._is_needed:
             for contract in self._contracts:
@@ -90,14 +90,14 @@ class Signaller:
             if self._evaluator.read_through is not None:
                 self._comparison_rules.start(self._evaluate_comparisons, mono)
 
-    async def finish(self, *, judges: bool) -> None:
+    async def finish(self, *, is_evaluator: bool) -> None:
         """Wait for running work, then evaluate the rules for the last time."""
         for job in (self._window_rules, self._comparison_rules):
             await job.finish()
-        if judges and self._is_needed:
+        if is_evaluator and self._is_needed:
             await asyncio.to_thread(self._evaluate_all)
 
-    def lags(self) -> dict[tuple[str, Rules], int]:
+    def lags(self) -> dict[tuple[str, RuleGroup], int]:
         """Return how far the rules that this worker judges are behind the clock, by flag and kind, in µs."""
         now = self._clock.now()
         return {

@@ -13,15 +13,15 @@ import pyarrow as pa
 
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import Manifest, Range
-from sinks.formats.arrays import Booleans, Coded, entries, times
-from sinks.maintenance.tombstones import NOT_FORGOTTEN, Cutoff, Tombstones, attribute_id
+from sinks.formats.arrays import Booleans, DictionaryColumn, map_entries, to_microseconds
+from sinks.maintenance.tombstones import NOT_FORGOTTEN, TombstoneCutoff, TombstoneStore, attribute_id
 
 
 @dataclass(slots=True)
-class Suppression:
+class SuppressionRules:
     """The rules by which one partition drops records."""
 
-    tombstones: Tombstones | None = None
+    tombstones: TombstoneStore | None = None
     mirrored: Mapping[str, Sequence[Range]] = field(default_factory=dict)
     """By topic: sorted offsets of records that an earlier generation has read."""
     _expired_before: dict[str, int] = field(default_factory=dict)  # event time by flag key
@@ -43,7 +43,7 @@ class Suppression:
         index = bisect_right(ranges, offset, key=itemgetter(0)) - 1
         return index >= 0 and offset < ranges[index][1]
 
-    def cutoff(self, identifier: str | None) -> Cutoff:
+    def cutoff(self, identifier: str | None) -> TombstoneCutoff:
         """Return which records of an ID are forgotten."""
         if identifier is None or self.tombstones is None:
             return NOT_FORGOTTEN
@@ -53,8 +53,10 @@ class Suppression:
         """Return which events belong to days that retention has deleted of their flag."""
         if not self._expired_before:
             return np.zeros(len(events), np.bool_)
-        limits = Coded.of(events["flag_key"]).numbers(lambda flag: self._expired_before.get(flag, 0))
-        return times(events["event_time"]) < limits
+        limits = DictionaryColumn.encode(events["flag_key"]).map_to_integers(
+            lambda flag: self._expired_before.get(flag, 0)
+        )
+        return to_microseconds(events["event_time"]) < limits
 
     def are_forgotten(self, events: pa.RecordBatch) -> Booleans:
         """Return which events `evidence forget` has removed, or would have if the lake had had them."""
@@ -62,17 +64,17 @@ class Suppression:
         if self.tombstones is None or self.tombstones.latest == NOT_FORGOTTEN:
             return is_forgotten
 
-        event_times = times(events["event_time"])
-        record_times = times(events["record_time"])
+        event_times = to_microseconds(events["event_time"])
+        record_times = to_microseconds(events["record_time"])
         latest = self.tombstones.latest
         rows = np.flatnonzero((event_times <= latest.event_time) | (record_times <= latest.record_time))
         if not len(rows):
             return is_forgotten
 
-        units = Coded.of(events["unit_id"].take(pa.array(rows)))
-        names, values, owners = entries(pa.chunked_array([events["attributes"].take(pa.array(rows))]))
-        pairs = Coded.of(names).paired(Coded.of(values))
-        attributes = Coded(pairs.codes, [attribute_id(name, value) for name, value in pairs.values])
+        units = DictionaryColumn.encode(events["unit_id"].take(pa.array(rows)))
+        names, values, owners = map_entries(pa.chunked_array([events["attributes"].take(pa.array(rows))]))
+        pairs = DictionaryColumn.encode(names).zip_with(DictionaryColumn.encode(values))
+        attributes = DictionaryColumn(pairs.codes, [attribute_id(name, value) for name, value in pairs.values])
 
         for identifiers, event_rows in ((units, rows), (attributes, rows[owners])):
             cutoffs = np.array([*map(self.cutoff, identifiers.values)], np.int64).reshape(-1, 2)[identifiers.codes]

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from contracts.times import LATEST
+from contracts.times import MAX_TIME
 from sinks.committing.manifest import Manifest
 
 if TYPE_CHECKING:
@@ -30,9 +30,9 @@ class BufferLimits:
     size: int
     """Bytes; with few partitions the limit is `CHECKPOINT_BYTES` for each buffer, if that is less."""
 
-    def reached(self, partitions: Collection["OwnedPartition"]) -> bool:
+    def are_reached(self, partitions: Collection["OwnedPartition"]) -> bool:
         """Return whether reading must wait for a checkpoint."""
-        buffers = [partition.held for partition in partitions]
+        buffers = [partition.buffered for partition in partitions]
         total_rows = sum(rows for rows, _ in buffers)
         total_bytes = sum(size for _, size in buffers)
         max_bytes = min(self.size, _BUFFERS * max(len(partitions), 1) * CHECKPOINT_BYTES)
@@ -72,7 +72,7 @@ def close_is_due(  # noqa: PLR0913 - everything the decision depends on
             return False
     if waited >= interval:
         return True
-    open_rows = rows_due(base, LATEST, lateness)
+    open_rows = rows_due(base, MAX_TIME, lateness)
     return rows_due(base, watermark, lateness) >= max(due_rows, open_rows // 2)
 
 

@@ -9,40 +9,40 @@ from typing import Final
 from contracts.comparison import tuned_to
 from contracts.errors import EvidenceError
 from contracts.flag_files import State
-from contracts.flags import Contract, Metric, Ratio
+from contracts.flags import Contract, Metric, RatioMetric
 from contracts.times import to_microseconds
 from readout.checks import exposed_unequally, refused_unequally
-from readout.comparison import Standard, compare, has_enough_values
-from readout.forecast import Forecast
-from readout.format import rounded, to_second
-from readout.objections import Objection
-from readout.observed import MetricSeen, Observed, Pair, Trial, ordered
-from readout.result import MetricRow, Needed, SegmentRow, Trend, TrendPoint, Verdict
+from readout.comparison import ComparisonCriteria, compare, has_enough_values
+from readout.forecast import SampleSizeForecast
+from readout.format import round_significant, to_second
+from readout.objections import ReleaseObjection
+from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, metrics_by_role
+from readout.result import EffectTrend, MetricRow, SegmentRow, TrendPoint, UnitDeficit, Verdict
 from readout.rows import metric_row, segment_row
-from readout.statistics import Budget, Level
-from readout.thresholds import DAY_TOLERANCE, SOURCE_DELAY, UNRELAYED_SHARE
-from readout.verdicts import Circumstances, Judgement, judge
-from unit_metrics.population.cohort import Both
+from readout.statistics import ConfidenceLevel, ErrorBudget
+from readout.thresholds import DAY_TOLERANCE, MAX_SOURCE_DELAY, MAX_UNRELAYED_SHARE
+from readout.verdicts import MetricJudgement, VerdictContext, judge
+from unit_metrics.population.cohort import ControlAndCandidate
 
 _MAX_MAGNITUDE: Final = 1e60
 
 
 @dataclass(frozen=True)
-class Assessment:
+class CandidateAssessment:
     """One candidate against control."""
 
     contract: Contract
-    observed: Observed
-    names: Both[str]
+    observed: ObservedRelease
+    names: ControlAndCandidate[str]
 
     @property
-    def trial(self) -> Trial:
+    def trial(self) -> CandidateStats:
         return self.observed.trials[self.names.candidate]
 
     @cached_property
-    def budget(self) -> Budget:
+    def budget(self) -> ErrorBudget:
         observed = self.observed
-        return Budget(
+        return ErrorBudget(
             candidates=len(observed.trials),
             metrics=len(self.contract.all_metrics),
             tuned_to=tuned_to(self.contract),
@@ -51,20 +51,23 @@ class Assessment:
         )
 
     @cached_property
-    def deciding(self) -> list[Metric | Ratio]:
+    def deciding_metrics(self) -> list[Metric | RatioMetric]:
         """The primary metric and the guardrail metrics."""
-        return [metric for metric in ordered(self.contract) if metric.role != "other"]
+        return [metric for metric in metrics_by_role(self.contract) if metric.role != "other"]
 
     @cached_property
-    def judgements(self) -> dict[str, Judgement]:
-        return {metric.name: self._judge(metric, self.trial.metrics[metric.name]) for metric in ordered(self.contract)}
+    def judgements(self) -> dict[str, MetricJudgement]:
+        return {
+            metric.name: self._judge(metric, self.trial.metrics[metric.name])
+            for metric in metrics_by_role(self.contract)
+        }
 
-    def verdict(self, metric: Metric | Ratio) -> Verdict:
+    def verdict(self, metric: Metric | RatioMetric) -> Verdict:
         return self.judgements[metric.name].ruling.verdict
 
     @property
-    def primary(self) -> Metric | Ratio | None:
-        return next((metric for metric in self.deciding if metric.role == "primary"), None)
+    def primary(self) -> Metric | RatioMetric | None:
+        return next((metric for metric in self.deciding_metrics if metric.role == "primary"), None)
 
     @property
     def is_concurrent(self) -> bool:
@@ -77,9 +80,9 @@ class Assessment:
         return self.is_concurrent and self.observed.phase != "internal"
 
     @property
-    def refused(self) -> Both[int]:
+    def refused(self) -> ControlAndCandidate[int]:
         """How many records of each variation were refused, and have not been replayed or replaced."""
-        return Both(*(self.observed.losses.refused.get(name, 0) for name in self.names))
+        return ControlAndCandidate(*(self.observed.losses.refused.get(name, 0) for name in self.names))
 
     @property
     def has_unequal_refusals(self) -> bool:
@@ -87,16 +90,18 @@ class Assessment:
         return refused_unequally(self.refused, [self.observed.units[name] for name in self.names])
 
     @property
-    def unexposed(self) -> Both[int]:
+    def unexposed(self) -> ControlAndCandidate[int]:
         """How many units of each variation have outcomes before any exposure."""
-        return Both(*(self.observed.losses.unexposed.get(name, 0) for name in self.names))
+        return ControlAndCandidate(*(self.observed.losses.unexposed.get(name, 0) for name in self.names))
 
     @cached_property
-    def _exposed_shares(self) -> Both[float]:
+    def _exposed_shares(self) -> ControlAndCandidate[float]:
         units = [self.observed.units[name] for name in self.names]
         if self.has_unequal_refusals or not exposed_unequally(self.unexposed, units):  # one objection per cause
-            return Both(1.0, 1.0)
-        return Both(*(count / max(count + outside, 1) for count, outside in zip(units, self.unexposed, strict=True)))
+            return ControlAndCandidate(1.0, 1.0)
+        return ControlAndCandidate(
+            *(count / max(count + outside, 1) for count, outside in zip(units, self.unexposed, strict=True))
+        )
 
     @property
     def state(self) -> State | None:
@@ -112,7 +117,7 @@ class Assessment:
         return not self.is_decided and all(self.trial.calls.is_running) and self.observed.imported is None
 
     @property
-    def has_final(self) -> bool:
+    def has_final_analysis(self) -> bool:
         """Whether the final analysis has taken place, with enough units."""
         final = self.trial.metrics[self.primary.name].final if self.primary else None
         if self.primary is None or final is None:
@@ -121,14 +126,14 @@ class Assessment:
         return has_values and min(sample.units for sample in final) >= self._minimum_units
 
     @cached_property
-    def needed(self) -> Needed | None:
+    def unit_deficit(self) -> UnitDeficit | None:
         """The variation that is furthest below `minimumUnits`; None if both variations have enough units."""
         minimum = self._minimum_units
         count = min(self.trial.units)
         if count >= minimum:
             return None
         variation = self.names[self.trial.units.index(count)]
-        return Needed(variation, count, minimum, self._forecast.when(variation, minimum - count))
+        return UnitDeficit(variation, count, minimum, self._forecast.time_to_gain(variation, minimum - count))
 
     @cached_property
     def runs_until(self) -> datetime | None:
@@ -148,86 +153,88 @@ class Assessment:
 
     def objection(
         self, cause: str, metrics: Sequence[str] = (), *, breaks: bool = False, **figures: object
-    ) -> Objection:
+    ) -> ReleaseObjection:
         """Return an objection whose figures include the names of the two variations."""
-        return Objection(cause, self.names._asdict() | figures, metrics, breaks)
+        return ReleaseObjection(cause, self.names._asdict() | figures, metrics, breaks)
 
-    def judge_part(self, metric: Metric | Ratio, pair: Pair, level: Level) -> Judgement:
+    def judge_subgroup(self, metric: Metric | RatioMetric, pair: SamplePair, level: ConfidenceLevel) -> MetricJudgement:
         """Judge a metric for a subgroup of the units, such as a segment, with the metric's usual margin."""
-        standard = Standard(level, contrast=self.trial.metrics[metric.name].contrast)
-        return judge(metric, MetricSeen(pair), standard, self.circumstances_of_parts)
+        standard = ComparisonCriteria(level, contrast=self.trial.metrics[metric.name].contrast)
+        return judge(metric, MetricStats(pair), standard, self.subgroup_context)
 
     @cached_property
-    def circumstances_of_parts(self) -> Circumstances:
+    def subgroup_context(self) -> VerdictContext:
         """The context for judging a subgroup. It omits missing data, which is judged once, for all units."""
         imported = self.observed.imported
-        return Circumstances(
+        return VerdictContext(
             is_comparable=self.is_comparable,
-            has_minimum_units=self.needed is None,
+            has_minimum_units=self.unit_deficit is None,
             is_guessed=imported is not None and bool(imported.open_questions),
         )
 
-    def row(self, metric: Metric | Ratio) -> MetricRow:
+    def row(self, metric: Metric | RatioMetric) -> MetricRow:
         return self._row(metric, self.judgements[metric.name])
 
-    def clean_row(self, metric: Metric | Ratio) -> MetricRow:
+    def clean_row(self, metric: Metric | RatioMetric) -> MetricRow:
         """Return the row of the first metric without the units that had an incident."""
         stats = replace(
             self.trial.metrics[metric.name], overall=self.trial.clean, declared=None, final=None, dominants=()
         )
         return self._row(metric, self._judge(metric, stats))
 
-    def segment_rows(self, metric: Metric | Ratio) -> Iterator[SegmentRow]:
+    def segment_rows(self, metric: Metric | RatioMetric) -> Iterator[SegmentRow]:
         level = self.budget.segments(self.segment_count)
         for segment in self.trial.metrics[metric.name].segments:
-            yield segment_row(metric, self.names.candidate, self.judge_part(metric, segment.pair, level), segment)
+            yield segment_row(metric, self.names.candidate, self.judge_subgroup(metric, segment.pair, level), segment)
 
     @property
     def segment_count(self) -> int:
         """How many comparisons of segments share one error rate."""
         return sum(len(stats.segments) for stats in self.trial.metrics.values())
 
-    def trends(self) -> Iterator[Trend]:
+    def trends(self) -> Iterator[EffectTrend]:
         """Yield for each metric how its effect has developed."""
-        for metric in ordered(self.contract):
+        for metric in metrics_by_role(self.contract):
             points = []
             for point in self.trial.metrics[metric.name].trend:
-                if effect := compare(point.pair, metric, self.standard(metric)).effect:
-                    figures = map(rounded, (effect.absolute.estimate, effect.absolute.low, effect.absolute.high))
+                if effect := compare(point.pair, metric, self.criteria(metric)).effect:
+                    figures = map(
+                        round_significant, (effect.absolute.estimate, effect.absolute.low, effect.absolute.high)
+                    )
                     points.append(TrendPoint(to_second(point.at), sum(sample.units for sample in point.pair), *figures))
-            yield Trend(metric.name, self.names.candidate, points)
+            yield EffectTrend(metric.name, self.names.candidate, points)
 
-    def unrelayed(self, metric: Metric | Ratio) -> int:
+    def count_relay_losses(self, metric: Metric | RatioMetric) -> int:
         """Return how many of a metric's records the relay lost; 0 if they are too few to matter."""
         lost = max(self.observed.losses.unrelayed_readings.get(part.name, 0) for part in metric.parts)
         read = sum(sample.read for sample in self.trial.metrics[metric.name].overall)
-        return lost if lost > UNRELAYED_SHARE * read else 0
+        return lost if lost > MAX_UNRELAYED_SHARE * read else 0
 
-    def standard(self, metric: Metric | Ratio) -> Standard:
+    def criteria(self, metric: Metric | RatioMetric) -> ComparisonCriteria:
         """Return the criteria that a metric must meet in the sequential test."""
-        return Standard(
+        return ComparisonCriteria(
             level=self.budget.metric(metric.role),
             limit=self.budget.guardrail_limit if metric.role == "guardrail" else None,
             contrast=self.trial.metrics[metric.name].contrast,
             exposed=self._exposed_shares,
         )
 
-    def _judge(self, metric: Metric | Ratio, stats: MetricSeen) -> Judgement:
+    def _judge(self, metric: Metric | RatioMetric, stats: MetricStats) -> MetricJudgement:
         first = self.observed.first
         last = self.observed.last
         circumstances = replace(
-            self.circumstances_of_parts,
-            has_unequal_refusals=self.has_unequal_refusals or self.unrelayed(metric) > 0,
-            has_waited=first is not None and last is not None and last - first > SOURCE_DELAY,
+            self.subgroup_context,
+            has_unequal_refusals=self.has_unequal_refusals or self.count_relay_losses(metric) > 0,
+            has_waited=first is not None and last is not None and last - first > MAX_SOURCE_DELAY,
         )
 
-        standard = self.standard(metric)
+        standard = self.criteria(metric)
         final = replace(standard, limit=self.budget.final_guardrail_limit)
         if metric.role == "primary":
             final = replace(standard, level=self.budget.final)
-        return judge(metric, stats, standard, circumstances, final if self.has_final else None)
+        return judge(metric, stats, standard, circumstances, final if self.has_final_analysis else None)
 
-    def _row(self, metric: Metric | Ratio, judgement: Judgement) -> MetricRow:
+    def _row(self, metric: Metric | RatioMetric, judgement: MetricJudgement) -> MetricRow:
         stats = self.trial.metrics[metric.name]
         comparison = judgement.comparison
         is_open = judgement.ruling.verdict in {"open", "too_few"}
@@ -247,8 +254,8 @@ class Assessment:
         )
 
     @property
-    def _forecast(self) -> Forecast:
-        return Forecast(self.observed, self.names, self.budget, self.gains_units)
+    def _forecast(self) -> SampleSizeForecast:
+        return SampleSizeForecast(self.observed, self.names, self.budget, self.gains_units)
 
     @property
     def _minimum_days(self) -> float:
@@ -259,20 +266,20 @@ class Assessment:
         return (self.contract.experiment.minimum_units if self.contract.experiment else None) or 0
 
 
-def state_of(contract: Contract, observed: Observed) -> State | None:
+def state_of(contract: Contract, observed: ObservedRelease) -> State | None:
     """Return the state whose question a readout answers. A later experiment puts this one in `decision`."""
     if observed.is_superseded:
         return "decision"
     return contract.state_at(to_microseconds(observed.as_of)) if contract.states else "ab"
 
 
-def assess(contract: Contract, observed: Observed, control: str) -> list[Assessment]:
+def assess(contract: Contract, observed: ObservedRelease, control: str) -> list[CandidateAssessment]:
     """Return the assessment of each candidate."""
     _check_magnitudes(observed)
-    return [Assessment(contract, observed, Both(control, name)) for name in observed.trials]
+    return [CandidateAssessment(contract, observed, ControlAndCandidate(control, name)) for name in observed.trials]
 
 
-def _check_magnitudes(observed: Observed) -> None:
+def _check_magnitudes(observed: ObservedRelease) -> None:
     """Raise EvidenceError for values whose squares would overflow."""
     for trial in observed.trials.values():
         for name, stats in trial.metrics.items():

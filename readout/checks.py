@@ -2,20 +2,22 @@
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from readout.observed import INCIDENTS, Observed
+from readout.observed import INCIDENTS, ObservedRelease
 from readout.result import CheckRow, Grade
-from readout.statistics import differ, uneven
-from readout.thresholds import REFUSAL_GAP
+from readout.statistics import proportions_differ, rates_differ
+from readout.thresholds import MAX_REFUSAL_GAP
 
 
-def check_rows(observed: Observed, *, is_split_as_declared: bool) -> Iterator[CheckRow]:
+def check_rows(observed: ObservedRelease, *, is_split_as_declared: bool) -> Iterator[CheckRow]:
     units = observed.units
     total = max(sum(units.values()), 1)
     yield CheckRow("split", is_split_as_declared, units, {name: count / total for name, count in units.items()})
 
     for check, mark in {"answered": "answered", **INCIDENTS}.items():
         counts = _by_variation(observed.marks.get(mark, {}), units)
-        yield CheckRow(check, not differ([*counts.values()], [*units.values()]), counts, _rates(counts, units))
+        yield CheckRow(
+            check, not proportions_differ([*counts.values()], [*units.values()]), counts, _rates(counts, units)
+        )
 
     refused = _by_variation(observed.losses.refused, units)
     is_alike = not refused_unequally([*refused.values()], [*units.values()])
@@ -29,16 +31,16 @@ def check_rows(observed: Observed, *, is_split_as_declared: bool) -> Iterator[Ch
 
 def exposed_unequally(unexposed: Sequence[int], units: Sequence[int]) -> bool:
     """Return whether variations differ beyond chance in their units without an exposure."""
-    return differ(unexposed, [count + outside for count, outside in zip(units, unexposed, strict=True)])
+    return proportions_differ(unexposed, [count + outside for count, outside in zip(units, unexposed, strict=True)])
 
 
 def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
     """Return whether variations differ in refused records, beyond chance and by enough to matter."""
     rates = [count / unit_count for count, unit_count in zip(records, units, strict=True) if unit_count]
-    return bool(rates) and max(rates) - min(rates) > REFUSAL_GAP and uneven(records, units)
+    return bool(rates) and max(rates) - min(rates) > MAX_REFUSAL_GAP and rates_differ(records, units)
 
 
-def graded(faults: Collection[str]) -> Grade:
+def grade_evidence(faults: Collection[str]) -> Grade:
     """Grade the evidence by the checks that found a fault: blocked if no candidate can win."""
     if "split" in faults or "accounted" in faults:
         return "blocked"

@@ -10,17 +10,24 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from contracts.comparison import Arm, units_needed
-from contracts.flags import Metric, Ratio
+from contracts.comparison import ArmStats, units_needed
+from contracts.flags import Metric, RatioMetric
 from contracts.margins import DEFAULT_MARGIN, Margin
-from readout.observed import Pair, Sample
+from readout.observed import MetricSample, SamplePair
 from readout.responses import among_respondents
-from readout.shortfalls import Shortfall, find_shortfalls
-from readout.statistics import Effect, Interval, Level, effect_of, mean_reaches, quantile_reach
-from readout.thresholds import LEAST_CONTRAST, VALUES_IN_TAIL
-from unit_metrics.population.cohort import Both
+from readout.shortfalls import MissingData, find_missing_data
+from readout.statistics import (
+    ConfidenceInterval,
+    ConfidenceLevel,
+    TreatmentEffect,
+    effect_of,
+    mean_bounds,
+    quantile_bounds,
+)
+from readout.thresholds import MIN_CONTRAST, MIN_VALUES_IN_TAIL
+from unit_metrics.population.cohort import ControlAndCandidate
 
-Finding = Literal["worse", "open", "as_good", "better"]
+IntervalFinding = Literal["worse", "open", "as_good", "better"]
 """What an interval shows, in ascending order. `readout.verdicts` decides whether that can be believed."""
 
 _CONTRAST_FLOOR: Final = 0.01  # keeps a loss finite when it is divided by the contrast
@@ -28,51 +35,51 @@ _MIN_CONTRAST_WITHOUT_BOUND: Final = 0.95  # for quantiles that version 0.2.0 sa
 
 
 @dataclass(frozen=True, slots=True)
-class Standard:
+class ComparisonCriteria:
     """The confidence levels of a comparison, and the corrections that it must apply."""
 
-    level: Level
-    limit: Level | None = None
+    level: ConfidenceLevel
+    limit: ConfidenceLevel | None = None
     """A separate confidence level for the harmful end of the interval, if there is one."""
     contrast: float = 1.0
     """How much the routes that actually ran differ, from 0 to 1. Dilution hides harm, so it shrinks the margin."""
-    exposed: Both[float] = Both(1.0, 1.0)  # noqa: RUF009 - immutable
+    exposed: ControlAndCandidate[float] = ControlAndCandidate(1.0, 1.0)  # noqa: RUF009 - immutable
     """The share of each variation's units that have an exposure; 1 unless the shares differ significantly."""
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class MetricComparison:
     """One metric of a candidate against control."""
 
-    pair: Pair
+    pair: SamplePair
     margin: Margin
     """The non-inferiority margin. It is absolute if control is too close to 0 for a relative margin."""
-    shortfalls: Sequence[Shortfall]
-    effect: Effect | None = None
+    missing_data: Sequence[MissingData]
+    effect: TreatmentEffect | None = None
     """None where either side has fewer than two values."""
     loss: float | None = None
     """How much worse the candidate could still be, in the unit of `margin`; negative if it is surely better."""
     has_enough: bool = False
     """Whether both variations have enough values for a valid interval."""
-    finding: Finding = "open"
-    hidden: float = 0.0
+    finding: IntervalFinding = "open"
+    hidden_loss: float = 0.0
     """The loss that other routes' values may add to a quantile, after any gain, in the metric's own unit."""
 
     @property
-    def allowed(self) -> float:
+    def absolute_margin(self) -> float:
         """The margin in the metric's own unit."""
         return self.margin.in_unit_of(_arm(self.pair.control).value)
 
 
-def compare(pair: Pair, metric: Metric | Ratio, criteria: Standard) -> Comparison:
+def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: ComparisonCriteria) -> MetricComparison:
     """Compare a candidate with control. Without a margin in the flag file, any harm that is shown is too much."""
     pair = among_respondents(pair, metric)
-    missing_data = find_shortfalls(pair, metric, criteria.level.alpha, criteria.exposed)
+    missing_data = find_missing_data(pair, metric, criteria.level.alpha, criteria.exposed)
     margin = metric.margin or DEFAULT_MARGIN
     control, candidate = map(_arm, pair)
     min_count = min(control.count, candidate.count)
     if min_count < 2:  # noqa: PLR2004 - no variance
-        return Comparison(pair, margin, missing_data)
+        return MetricComparison(pair, margin, missing_data)
 
     strict = _estimate(pair, metric, criteria.level)
     effect = strict
@@ -81,8 +88,8 @@ def compare(pair: Pair, metric: Metric | Ratio, criteria: Standard) -> Compariso
     if margin.is_relative and not effect.relative:
         margin = Margin(margin.in_unit_of(control.value), is_relative=False)
 
-    favourable_bias = sum(missing.flattery(metric.goal) for missing in missing_data)
-    adverse_bias = sum(missing.detraction(metric.goal) for missing in missing_data)
+    favourable_bias = sum(missing.max_favourable_bias(metric.goal) for missing in missing_data)
+    adverse_bias = sum(missing.max_adverse_bias(metric.goal) for missing in missing_data)
     is_better = strict.absolute.towards(metric.goal).low > favourable_bias
 
     # From here on, figures are in the unit of the margin, and an improvement is positive.
@@ -99,9 +106,9 @@ def compare(pair: Pair, metric: Metric | Ratio, criteria: Standard) -> Compariso
     elif loss > 0:
         loss /= max(criteria.contrast, _CONTRAST_FLOOR)
 
-    needed_contrast = _MIN_CONTRAST_WITHOUT_BOUND if metric.quantile and not undiluted else LEAST_CONTRAST
+    needed_contrast = _MIN_CONTRAST_WITHOUT_BOUND if metric.quantile and not undiluted else MIN_CONTRAST
     has_enough = all(has_enough_values(sample, metric) for sample in pair)
-    finding: Finding = "open"
+    finding: IntervalFinding = "open"
     if has_enough and improvement.high + adverse_bias / scale < -(margin.amount if metric.margin else 0):
         finding = "worse"
     elif has_enough and is_better:
@@ -109,23 +116,23 @@ def compare(pair: Pair, metric: Metric | Ratio, criteria: Standard) -> Compariso
     elif has_enough and loss < margin.amount and has_margin(metric) and criteria.contrast >= needed_contrast:
         finding = "as_good"
     effect = _clip_to_possible_range(effect, pair, metric)
-    return Comparison(pair, margin, missing_data, effect, loss, has_enough, finding, hidden)
+    return MetricComparison(pair, margin, missing_data, effect, loss, has_enough, finding, hidden)
 
 
-def looks_worse(comparison: Comparison, metric: Metric | Ratio) -> bool:
+def looks_worse(comparison: MetricComparison, metric: Metric | RatioMetric) -> bool:
     """Return whether the interval excludes "no change", and the estimate is worse than the margin allows."""
     if comparison.effect is None:
         return False
     improvement = comparison.effect.absolute.towards(metric.goal)
-    return improvement.high < 0 and improvement.estimate < -comparison.allowed
+    return improvement.high < 0 and improvement.estimate < -comparison.absolute_margin
 
 
-def has_margin(metric: Metric | Ratio) -> bool:
+def has_margin(metric: Metric | RatioMetric) -> bool:
     """Return whether a metric can get the verdict `as_good`. A primary metric needs an explicit margin for that."""
     return metric.margin is not None or metric.role != "primary"
 
 
-def has_enough_values(sample: Sample, metric: Metric | Ratio) -> bool:
+def has_enough_values(sample: MetricSample, metric: Metric | RatioMetric) -> bool:
     """Return whether a variation has enough values for a verdict. A quantile also needs values in its tail."""
     units = _arm(sample).count
     if not metric.quantile:
@@ -133,51 +140,55 @@ def has_enough_values(sample: Sample, metric: Metric | Ratio) -> bool:
     if metric.per_call and units >= units_needed("quantile"):
         return True
 
-    needed_for_tail = round(VALUES_IN_TAIL / min(metric.quantile, 1 - metric.quantile))
+    needed_for_tail = round(MIN_VALUES_IN_TAIL / min(metric.quantile, 1 - metric.quantile))
     return units >= units_needed("mean") and max(units, sample.independent) >= needed_for_tail
 
 
-def _estimate(pair: Pair, metric: Metric | Ratio, level: Level) -> Effect:
+def _estimate(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceLevel) -> TreatmentEffect:
     """Return the effect with its confidence limits; each side needs two values."""
     control, candidate = map(_arm, pair)
-    errors = level.errors(control.count + candidate.count)
+    errors = level.critical_value(control.count + candidate.count)
     if pair.control.ladder and pair.candidate.ladder:
-        return effect_of(*(quantile_reach(sample.ladder, errors) for sample in pair))
+        return effect_of(*(quantile_bounds(sample.ladder, errors) for sample in pair))
 
     rare = 1.0 if metric.kind == "proportion" else max(map(_typical_reading, pair))
-    return effect_of(*mean_reaches(control, candidate, errors, rare))
+    return effect_of(*mean_bounds(control, candidate, errors, rare))
 
 
-def _improvement(effect: Effect, metric: Metric | Ratio, margin: Margin, scale: float = 1) -> Interval:
+def _improvement(
+    effect: TreatmentEffect, metric: Metric | RatioMetric, margin: Margin, scale: float = 1
+) -> ConfidenceInterval:
     """Return an effect in the unit of the margin. `scale` is control's value, for an effect without a relative one."""
     if margin.is_relative and effect.relative:
         return effect.relative.towards(metric.goal)
     absolute = effect.absolute
-    return Interval(absolute.estimate / scale, absolute.low / scale, absolute.high / scale).towards(metric.goal)
+    return ConfidenceInterval(absolute.estimate / scale, absolute.low / scale, absolute.high / scale).towards(
+        metric.goal
+    )
 
 
-def _undiluted_pair(pair: Pair) -> Pair | None:
+def _undiluted_pair(pair: SamplePair) -> SamplePair | None:
     """Return the worst-case quantiles of each variation's own route; None if no variation ran a mix of routes."""
     if not any(sample.undiluted for sample in pair):
         return None
-    return Both(*(replace(sample, ladder=sample.undiluted or sample.ladder) for sample in pair))
+    return ControlAndCandidate(*(replace(sample, ladder=sample.undiluted or sample.ladder) for sample in pair))
 
 
-def _arm(sample: Sample) -> Arm:
-    return sample.arm or Arm(0, 0.0, 0.0)
+def _arm(sample: MetricSample) -> ArmStats:
+    return sample.arm or ArmStats(0, 0.0, 0.0)
 
 
-def _with_bad_end_of(lenient: Effect, strict: Effect, goal: str) -> Effect:
-    def combine(bad: Interval, good: Interval) -> Interval:
+def _with_bad_end_of(lenient: TreatmentEffect, strict: TreatmentEffect, goal: str) -> TreatmentEffect:
+    def combine(bad: ConfidenceInterval, good: ConfidenceInterval) -> ConfidenceInterval:
         if goal == "increase":
-            return Interval(good.estimate, bad.low, good.high)
-        return Interval(good.estimate, good.low, bad.high)
+            return ConfidenceInterval(good.estimate, bad.low, good.high)
+        return ConfidenceInterval(good.estimate, good.low, bad.high)
 
     relative = combine(lenient.relative, strict.relative) if lenient.relative and strict.relative else None
-    return Effect(combine(lenient.absolute, strict.absolute), relative)
+    return TreatmentEffect(combine(lenient.absolute, strict.absolute), relative)
 
 
-def _clip_to_possible_range(effect: Effect, pair: Pair, metric: Metric | Ratio) -> Effect:
+def _clip_to_possible_range(effect: TreatmentEffect, pair: SamplePair, metric: Metric | RatioMetric) -> TreatmentEffect:
     """Cut the limits where the candidate's value would be below 0, or a proportion above 1."""
     control = _arm(pair.control).value
     is_proportion = metric.kind == "proportion"
@@ -185,13 +196,15 @@ def _clip_to_possible_range(effect: Effect, pair: Pair, metric: Metric | Ratio) 
     lowest = -control if is_non_negative else -math.inf
     highest = 1 - control if is_proportion else math.inf
 
-    def cut(interval: Interval, scale: float) -> Interval:
-        return Interval(interval.estimate, max(interval.low, lowest / scale), min(interval.high, highest / scale))
+    def cut(interval: ConfidenceInterval, scale: float) -> ConfidenceInterval:
+        return ConfidenceInterval(
+            interval.estimate, max(interval.low, lowest / scale), min(interval.high, highest / scale)
+        )
 
-    return Effect(cut(effect.absolute, 1), cut(effect.relative, abs(control)) if effect.relative else None)
+    return TreatmentEffect(cut(effect.absolute, 1), cut(effect.relative, abs(control)) if effect.relative else None)
 
 
-def _typical_reading(sample: Sample) -> float:
+def _typical_reading(sample: MetricSample) -> float:
     """Return the typical size of a reading: how much one more unit with a rare event could add."""
     arm = _arm(sample)
     if not sample.read:

@@ -4,22 +4,22 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, get_args
 
-from contracts.flags import Metric, Ratio
-from readout.assessment import Assessment
-from readout.comparison import Standard, compare, looks_worse
-from readout.format import ahead, change, plain, shortlist, unit_name
-from readout.halts import Halt, awaits_values, find_halt
-from readout.objections import Objection
-from readout.observed import ordered
+from contracts.flags import Metric, RatioMetric
+from readout.assessment import CandidateAssessment
+from readout.comparison import ComparisonCriteria, compare, looks_worse
+from readout.format import change, future_day, plain, shortlist, unit_name
+from readout.halts import EnrolmentHalt, awaits_values, find_halt
+from readout.objections import ReleaseObjection
+from readout.observed import metrics_by_role
 from readout.proofs.assignment import prove_assignment
-from readout.proofs.control import prove_control
+from readout.proofs.control import prove_safety
 from readout.proofs.evidence import prove_evidence
 from readout.proofs.execution import prove_execution
 from readout.proofs.proof import Proof
-from readout.result import GOOD, NextStep, ProofName, Proposal, ReasonRow, Rule
-from readout.states import STAGES, Stage
-from readout.statistics import LIKELY
-from readout.thresholds import CANARY_TIME, MANY, ROUTE_SAMPLE
+from readout.result import GOOD_VERDICTS, NextStep, ProofName, Proposal, ReasonCode, ReasonRow
+from readout.states import STATE_POLICIES, StatePolicy
+from readout.statistics import CANARY_HARM_LEVEL
+from readout.thresholds import MIN_CANARY_TIME, MIN_UNITS_FOR_ABSENCE, MIN_UNITS_FOR_ROUTE
 
 PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
     "expand": "expand",
@@ -33,41 +33,41 @@ PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
 
 _NO_METRIC: Final[Sequence[str | None]] = [None]
 
-_ABSOLUTE_HARM_RULES: Final[Sequence[Rule]] = ("rollback_rule", "threshold")
+_ABSOLUTE_HARM_RULES: Final[Sequence[ReasonCode]] = ("rollback_rule", "threshold")
 """The rules that show harm without a comparison with control."""
 
-_DATA_INTEGRITY_RULES: Final[Sequence[Rule]] = ("accounted", "refused", "balance")
+_DATA_INTEGRITY_RULES: Final[Sequence[ReasonCode]] = ("accounted", "refused", "balance")
 """If one of these rules is broken, even a worse primary metric may be an artefact."""
 
 
-class Advice(NamedTuple):
+class CandidateAdvice(NamedTuple):
     """What to do with a candidate."""
 
     step: NextStep | None
     reasons: Sequence[ReasonRow]
 
 
-def prove(assessment: Assessment) -> list[Proof]:
+def prove(assessment: CandidateAssessment) -> list[Proof]:
     """Return the four proofs.
 
     In the state `internal`, comparisons break no proof, because employees are not a random sample.
     """
-    proofs = [check(assessment) for check in (prove_assignment, prove_execution, prove_evidence, prove_control)]
+    proofs = [check(assessment) for check in (prove_assignment, prove_execution, prove_evidence, prove_safety)]
     if assessment.observed.phase != "internal":
         return proofs
 
-    def soften(objection: Objection) -> Objection:
+    def soften(objection: ReleaseObjection) -> ReleaseObjection:
         return replace(objection, breaks=objection.breaks and objection.rule in _ABSOLUTE_HARM_RULES)
 
     return [replace(proof, objections=[*map(soften, proof.objections)]) for proof in proofs]
 
 
-def advise(assessment: Assessment, proofs: Sequence[Proof]) -> Advice:
+def advise(assessment: CandidateAssessment, proofs: Sequence[Proof]) -> CandidateAdvice:
     """Return the next step. Harm comes first in every state, unless the candidate is permanently out of use."""
-    if assessment.circumstances_of_parts.is_guessed:
-        return Advice(None, [])
+    if assessment.subgroup_context.is_guessed:
+        return CandidateAdvice(None, [])
 
-    adviser = _Adviser(assessment, proofs, STAGES[assessment.state])
+    adviser = _Adviser(assessment, proofs, STATE_POLICIES[assessment.state])
     harm = adviser.on_harm()
     is_in_use = assessment.trial.calls.is_running.candidate and not assessment.observed.is_superseded
     if harm and (is_in_use or not assessment.is_decided):
@@ -76,11 +76,11 @@ def advise(assessment: Assessment, proofs: Sequence[Proof]) -> Advice:
     if assessment.state == "cleanup" and adviser.is_cleaned_up(is_harmful=harm is not None):
         return adviser.after_cleanup()
     if harm:
-        return Advice("keep_control", harm.reasons)
+        return CandidateAdvice("keep_control", harm.reasons)
     return adviser.after_test() if assessment.observed.phase == "ab" else adviser.before_test()
 
 
-def reasons_of(assessment: Assessment, objections: Iterable[Objection]) -> list[ReasonRow]:
+def reasons_of(assessment: CandidateAssessment, objections: Iterable[ReleaseObjection]) -> list[ReasonRow]:
     """Return a row for each objection, and for each metric that it is about."""
     name = assessment.names.candidate
     reasons = []
@@ -95,7 +95,7 @@ def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
     return max((step for step in steps if step), key=get_args(NextStep).index, default=None)
 
 
-def _is_confined_to_segments(broken: Sequence[Objection], worse: Sequence[Metric | Ratio]) -> bool:
+def _is_confined_to_segments(broken: Sequence[ReleaseObjection], worse: Sequence[Metric | RatioMetric]) -> bool:
     """Return whether segments are harmed, and explain every metric that is worse overall or in recent traffic."""
     explained = {metric for objection in broken if objection.rule == "segment" for metric in objection.metrics}
     harmed = {metric.name for metric in worse}
@@ -108,15 +108,15 @@ def _is_confined_to_segments(broken: Sequence[Objection], worse: Sequence[Metric
 class _Adviser:
     """Chooses the next step for one candidate, from its assessment, its proofs and the current state."""
 
-    assessment: Assessment
+    assessment: CandidateAssessment
     proofs: Sequence[Proof]
-    stage: Stage
+    stage: StatePolicy
 
-    def on_harm(self) -> Advice | None:
+    def on_harm(self) -> CandidateAdvice | None:
         """Return how to stop the candidate, if a deciding metric is worse or a proof is broken."""
         assessment = self.assessment
         broken = [objection for proof in self.proofs for objection in proof.objections if objection.breaks]
-        worse = [metric for metric in assessment.deciding if assessment.verdict(metric) == "worse"]
+        worse = [metric for metric in assessment.deciding_metrics if assessment.verdict(metric) == "worse"]
         reasons = [*self._verdict_reasons(worse), *reasons_of(assessment, broken)]
         if not reasons:
             return None
@@ -125,26 +125,28 @@ class _Adviser:
 
         is_sound = not any(objection.rule in _DATA_INTEGRITY_RULES for objection in broken)
         if is_sound and assessment.primary in worse:
-            return Advice("roll_back", reasons)
-        return Advice("exclude_segment" if _is_confined_to_segments(broken, worse) else "pause", reasons)
+            return CandidateAdvice("roll_back", reasons)
+        return CandidateAdvice("exclude_segment" if _is_confined_to_segments(broken, worse) else "pause", reasons)
 
-    def before_test(self) -> Advice:
+    def before_test(self) -> CandidateAdvice:
         """Return the step of internal traffic or a canary. Neither needs control to run."""
         assessment = self.assessment
         if self.stage.good is None:
-            return Advice(None, [])
+            return CandidateAdvice(None, [])
         halt = find_halt(assessment)
         if halt and (assessment.is_decided or not assessment.trial.calls.is_running.candidate):
             return self._after_halt(halt)
 
         is_internal = assessment.state == "internal"
         blockers = self._objections_to(self.stage.proofs)
-        blockers += self._too_few(ROUTE_SAMPLE) if is_internal else self._canary_blockers()
+        blockers += self._too_few(MIN_UNITS_FOR_ROUTE) if is_internal else self._canary_blockers()
         if blockers:
-            return Advice(self.stage.waiting, blockers)
-        return Advice(self.stage.good, [*self._reasons_for("route_runs" if is_internal else "harmless_canary")])
+            return CandidateAdvice(self.stage.waiting, blockers)
+        return CandidateAdvice(
+            self.stage.good, [*self._reasons_for("route_runs" if is_internal else "harmless_canary")]
+        )
 
-    def after_test(self) -> Advice:
+    def after_test(self) -> CandidateAdvice:
         assessment = self.assessment
         blockers = self._blockers()
         reasons = blockers or self._gains()
@@ -153,18 +155,18 @@ class _Adviser:
             reasons = [*self._reasons_for("still_runs", variation=loser), *reasons]
 
         if self.stage.good is None or any(reason.rule == "import" for reason in blockers):
-            return Advice(None, reasons)
+            return CandidateAdvice(None, reasons)
         if not blockers:
             is_rolled_out = not assessment.trial.calls.is_running.control
-            return Advice("make_default" if is_rolled_out else self.stage.good, reasons)
-        if assessment.has_final and not self._has_gain:
-            return self._after_halt(Halt(assessment.objection("final_analysis")), reasons)
+            return CandidateAdvice("make_default" if is_rolled_out else self.stage.good, reasons)
+        if assessment.has_final_analysis and not self._has_gain:
+            return self._after_halt(EnrolmentHalt(assessment.objection("final_analysis")), reasons)
 
         halt = find_halt(assessment)
         if halt is None:
-            return Advice(self.stage.waiting, reasons)
+            return CandidateAdvice(self.stage.waiting, reasons)
         if awaits_values(assessment):
-            return Advice(self.stage.waiting, [*self._reasons_for("last_values", halt=halt.reason), *reasons])
+            return CandidateAdvice(self.stage.waiting, [*self._reasons_for("last_values", halt=halt.reason), *reasons])
         return self._after_halt(halt, reasons)
 
     def is_cleaned_up(self, *, is_harmful: bool) -> bool:
@@ -174,24 +176,30 @@ class _Adviser:
             return True
         return bool(quiet_days.candidate and (is_harmful or self._blockers()))
 
-    def after_cleanup(self) -> Advice:
+    def after_cleanup(self) -> CandidateAdvice:
         assessment = self.assessment
         quiet_days = assessment.trial.calls.quiet_days
         unused = assessment.names.candidate if quiet_days.candidate > quiet_days.control else assessment.names.control
-        results = [metric for metric in assessment.deciding if assessment.verdict(metric) in {"better", "worse"}]
-        return Advice(
+        results = [
+            metric for metric in assessment.deciding_metrics if assessment.verdict(metric) in {"better", "worse"}
+        ]
+        return CandidateAdvice(
             "remove_route", [*self._reasons_for("unused_route", variation=unused), *self._verdict_reasons(results)]
         )
 
     @property
-    def _better_metrics(self) -> list[Metric | Ratio]:
-        return [metric for metric in ordered(self.assessment.contract) if self.assessment.verdict(metric) == "better"]
+    def _better_metrics(self) -> list[Metric | RatioMetric]:
+        return [
+            metric
+            for metric in metrics_by_role(self.assessment.contract)
+            if self.assessment.verdict(metric) == "better"
+        ]
 
     @property
     def _has_gain(self) -> bool:
         """Whether the primary metric is better, or is as good while another metric is better."""
         primary = self.assessment.primary
-        return primary is not None and self.assessment.verdict(primary) in GOOD and bool(self._better_metrics)
+        return primary is not None and self.assessment.verdict(primary) in GOOD_VERDICTS and bool(self._better_metrics)
 
     def _gains(self) -> list[ReasonRow]:
         return self._verdict_reasons(dict.fromkeys(filter(None, [self.assessment.primary, *self._better_metrics])))
@@ -205,19 +213,21 @@ class _Adviser:
             return [*blockers, *self._reasons_for("no_primary_metric")]
 
         undecided = [
-            metric for metric in assessment.deciding if metric is not primary and assessment.verdict(metric) not in GOOD
+            metric
+            for metric in assessment.deciding_metrics
+            if metric is not primary and assessment.verdict(metric) not in GOOD_VERDICTS
         ]
         blockers += self._verdict_reasons(undecided if self._has_gain else [primary, *undecided])
         return [*blockers, *self._unmet_minimums(primary)]
 
-    def _unmet_minimums(self, primary: Metric | Ratio) -> Iterator[ReasonRow]:
+    def _unmet_minimums(self, primary: Metric | RatioMetric) -> Iterator[ReasonRow]:
         """Yield a reason if the test has not reached `minimumUnits`, and another for `minimumDays`."""
         assessment = self.assessment
-        if deficit := assessment.needed:
+        if deficit := assessment.unit_deficit:
             unit = unit_name(assessment.contract.assignment_unit)
             figures = {"variation": deficit.variation, "units": deficit.units, "minimum": deficit.minimum, "unit": unit}
             if deficit.ready_at:
-                date = ahead(deficit.ready_at, assessment.observed.as_of)
+                date = future_day(deficit.ready_at, assessment.observed.as_of)
                 yield from self._reasons_for("too_early_until", date=date, **figures)
             else:
                 yield from self._reasons_for("too_early" if assessment.gains_units else "too_small", **figures)
@@ -230,28 +240,31 @@ class _Adviser:
 
     def _canary_blockers(self) -> Iterator[ReasonRow]:
         assessment = self.assessment
-        yield from self._too_few(MANY)
+        yield from self._too_few(MIN_UNITS_FOR_ABSENCE)
         if not assessment.is_concurrent:
             yield from self._objections_to(["assignment"])
 
         first = assessment.observed.first
         last = assessment.observed.last
-        if first and last and last - first < CANARY_TIME:
+        if first and last and last - first < MIN_CANARY_TIME:
             yield from self._reasons_for("short_canary")
 
         suspects = [
             f"{plain(metric.name)} ({change(assessment.row(metric))})"
-            for metric in assessment.deciding
-            if looks_worse(compare(assessment.trial.metrics[metric.name].overall, metric, Standard(LIKELY)), metric)
+            for metric in assessment.deciding_metrics
+            if looks_worse(
+                compare(assessment.trial.metrics[metric.name].overall, metric, ComparisonCriteria(CANARY_HARM_LEVEL)),
+                metric,
+            )
         ]
         if suspects:
             yield from self._reasons_for("suspect", changes=shortlist(suspects))
 
-    def _after_halt(self, halt: Halt, reasons: Sequence[ReasonRow] = ()) -> Advice:
+    def _after_halt(self, halt: EnrolmentHalt, reasons: Sequence[ReasonRow] = ()) -> CandidateAdvice:
         """Return what to do with a candidate that has neither won nor shown harm, and gains no units."""
         if halt.may_resume:
-            return Advice(self.stage.halted, [*self._reasons_for("interrupted", halt=halt.reason), *reasons])
-        return Advice("keep_control", [*reasons_of(self.assessment, [halt.reason]), *reasons])
+            return CandidateAdvice(self.stage.halted, [*self._reasons_for("interrupted", halt=halt.reason), *reasons])
+        return CandidateAdvice("keep_control", [*reasons_of(self.assessment, [halt.reason]), *reasons])
 
     def _too_few(self, minimum: int) -> Iterator[ReasonRow]:
         units = self.assessment.observed.units[self.assessment.names.candidate]
@@ -264,8 +277,8 @@ class _Adviser:
         return reasons_of(self.assessment, (objection for proof in proofs for objection in proof.objections))
 
     def _reasons_for(self, cause: str, **figures: object) -> list[ReasonRow]:
-        return reasons_of(self.assessment, [Objection(cause, self.assessment.names._asdict() | figures)])
+        return reasons_of(self.assessment, [ReleaseObjection(cause, self.assessment.names._asdict() | figures)])
 
-    def _verdict_reasons(self, metrics: Iterable[Metric | Ratio]) -> list[ReasonRow]:
+    def _verdict_reasons(self, metrics: Iterable[Metric | RatioMetric]) -> list[ReasonRow]:
         name = self.assessment.names.candidate
         return [ReasonRow(name, self.assessment.verdict(metric), metric.name) for metric in metrics]

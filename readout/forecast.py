@@ -3,26 +3,28 @@
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from contracts.flags import Metric, Ratio
-from readout.comparison import Comparison
+from contracts.flags import Metric, RatioMetric
+from readout.comparison import MetricComparison
 from readout.format import to_second
-from readout.observed import MetricSeen, Observed
-from readout.plan import Design, units_to_show
-from readout.statistics import Budget, Level
-from readout.thresholds import FORECAST_DAYS, HOLIDAY, LEAST_CONTRAST
-from unit_metrics.population.cohort import Both
+from readout.observed import MetricStats, ObservedRelease
+from readout.plan import IntervalDesign, units_to_show
+from readout.statistics import ConfidenceLevel, ErrorBudget
+from readout.thresholds import MAX_FORECAST_DAYS, MAX_HOLIDAY, MIN_CONTRAST
+from unit_metrics.population.cohort import ControlAndCandidate
 
 
 @dataclass(frozen=True, slots=True)
-class Forecast:
+class SampleSizeForecast:
     """The forecast for one candidate against control. A time is None if it is unknown or too far away."""
 
-    observed: Observed
-    names: Both[str]
-    budget: Budget
+    observed: ObservedRelease
+    names: ControlAndCandidate[str]
+    budget: ErrorBudget
     gains_units: bool
 
-    def ready_at(self, metric: Metric | Ratio, stats: MetricSeen, comparison: Comparison) -> datetime | None:
+    def ready_at(
+        self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison
+    ) -> datetime | None:
         """Return when it will be known that a metric is within its margin."""
         needed = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))
         values = sum(sample.arm.count for sample in stats.overall if sample.arm)
@@ -37,31 +39,33 @@ class Forecast:
                 last_entry = end
         return last_entry + timedelta(microseconds=metric.window_us) if last_entry else None
 
-    def units_needed(self, metric: Metric | Ratio, stats: MetricSeen, comparison: Comparison) -> int | None:
+    def units_needed(
+        self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison
+    ) -> int | None:
         """Return the total units of both variations that are needed to show that a metric is within its margin."""
         values = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))
         arms = [sample.arm for sample in stats.overall if sample.arm]
         return round(values / sum(arm.count for arm in arms) * sum(self._units)) if values else None
 
-    def when(self, variation: str, missing: float) -> datetime | None:
+    def time_to_gain(self, variation: str, missing: float) -> datetime | None:
         """Return when a variation will have gained the `missing` units."""
         trial = self.observed.trials[self.names.candidate]
-        if not self.gains_units or not trial.periods or max(trial.calls.quiet_days) >= HOLIDAY.days:
+        if not self.gains_units or not trial.periods or max(trial.calls.quiet_days) >= MAX_HOLIDAY.days:
             return None
 
         latest = trial.periods[-1]  # its split holds from now on
         variation_units = latest.units if variation == self.names.candidate else latest.control_units
         share = variation_units / max(latest.units + latest.control_units, 1)
         per_day = share * sum(self.observed.per_day.get(name, 0) for name in self.names)
-        if not per_day or missing / per_day > FORECAST_DAYS:
+        if not per_day or missing / per_day > MAX_FORECAST_DAYS:
             return None
         return to_second(self.observed.as_of + timedelta(days=missing / per_day))
 
     @property
-    def _units(self) -> Both[int]:
+    def _units(self) -> ControlAndCandidate[int]:
         return self.observed.trials[self.names.candidate].units
 
-    def _last_entry(self, stats: MetricSeen, needed: int | None) -> datetime | None:
+    def _last_entry(self, stats: MetricStats, needed: int | None) -> datetime | None:
         """Return when enough units will have entered to give a metric the `needed` number of values."""
         known = stats.overall.control.known
         values_per_unit = known * (1 if stats.arrivals is None else stats.arrivals)
@@ -72,10 +76,10 @@ class Forecast:
             sum(sample.arm.count for sample in stats.overall if sample.arm) + stats.coverage.pending_units * known
         )
         share = self._units.candidate / sum(self._units)
-        return self.when(self.names.candidate, max(needed - expected_values, 0) / values_per_unit * share)
+        return self.time_to_gain(self.names.candidate, max(needed - expected_values, 0) / values_per_unit * share)
 
     def _values_needed(
-        self, metric: Metric | Ratio, stats: MetricSeen, comparison: Comparison, level: Level
+        self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison, level: ConfidenceLevel
     ) -> int | None:
         """Return how many values show that a metric is within its margin, given the variance of each variation.
 
@@ -85,15 +89,19 @@ class Forecast:
         candidate = stats.overall.candidate.arm
         if control is None or candidate is None or not all(self._units):
             return None
-        if stats.contrast < LEAST_CONTRAST or stats.coverage.problem:
+        if stats.contrast < MIN_CONTRAST or stats.coverage.problem:
             return None
 
-        design = Design(metric.kind, level, self._units.candidate / sum(self._units), candidate.variance)
-        allowed = comparison.allowed - comparison.hidden if comparison.hidden else comparison.allowed * stats.contrast
+        design = IntervalDesign(metric.kind, level, self._units.candidate / sum(self._units), candidate.variance)
+        allowed = (
+            comparison.absolute_margin - comparison.hidden_loss
+            if comparison.hidden_loss
+            else comparison.absolute_margin * stats.contrast
+        )
         needed = units_to_show(control, allowed, design)
         if needed is None or needed > control.count + candidate.count or comparison.effect is None:
             return needed
 
-        favourable_bias = sum(missing.flattery(metric.goal) for missing in comparison.shortfalls)
+        favourable_bias = sum(missing.max_favourable_bias(metric.goal) for missing in comparison.missing_data)
         harm = favourable_bias - comparison.effect.absolute.towards(metric.goal).estimate
         return units_to_show(control, allowed - max(harm, 0), design)

@@ -21,10 +21,10 @@ def plain(name: str) -> str:
 
 def label(name: str, quantile: float | None = None) -> str:
     """Return the name of a metric for people."""
-    return capital(plain(name)) + (f", p{quantile * 100:g}" if quantile else "")
+    return capitalize_first(plain(name)) + (f", p{quantile * 100:g}" if quantile else "")
 
 
-def capital(text: str) -> str:
+def capitalize_first(text: str) -> str:
     """Return the text with its first letter in upper case."""
     return text[:1].upper() + text[1:]
 
@@ -35,7 +35,7 @@ def unit_name(unit: str | None) -> str:
     return bare[:-1] + "ies" if bare.endswith("y") else bare + "s"
 
 
-def measured(value: float | None, row: EffectRow) -> str:
+def format_value(value: float | None, row: EffectRow) -> str:
     """Return a value of a row's metric with its unit, as in 840 ms or $0.02."""
     return "–" if value is None else with_unit(amount(value, row.kind), row)
 
@@ -65,7 +65,7 @@ def _choose_display(row: EffectRow) -> tuple[Sequence[float | None], Callable[[f
     if row.relative is not None:
         relative = row.relative, row.relative_low, row.relative_high
         return relative, _percent_formatter(relative, digits=0), "%"
-    return absolute, lambda value: _sign(value) + measured(abs(value), row), ""
+    return absolute, lambda value: _sign(value) + format_value(abs(value), row), ""
 
 
 def _percent_formatter(figures: Sequence[float | None], digits: int) -> Callable[[float], str]:
@@ -81,7 +81,7 @@ def day(time: datetime | date | None) -> str:
     return "no date" if time is None else f"{time.day} {time:%B}"
 
 
-def ahead(time: datetime, now: datetime) -> str:
+def future_day(time: datetime, now: datetime) -> str:
     """Return a day to come, with its year if it is far away."""
     return f"{day(time)} {time.year}" if time - now > _MAX_TIME_WITHOUT_YEAR else day(time)
 
@@ -96,14 +96,14 @@ def to_second(time: datetime) -> datetime:
     return time.astimezone(UTC).replace(microsecond=0)
 
 
-def rounded(value: float) -> float:
+def round_significant(value: float) -> float:
     """Return a number without the digits that vary with the order in which values are added up."""
     return float(f"{value:.10g}")
 
 
-def finite(value: float | None) -> float | None:
+def finite_or_none(value: float | None) -> float | None:
     """Return a rounded number; None for NaN and infinity, which JSON cannot represent."""
-    return rounded(value) if value is not None and math.isfinite(value) else None
+    return round_significant(value) if value is not None and math.isfinite(value) else None
 
 
 def shortlist(names: Sequence[str]) -> str:
@@ -113,15 +113,15 @@ def shortlist(names: Sequence[str]) -> str:
         if len(names) <= _MAX_NAMES_IN_SENTENCE + 1
         else [*names[:_MAX_NAMES_IN_SENTENCE], f"{len(names) - _MAX_NAMES_IN_SENTENCE} more"]
     )
-    return listed(shown) if shown else ""
+    return join_names(shown) if shown else ""
 
 
-def address_of(trace_id: str, pattern: str | None) -> str:
+def trace_address(trace_id: str, pattern: str | None) -> str:
     """Return the address of a trace, by the pattern of `EVIDENCE_TRACE_URL`; without one only its ID."""
     return trace_id if pattern is None else pattern.replace("{traceId}", quote(trace_id, safe=""))
 
 
-def listed(names: Iterable[str]) -> str:
+def join_names(names: Iterable[str]) -> str:
     """Return names as in a sentence: a, b and c."""
     *rest, last = [*names] or ["nothing"]
     return f"{', '.join(rest)} and {last}" if rest else last

@@ -3,28 +3,30 @@
 from datetime import timedelta
 from typing import NamedTuple
 
-from readout.assessment import Assessment
-from readout.objections import Objection
-from readout.thresholds import ABANDONED_DAYS, REPAIR_TIME, SOURCE_DELAY
+from readout.assessment import CandidateAssessment
+from readout.objections import ReleaseObjection
+from readout.thresholds import ABANDONED_DAYS, MAX_SOURCE_DELAY, REPAIR_TIME
 
 
-class Halt(NamedTuple):
+class EnrolmentHalt(NamedTuple):
     """Why no new unit counts."""
 
-    reason: Objection
+    reason: ReleaseObjection
     may_resume: bool = False
     """A rollback may have a cause that is no fault of the candidate, so only the owner knows whether it is final."""
 
 
-def find_halt(assessment: Assessment) -> Halt | None:
+def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
     """Return why a comparison gains no units; None while it does."""
     calls = assessment.trial.calls
     if assessment.is_decided:
-        return Halt(assessment.objection("test_ended" if assessment.observed.phase == "ab" else "never_tested"))
+        return EnrolmentHalt(
+            assessment.objection("test_ended" if assessment.observed.phase == "ab" else "never_tested")
+        )
     if assessment.observed.imported is not None:
-        return Halt(assessment.objection("imported"))
+        return EnrolmentHalt(assessment.objection("imported"))
     if (days := min(calls.quiet_days)) >= ABANDONED_DAYS:
-        return Halt(assessment.objection("idle_flag", days=days))
+        return EnrolmentHalt(assessment.objection("idle_flag", days=days))
 
     # A candidate that stops while others are still tested was dropped.
     was_dropped = any(all(trial.calls.is_running) for trial in assessment.observed.trials.values())
@@ -32,18 +34,18 @@ def find_halt(assessment: Assessment) -> Halt | None:
         if is_running:
             continue
         if days >= ABANDONED_DAYS:
-            return Halt(assessment.objection("abandoned", variation=name, days=days))
-        return Halt(assessment.objection("no_traffic", variation=name), may_resume=not was_dropped)
+            return EnrolmentHalt(assessment.objection("abandoned", variation=name, days=days))
+        return EnrolmentHalt(assessment.objection("no_traffic", variation=name), may_resume=not was_dropped)
     return None
 
 
-def awaits_values(assessment: Assessment) -> bool:
+def awaits_values(assessment: CandidateAssessment) -> bool:
     """Return whether units that have entered will still get values, or unread time may make up `minimumDays`."""
     last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
     if last is None or assessment.observed.imported is not None:
         return False
 
-    for metric in assessment.deciding:
+    for metric in assessment.deciding_metrics:
         stats = assessment.trial.metrics[metric.name]
         coverage = stats.coverage
         overdue = assessment.observed.as_of - last - timedelta(microseconds=metric.window_us)
@@ -51,6 +53,6 @@ def awaits_values(assessment: Assessment) -> bool:
             stats.days + stats.unread_days
         )
         is_behind = coverage.has_tail or may_reach_minimum_days
-        if (coverage.pending_units and overdue < SOURCE_DELAY) or (is_behind and overdue < REPAIR_TIME):
+        if (coverage.pending_units and overdue < MAX_SOURCE_DELAY) or (is_behind and overdue < REPAIR_TIME):
             return True
     return False

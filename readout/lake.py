@@ -14,45 +14,53 @@ from contracts.flag_files import FailureRule, FallbackRule, RollbackRule
 from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.assessment import assess
-from readout.format import listed, rounded, to_second
+from readout.format import join_names, round_significant, to_second
 from readout.gate.results import current_results
-from readout.observed import FAILURE_RATE, FALLBACK_RATE, INCIDENTS, Losses, Observed, SignalSeen, ordered
+from readout.observed import (
+    FAILURE_RATE,
+    FALLBACK_RATE,
+    INCIDENTS,
+    ObservedRelease,
+    ObservedSignal,
+    RecordLosses,
+    metrics_by_role,
+)
 from readout.observing import records, timeline
 from readout.observing.early_traffic import find_early_traffic
 from readout.observing.preregistration import find_chosen_later, find_planned_end
 from readout.observing.query import analyst_query
 from readout.observing.relay import with_relay_losses
-from readout.observing.segments import choose_attributes, choose_names
+from readout.observing.segments import choose_attributes, choose_segment_names
 from readout.observing.trials import TrialReader, entry_span, units_per_day
 from readout.result import TraceRow
-from readout.saved import Checkpoints
-from readout.thresholds import MANY
+from readout.saved import SavedCheckpoints
+from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from signals.signal import Signal
-from signals.store import Review, SignalStore
-from sinks.committing.contract_store import Release, releases_of
+from signals.store import IssueReview, SignalStore
+from sinks.committing.contract_store import ContractRelease, releases_of
 from sinks.imports import ImportFindings, import_findings
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.snapshot import longest_window_of
 from sinks.storage import location_of, open_storage
-from unit_metrics.population.entries import Group
-from unit_metrics.population.history import History
-from unit_metrics.population.population import PHASE, Population
+from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.population.progress import Progress, no_progress
 from unit_metrics.population.traces import worst_traces
-from unit_metrics.population.traffic import ALWAYS, Span
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan
 from unit_metrics.query.session import configure_for_entries
-from unit_metrics.views import reading
+from unit_metrics.views import read_with_retries
 from unit_metrics.warehouse.views import add_tables
 
 
 @dataclass(frozen=True, slots=True)
-class Context:
+class LakeMetadata:
     """The lake's data that a readout needs besides the tables."""
 
     signals: Sequence[Signal] = ()
     """Oldest first."""
-    reviews: Mapping[str, Review] = field(default_factory=dict)
-    releases: Sequence[Release] = ()
+    reviews: Mapping[str, IssueReview] = field(default_factory=dict)
+    releases: Sequence[ContractRelease] = ()
     imported: ImportFindings | None = None
     relay: RelayLosses | None = None
 
@@ -65,7 +73,7 @@ def observe(  # noqa: PLR0913 - options
     experiment: str | None = None,
     newer: Contract | None = None,
     progress: Progress = no_progress,
-) -> Observed:
+) -> ObservedRelease:
     """Return what the lake knows of a flag's current experiment, or of an earlier one.
 
     `newer` is a flag file that no worker has read. Raises UnknownFlag, UnknownExperiment, and what `connect` raises.
@@ -74,7 +82,7 @@ def observe(  # noqa: PLR0913 - options
         observe_on, lake=lake, flag_key=flag_key, now=now, experiment=experiment, newer=newer, progress=progress
     )
     window = longest_window_of(newer) if newer else 0
-    with reading(lake, read, flag=flag_key, flag_views=False, longest_window=window) as observed:
+    with read_with_retries(lake, read, flag=flag_key, flag_views=False, longest_window=window) as observed:
         return observed
 
 
@@ -87,39 +95,39 @@ def observe_on(  # noqa: PLR0913 - the options of `observe`
     experiment: str | None = None,
     newer: Contract | None = None,
     progress: Progress = no_progress,
-) -> Observed:
+) -> ObservedRelease:
     """Like `observe`, on a connection to the lake that the caller also uses, so that both see the same snapshot."""
     configure_for_entries(connection)
     if newer:
         tables = [metric for metric in newer.all_metrics if isinstance(metric, Metric) and metric.table]
         add_tables(connection, location_of(lake), tables)
     progress("Reading traffic", None)
-    history = History.read(connection, flag_key, experiment, newer)
+    history = ExperimentHistory.read(connection, flag_key, experiment, newer)
     observed = _observe(connection, history, _read_context(lake, flag_key), now, progress)
     gates = current_results(open_storage(str(lake)), history.contract)
     return replace(observed, gates=gates, early_traffic=[*find_early_traffic(history)])
 
 
-def observe_again(lake: str | Path, saved: Checkpoints) -> Observed:
+def observe_checkpoints(lake: str | Path, saved: SavedCheckpoints) -> ObservedRelease:
     """Recompute a readout that version 0.0.2 saved, from the facts and the flag file that it used."""
 
-    def read(connection: duckdb.DuckDBPyConnection) -> Observed:
+    def read(connection: duckdb.DuckDBPyConnection) -> ObservedRelease:
         configure_for_entries(connection)
         # As if all events had been deleted, so that the facts stand in for them.
         connection.execute("INSERT INTO retention VALUES (?, '9999-01-01', NULL)", [saved.flag_key])
-        history = History.read(connection, saved.flag_key).as_of(saved.contract_version)
+        history = ExperimentHistory.read(connection, saved.flag_key).as_of(saved.contract_version)
         observed = _observe(connection, history, _read_context(lake, saved.flag_key), saved.as_of)
-        losses = Losses(saved.refused, unaccounted=saved.unaccounted)
+        losses = RecordLosses(saved.refused, unaccounted=saved.unaccounted)
         return replace(observed, epoch=saved.epoch, losses=losses, notes=(), deleted=())
 
-    with reading(lake, read, saved.checkpoints, flag=saved.flag_key, flag_views=False) as observed:
+    with read_with_retries(lake, read, saved.checkpoints, flag=saved.flag_key, flag_views=False) as observed:
         return observed
 
 
-def _read_context(lake: str | Path, flag_key: str) -> Context:
+def _read_context(lake: str | Path, flag_key: str) -> LakeMetadata:
     storage = open_storage(str(lake))
     store = SignalStore(storage)
-    return Context(
+    return LakeMetadata(
         store.all(flag_key),
         store.reviews(flag_key),
         releases_of(storage, flag_key),
@@ -130,14 +138,14 @@ def _read_context(lake: str | Path, flag_key: str) -> Context:
 
 def _observe(
     connection: duckdb.DuckDBPyConnection,
-    history: History,
-    context: Context,
+    history: ExperimentHistory,
+    context: LakeMetadata,
     now: datetime,
     progress: Progress = no_progress,
-) -> Observed:
+) -> ObservedRelease:
     contract = history.contract
     now_us = to_microseconds(now)
-    observed = Observed(
+    observed = ObservedRelease(
         flag_key=contract.flag_key,
         epoch=history.epoch,
         as_of=now.astimezone(UTC),
@@ -145,7 +153,7 @@ def _observe(
         routes=dict(contract.variations),
         phase=history.phase_at(now_us),
         signals=[*_signals(history, context, now_us)],
-        is_superseded=history.span.until != ALWAYS.until,
+        is_superseded=history.span.until != ALL_TIME.until,
         experiments=[*timeline.list_experiments(history)],
         imported=context.imported,
     )
@@ -153,8 +161,8 @@ def _observe(
         return replace(observed, units=_count_units(connection, history))
 
     attributes, ids = choose_attributes(connection, contract)
-    segments = choose_names(connection, history, attributes)
-    population = Population(
+    segments = choose_segment_names(connection, history, attributes)
+    population = ExperimentPopulation(
         connection, history, observed.phase, contract.control, attributes, ids, segments, progress=progress
     )
     groups = population.groups()
@@ -170,15 +178,15 @@ def _observe(
         timeline=timeline.read_timeline(population, now_us),
     )
     if entered is None:
-        return replace(observed, notes=[*records.whereabouts(population)])
+        return replace(observed, notes=[*records.explain_uncounted_records(population)])
 
     planned_end = find_planned_end(history, context.releases, entered.since) if observed.phase == "ab" else None
     if context.imported and context.imported.single_look:
         planned_end = entered.until
     final_at = planned_end if planned_end and planned_end <= now_us else None
     # Traffic may go on without new units, once all accounts have entered.
-    last_call = min(int(history.traffic.last.max()) + 1, history.during([observed.phase])[-1].until)
-    enrolment = Span(entered.since, max(entered.until, last_call))
+    last_call = min(int(history.traffic.last.max()) + 1, history.spans_of_states([observed.phase])[-1].until)
+    enrolment = TimeSpan(entered.since, max(entered.until, last_call))
 
     per_day = {name: units_per_day(group, enrolment) for name, group in groups.items()}
     trials = {name: TrialReader(population, name, final_at).read() for name in population.candidates}
@@ -209,27 +217,27 @@ def _observe(
     return replace(observed, traces=[*dict.fromkeys(_traces(population, observed))])
 
 
-def _traces(population: Population, observed: Observed) -> Iterator[TraceRow]:
+def _traces(population: ExperimentPopulation, observed: ObservedRelease) -> Iterator[TraceRow]:
     """Yield traces only for the metrics that are worse, because each metric takes another pass over the lake."""
     contract = population.history.contract
-    for metric, assessment in product(ordered(contract), assess(contract, observed, population.control)):
+    for metric, assessment in product(metrics_by_role(contract), assess(contract, observed, population.control)):
         if assessment.verdict(metric) == "worse":
             for trace in worst_traces(population, assessment.names.candidate, metric):
-                value = rounded(trace.value) if isinstance(metric, Metric) else None
+                value = round_significant(trace.value) if isinstance(metric, Metric) else None
                 yield TraceRow(metric.name, trace.variation, trace.id, value)
 
 
-def _count_units(connection: duckdb.DuckDBPyConnection, history: History) -> dict[str, int]:
+def _count_units(connection: duckdb.DuckDBPyConnection, history: ExperimentHistory) -> dict[str, int]:
     """Return the units of a flag file that has nothing to compare."""
     contract = history.contract
     first = contract.control or next(iter(contract.variations))
-    entries = Population(connection, history, "ab", first).entries(0)
-    counts = {name: len(entries.group(name, PHASE)) for name in dict.fromkeys([first, *contract.variations])}
+    entries = ExperimentPopulation(connection, history, "ab", first).entries(0)
+    counts = {name: len(entries.group(name, PHASE_SCOPE)) for name in dict.fromkeys([first, *contract.variations])}
     return {name: count for name, count in counts.items() if count or name == contract.control}
 
 
-def _absent_attributes(population: Population, groups: Mapping[str, Group]) -> Iterator[str]:
-    if sum(map(len, groups.values())) < MANY:
+def _absent_attributes(population: ExperimentPopulation, groups: Mapping[str, UnitGroup]) -> Iterator[str]:
+    if sum(map(len, groups.values())) < MIN_UNITS_FOR_ABSENCE:
         return
 
     def is_present(attribute: str) -> bool:
@@ -237,11 +245,11 @@ def _absent_attributes(population: Population, groups: Mapping[str, Group]) -> I
 
     absent = [name for name in population.attributes if not is_present(name)]
     if absent:
-        names = listed(absent)
+        names = join_names(absent)
         yield f"No first exposure has the attribute {names}, so its segments are unchecked. Is it misspelt?"
 
 
-def _signals(history: History, context: Context, now: int) -> Iterator[SignalSeen]:
+def _signals(history: ExperimentHistory, context: LakeMetadata, now: int) -> Iterator[ObservedSignal]:
     """Yield the flag's signals as they were at a time, the newest first."""
     for signal in reversed(context.signals):
         if signal.time > min(now, history.span.until):
@@ -251,7 +259,7 @@ def _signals(history: History, context: Context, now: int) -> Iterator[SignalSee
             is_of_present_route = signal.variation is None or signal.time >= history.route_since(signal.variation)
             holds = review.acknowledgement is None and is_of_present_route
         if holds or signal.time >= history.span.since:
-            yield SignalSeen(
+            yield ObservedSignal(
                 id=signal.id,
                 time=to_second(to_datetime(signal.time)),
                 variation=signal.variation,

@@ -7,281 +7,285 @@ from typing import Any, Final, NamedTuple
 
 from contracts.figures import amount, share
 from readout.format import change, day, moment, plain, shortlist
-from readout.result import Rule
+from readout.result import ReasonCode
 
 
-class Wording(NamedTuple):
+class CauseWording(NamedTuple):
     """The reason code and texts of a cause. Both texts are format strings; `_STYLES` defines their format specs."""
 
-    rule: Rule
+    rule: ReasonCode
     sentence: str
     remedy: str = ""
 
 
-CAUSES: Final[Mapping[str, Wording]] = {
+CAUSES: Final[Mapping[str, CauseWording]] = {
     # Assignment
-    "ratio_mismatch": Wording(
+    "ratio_mismatch": CauseWording(
         "split",
         "Sample ratio mismatch: {candidate} got {share:share} of {units:,} units from {since:moment} UTC on, which no "
         "allocation declares.",
         "Look for lost exposures with evidence doctor. If the split was intended, correct the allocation, or mark that "
         "time as offline.",
     ),
-    "employees": Wording("split", "Employees are not a random sample, so the variations are not compared yet."),
-    "not_concurrent": Wording("split", "{candidate} and {control} have not had units at the same time."),
-    "imbalance": Wording(
+    "employees": CauseWording("split", "Employees are not a random sample, so the variations are not compared yet."),
+    "not_concurrent": CauseWording("split", "{candidate} and {control} have not had units at the same time."),
+    "imbalance": CauseWording(
         "balance",
         "The variations differ at entry: {share:rate} of {candidate}'s units have {members}, against "
         "{control_share:rate} of {control}'s.",
         "Check the flag's targeting rules and its assignment unit.",
     ),
     # Execution
-    "outage": Wording(
+    "outage": CauseWording(
         "failures", "In its last day of traffic, {share:share} of {candidate}'s requests failed or were cancelled."
     ),
-    "falls_back": Wording(
+    "falls_back": CauseWording(
         "route", "In its last day of traffic, {share:share} of {candidate}'s requests used a fallback."
     ),
-    "fails": Wording("failures", "Of {candidate}'s requests, {share:rate} failed or were cancelled."),
-    "fails_more": Wording(
+    "fails": CauseWording("failures", "Of {candidate}'s requests, {share:rate} failed or were cancelled."),
+    "fails_more": CauseWording(
         "failures",
         "Of {candidate}'s requests, {share:rate} failed or were cancelled, against {control_share:rate} in {control}.",
     ),
-    "fails_more_without": Wording(
+    "fails_more_without": CauseWording(
         "failures",
         "Without {dominant}, {share:rate} of {candidate}'s requests failed or were cancelled, against "
         "{control_share:rate} in {control}.",
     ),
-    "no_exposure": Wording("route", "No exposure of {candidate} has come."),
-    "mostly_fallbacks": Wording(
+    "no_exposure": CauseWording("route", "No exposure of {candidate} has come."),
+    "mostly_fallbacks": CauseWording(
         "route", "Only {own:share} of {candidate}'s calls ran its route; {share:share} used a fallback."
     ),
-    "mostly_control": Wording(
+    "mostly_control": CauseWording(
         "route", "Only {own:share} of {candidate}'s calls ran its route; {share:share} ran that of {control}."
     ),
-    "other_route": Wording(
+    "other_route": CauseWording(
         "route",
         "{share:share} of {variation}'s units ran another route than the flag file names.",
         "If only the names differ, correct them in the flag file; see evidence doctor.",
     ),
-    "never_ran": Wording(
+    "never_ran": CauseWording(
         "route",
         "No exposure of {candidate} shows that {models} ran, in which it differs from {control}.",
         "Check the gateway, and that the service reports every model of a request.",
     ),
-    "other_route_lately": Wording(
+    "other_route_lately": CauseWording(
         "route",
         "In the last day, only {own:share} of {candidate}'s calls ran its route.",
         "Look for fallbacks; if the route was replaced, name the new one in the flag file.",
     ),
-    "diluted_by_calls": Wording(
+    "diluted_by_calls": CauseWording(
         "dilution",
         "Non-inferiority on {metrics} cannot be shown because of fallbacks, crossover or an alias of the same model: "
         "the contrast between the routes that ran is {contrast:share}, and it needs {needed:share}.",
     ),
-    "diluted_by_units": Wording(
+    "diluted_by_units": CauseWording(
         "dilution",
         "Non-inferiority on {metrics} cannot be shown because each {unit} meets both variations: the contrast between "
         "the routes that ran is {contrast:share}, and it needs {needed:share}.",
     ),
-    "diluted_quantile": Wording(
+    "diluted_quantile": CauseWording(
         "dilution",
         "Non-inferiority on {metrics} cannot be shown because of fallbacks or crossover: the values of other routes "
         "may hide a loss beyond the margin.",
         "Compare single calls with aggregate: each, or reduce the fallbacks.",
     ),
     # Evidence, of records
-    "unaccounted": Wording(
+    "unaccounted": CauseWording(
         "accounted", "Records are missing from the account, so the figures may be wrong: run evidence verify."
     ),
-    "unequal_refusals": Wording("refused", "The variations differ in refused records, {counts}: see evidence dlq ls."),
-    "many_refusals": Wording("refused", "Many records were refused, {counts}: see evidence dlq ls, and replay them."),
-    "unequal_skips": Wording(
+    "unequal_refusals": CauseWording(
+        "refused", "The variations differ in refused records, {counts}: see evidence dlq ls."
+    ),
+    "many_refusals": CauseWording(
+        "refused", "Many records were refused, {counts}: see evidence dlq ls, and replay them."
+    ),
+    "unequal_skips": CauseWording(
         "refused", "The variations differ in rows that were skipped, {counts}.", "Correct them, and import again."
     ),
-    "many_skips": Wording("refused", "Many rows were skipped, {counts}.", "Correct them, and import again."),
-    "unrelayed": Wording(
+    "many_skips": CauseWording("refused", "Many rows were skipped, {counts}.", "Correct them, and import again."),
+    "unrelayed": CauseWording(
         "refused",
         "The relay lost or could not read {counts}.",
         "Find the cause with evidence relay --try 1000, fix it, and run evidence relay --retry --since DURATION.",
     ),
-    "gap": Wording("gap", "Records of {share:share} of the time were lost: see the view gaps."),
-    "unused_column": Wording("import", "{text}"),
+    "gap": CauseWording("gap", "Records of {share:share} of the time were lost: see the view gaps."),
+    "unused_column": CauseWording("import", "{text}"),
     # Evidence, of values that all variations lack
-    "lost_field": Wording(
+    "lost_field": CauseWording(
         "unfit", "No unit has had a value for {metrics} since {since:moment} UTC: was the field renamed?"
     ),
-    "no_values": Wording(
+    "no_values": CauseWording(
         "unfit", "No outcome has a value for {metrics}: is the event or the field misspelt?", "See evidence doctor."
     ),
-    "only_yes": Wording(
+    "only_yes": CauseWording(
         "unfit",
         "Every value for {metrics} is yes, and {share:share} of the units have none: does the service leave out false?",
         "Then add missing: 0 to the metric.",
     ),
-    "unusable_source": Wording("coverage", "No figures for {metrics}: {problem}."),
-    "no_value_yet": Wording("coverage", "No unit of {candidate} has a value for {metrics} yet."),
-    "silent_source": Wording("coverage", "Nothing has come for {metrics} of units from {since:moment} UTC on."),
-    "stray_rows": Wording(
+    "unusable_source": CauseWording("coverage", "No figures for {metrics}: {problem}."),
+    "no_value_yet": CauseWording("coverage", "No unit of {candidate} has a value for {metrics} yet."),
+    "silent_source": CauseWording("coverage", "Nothing has come for {metrics} of units from {since:moment} UTC on."),
+    "stray_rows": CauseWording(
         "coverage",
         "No row joins for {metrics} of units from {since:moment} UTC on, though rows have come; one has the ID {id!r}.",
     ),
-    "uncovered": Wording("coverage", "The source of {metrics} covers only {share:share} of the units."),
+    "uncovered": CauseWording("coverage", "The source of {metrics} covers only {share:share} of the units."),
     # Evidence, of values that one variation lacks
-    "lacks_events": Wording(
+    "lacks_events": CauseWording(
         "unfit", "No event for {metrics} has come from {variation}, though others have some: is it still published?"
     ),
-    "stopped_source": Wording(
+    "stopped_source": CauseWording(
         "unfit",
         "No event for {metrics} has come from {variation} since {since:moment} UTC, though {other} has some: is it "
         "still published?",
     ),
-    "silent_part": Wording(
+    "silent_part": CauseWording(
         "unfit",
         "No event for {metrics} has come from {candidate} {place}, though {control} has some: is it still published?",
     ),
-    "lacks_reports": Wording(
+    "lacks_reports": CauseWording(
         "unfit",
         "{has:share} of {variation}'s units have a result for {metrics}, and {other_has:share} of {other}'s. The "
         "others would count as 0.",
         "Publish it for all variations alike, also where it is 0 or false.",
     ),
-    "lacks_fields": Wording(
+    "lacks_fields": CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s events for {metrics} lack the field, {other_lacks:share} of {other}'s.",
         "Publish it in all variations alike; for a cost, check that the price list has the model.",
     ),
-    "lacks_calls": Wording(
+    "lacks_calls": CauseWording(
         "unfit",
         "After a unit's first call, {has:share} of {variation}'s answered calls have an event for {metrics}, and "
         "{other_has:share} of {other}'s.",
         "Publish it for every request, also where it is 0 or false, and give the steps of a request one traceId. If it "
         "comes late, lengthen the metric's window.",
     ),
-    "lacks_amounts": Wording(
+    "lacks_amounts": CauseWording(
         "unfit",
         "Every value of {candidate} for {metrics} is 0, unlike those of {control}: is a price missing?",
         "If 0 is right, add missing: 0 to the metric.",
     ),
-    "lacks_ids": Wording(
+    "lacks_ids": CauseWording(
         "unfit",
         "{has:share} of {variation}'s units have the attribute {unit} at entry, and {other_has:share} of {other}'s. "
         "The others do not count for {metrics}.",
         "Publish it in all variations alike.",
     ),
-    "lacks_outcomes": Wording(
+    "lacks_outcomes": CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}. In {other}, only failed calls have none: "
         "are outcomes lost?",
     ),
-    "lacks_values": Wording(
+    "lacks_values": CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: was the "
         "field renamed?",
     ),
-    "lacks_answers": Wording(
+    "lacks_answers": CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: "
         "{failed:share} had a call that failed or was cancelled.",
     ),
-    "lacks_records": Wording(
+    "lacks_records": CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: their "
         "records were refused.",
     ),
-    "lacks_exposures": Wording(
+    "lacks_exposures": CauseWording(
         "refused",
         "{lacks:rate} of {variation}'s units have outcomes before any exposure, and {other_lacks:rate} of {other}'s, "
         "so {metrics} cannot be compared.",
         "Publish an exposure for every request, also if it fails or a cache answers it.",
     ),
-    "lacks_responses": Wording(
+    "lacks_responses": CauseWording(
         "unfit",
         "{has:share} of {variation}'s units have a value for {metrics}, and {other_has:share} of {other}'s, so "
         "these units may not be comparable.",
         "Count over all units instead, with missing: 0 and one metric each for good and bad feedback; or let a judge "
         "sample all variations at one rate.",
     ),
-    "dominant": Wording(
+    "dominant": CauseWording(
         "dominant",
         "The result on {metrics} rests on {dominant}, with {share:share} of {whole}. For the other units, the change "
         "is {row:change}.",
         "If it is a bot or a test, exclude its segment.",
     ),
     # Control
-    "severe_issue": Wording(
+    "severe_issue": CauseWording(
         "rollback_rule",
         "A severe issue holds {candidate} until its route changes, or until: evidence signals ack {id} --why TEXT.",
     ),
-    "severe_issues": Wording(
+    "severe_issues": CauseWording(
         "rollback_rule",
         "{count} severe issues hold {candidate} until its route changes, or until: evidence signals ack {id} "
         "--why TEXT.",
     ),
-    "rule_fired": Wording("rollback_rule", "A rollback rule has fired for {candidate}."),
-    "telemetry": Wording("rollback_rule", "Telemetry is missing: see evidence signals."),
-    "threshold": Wording(
+    "rule_fired": CauseWording("rollback_rule", "A rollback rule has fired for {candidate}."),
+    "telemetry": CauseWording("rollback_rule", "Telemetry is missing: see evidence signals."),
+    "threshold": CauseWording(
         "threshold", "Over all units of {candidate}, {metrics} is {amount}, {side} the threshold of {threshold}."
     ),
-    "segment": Wording("segment", "Worse on {metrics} for {attribute} {value}{when} ({row:change})."),
-    "doubtful_segment": Wording(
+    "segment": CauseWording("segment", "Worse on {metrics} for {attribute} {value}{when} ({row:change})."),
+    "doubtful_segment": CauseWording(
         "segment",
         "Worse on {metrics} for {attribute} {value}{when} ({row:change}), probably by more than the margin.",
         "If you exclude this segment, the others keep their result.",
     ),
-    "recent": Wording("recent", "Worse on {metrics} in the traffic of the {value} ({row:change})."),
-    "doubtful_recent": Wording(
+    "recent": CauseWording("recent", "Worse on {metrics} in the traffic of the {value} ({row:change})."),
+    "doubtful_recent": CauseWording(
         "recent", "Worse on {metrics} in the traffic of the {value} ({row:change}), probably by more than the margin."
     ),
     # Before the test
-    "few_units": Wording("canary", "{candidate} has {units} of the {minimum} {unit} it needs."),
-    "short_canary": Wording("canary", "The canary has not seen a whole day of traffic yet."),
-    "suspect": Wording("canary", "It looks worse on {changes}, though that may still be chance."),
-    "route_runs": Wording("canary", "Its route runs, and every metric receives values."),
-    "harmless_canary": Wording("canary", "The canary shows no harm."),
+    "few_units": CauseWording("canary", "{candidate} has {units} of the {minimum} {unit} it needs."),
+    "short_canary": CauseWording("canary", "The canary has not seen a whole day of traffic yet."),
+    "suspect": CauseWording("canary", "It looks worse on {changes}, though that may still be chance."),
+    "route_runs": CauseWording("canary", "Its route runs, and every metric receives values."),
+    "harmless_canary": CauseWording("canary", "The canary shows no harm."),
     # The test
-    "no_primary_metric": Wording("no_primary_metric", "The flag file has no primaryMetric, so nothing decides."),
-    "too_early": Wording(
+    "no_primary_metric": CauseWording("no_primary_metric", "The flag file has no primaryMetric, so nothing decides."),
+    "too_early": CauseWording(
         "minimum_units",
         "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for.",
     ),
-    "too_early_until": Wording(
+    "too_early_until": CauseWording(
         "minimum_units",
         "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for, and "
         "will have them around {date}.",
     ),
-    "too_small": Wording(
+    "too_small": CauseWording(
         "minimum_units", "{variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for."
     ),
-    "too_young": Wording(
+    "too_young": CauseWording(
         "minimum_days",
         "The primary metric is known for {days:.1f} days of entry; minimumDays is reached around {date:day}.",
     ),
-    "too_short": Wording(
+    "too_short": CauseWording(
         "minimum_days", "The primary metric is known for {days:.1f} days of entry, fewer than minimumDays."
     ),
-    "clear_lead": Wording("lead", "It is ahead of {other} on {metric:name}, and that lead is shown."),
-    "unclear_lead": Wording("lead", "It is ahead of {other} on {metric:name}, but that lead may be chance."),
-    "runner_up": Wording("runner_up", "It wins against {control} too, but {best} is ahead on {metric:name}."),
+    "clear_lead": CauseWording("lead", "It is ahead of {other} on {metric:name}, and that lead is shown."),
+    "unclear_lead": CauseWording("lead", "It is ahead of {other} on {metric:name}, but that lead may be chance."),
+    "runner_up": CauseWording("runner_up", "It wins against {control} too, but {best} is ahead on {metric:name}."),
     # The end
-    "stopped": Wording("ended", "It gets no traffic any more."),
-    "never_tested": Wording("ended", "The rollout ended before the test began."),
-    "test_ended": Wording("ended", "The test has ended."),
-    "final_analysis": Wording("ended", "The final analysis is done."),
-    "imported": Wording("ended", "An imported test gains no more units."),
-    "idle_flag": Wording("ended", "The flag has had no traffic for {days} days."),
-    "abandoned": Wording("ended", "{variation} has had no traffic for {days} days."),
-    "no_traffic": Wording("ended", "{variation} gets no traffic any more, so no new unit counts."),
-    "interrupted": Wording(
+    "stopped": CauseWording("ended", "It gets no traffic any more."),
+    "never_tested": CauseWording("ended", "The rollout ended before the test began."),
+    "test_ended": CauseWording("ended", "The test has ended."),
+    "final_analysis": CauseWording("ended", "The final analysis is done."),
+    "imported": CauseWording("ended", "An imported test gains no more units."),
+    "idle_flag": CauseWording("ended", "The flag has had no traffic for {days} days."),
+    "abandoned": CauseWording("ended", "{variation} has had no traffic for {days} days."),
+    "no_traffic": CauseWording("ended", "{variation} gets no traffic any more, so no new unit counts."),
+    "interrupted": CauseWording(
         "interrupted",
         "{halt}",
         "To resume, split the traffic again: the evidence is kept. To end, move to the state decision.",
     ),
-    "last_values": Wording("ended", "{halt} The values of the last units are still to come."),
-    "still_runs": Wording(
+    "last_values": CauseWording("ended", "{halt} The values of the last units are still to come."),
+    "still_runs": CauseWording(
         "still_runs", "The route of {variation} has still run in the last day, if only as a fallback."
     ),
-    "unused_route": Wording("ended", "Nothing has run {variation} for over a day, so its route can be removed."),
+    "unused_route": CauseWording("ended", "Nothing has run {variation} for over a day, so its route can be removed."),
 }
 
 _STYLES: Final[Mapping[str, Callable[[Any], str]]] = {
@@ -295,7 +299,7 @@ _STYLES: Final[Mapping[str, Callable[[Any], str]]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Objection:
+class ReleaseObjection:
     """Why a proof is not shown, or another reason for a step."""
 
     cause: str
@@ -306,7 +310,7 @@ class Objection:
     """Whether the objection breaks its proof, so that waiting for more data cannot help."""
 
     @property
-    def rule(self) -> Rule:
+    def rule(self) -> ReasonCode:
         return CAUSES[self.cause].rule
 
     def __str__(self) -> str:

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final, Literal, get_args
 
-from contracts.comparison import Arm
-from contracts.flags import Contract, Metric, Ratio, Role, Route
-from readout.result import ExperimentRow, GateResult, PeriodRow, Timeline, TraceRow
+from contracts.comparison import ArmStats
+from contracts.flags import Contract, Metric, RatioMetric, Role, Route
+from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
 from sinks.imports import ImportFindings
-from unit_metrics.population.cohort import Both
+from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.history import Phase
 
 RECENT_SEGMENTS: Final = "last 3 days"
@@ -34,10 +34,10 @@ FAILURE_RATE: Final = "the failure rate"
 
 
 @dataclass(frozen=True, slots=True)
-class Sample:
+class MetricSample:
     """A metric in one variation."""
 
-    arm: Arm | None
+    arm: ArmStats | None
     """Statistics of the units with a value; None without any."""
     units: int
     """Units that could have a value."""
@@ -67,36 +67,36 @@ class Sample:
     """The shares by which units have fewer events than answered calls (`unreported`), or more (`surplus`)."""
     identified: tuple[int, int] = (0, 0)
     """For a metric per customer: the assigned units that name a customer at entry, and all assigned units."""
-    parts: Sequence["Sample"] = ()
+    parts: Sequence["MetricSample"] = ()
     """The numerator and the denominator of a ratio, per unit."""
     independent: float = 0.0
     """For a quantile of calls: the effective sample size, given that a unit's calls are correlated."""
 
 
-NOTHING: Final = Sample(None, 0, 0, 0.0)
+EMPTY_SAMPLE: Final = MetricSample(None, 0, 0, 0.0)
 
-Pair = Both[Sample]
+SamplePair = ControlAndCandidate[MetricSample]
 
 
 @dataclass(frozen=True, slots=True)
-class Point:
+class CumulativeSamples:
     """A metric for all units that entered by a time."""
 
     at: datetime
-    pair: Pair
+    pair: SamplePair
 
 
 @dataclass(frozen=True, slots=True)
-class Segment:
+class SegmentSamples:
     """A metric for the units with one value of an attribute."""
 
     attribute: str
     value: str
-    pair: Pair
+    pair: SamplePair
 
 
 @dataclass(frozen=True, slots=True)
-class Dominant:
+class InfluentialUnit:
     """A unit, or a value of an ID attribute such as a customer, that weighs enough to decide a metric."""
 
     attribute: str | None
@@ -105,7 +105,7 @@ class Dominant:
     share: float
     whole: Literal["units", "calls", "total"]
     """The total that `share` refers to, in the variation where the share is largest."""
-    others: Pair
+    others: SamplePair
     """The metric without this unit."""
     more: int = 0
     """How many further influential units are left out together with this unit, and are included in `share`."""
@@ -115,7 +115,7 @@ class Dominant:
 
 
 @dataclass(frozen=True, slots=True)
-class Stop:
+class SourceStop:
     """Since when a source has had nothing for one variation, while it delivers for the other."""
 
     is_of_candidate: bool
@@ -123,7 +123,7 @@ class Stop:
 
 
 @dataclass(frozen=True, slots=True)
-class Coverage:
+class SourceCoverage:
     """For which units a metric's source delivered rows that join."""
 
     gaps: Sequence[tuple[datetime, datetime]] = ()
@@ -139,21 +139,21 @@ class Coverage:
     """An example ID, if many rows came during the last gap that belong to none of the gap's units."""
     pending_units: int = 0
     """Units whose window has not ended."""
-    stop: Stop | None = None
+    stop: SourceStop | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class MetricSeen:
+class MetricStats:
     """A metric of a candidate and of control."""
 
-    overall: Pair
-    declared: Pair | None = None
+    overall: SamplePair
+    declared: SamplePair | None = None
     """Without the periods whose split is not as declared; None if there are none."""
-    final: Pair | None = None
+    final: SamplePair | None = None
     """The samples of the units that entered by the planned end, once the final analysis is due."""
     contrast: float = 1.0
     """The share of the candidate's calls that ran its route, minus that share among control's."""
-    coverage: Coverage = Coverage()
+    coverage: SourceCoverage = SourceCoverage()
     days: float = 0.0
     """The days of entry for which the metric has values."""
     unread_days: float = 0.0
@@ -161,30 +161,30 @@ class MetricSeen:
     entered: int = 0
     arrivals: float | None = None
     """For a metric per customer: how many customers have `entered`, and the recent `arrivals` per assigned unit."""
-    trend: Sequence[Point] = ()
-    segments: Sequence[Segment] = ()
-    recent: Mapping[str, Pair] = field(default_factory=dict)
+    trend: Sequence[CumulativeSamples] = ()
+    segments: Sequence[SegmentSamples] = ()
+    recent: Mapping[str, SamplePair] = field(default_factory=dict)
     """All traffic of the last days, by the name of the scope."""
-    recent_segments: Sequence[Segment] = ()
+    recent_segments: Sequence[SegmentSamples] = ()
     """The segments in the scope `RECENT_SEGMENTS`."""
-    dominants: Sequence[Dominant] = ()
-    alongside: Mapping[str, Pair] = field(default_factory=dict)
+    dominants: Sequence[InfluentialUnit] = ()
+    alongside: Mapping[str, SamplePair] = field(default_factory=dict)
     """For each other candidate: the samples of the units that entered while both candidates were being tested."""
 
 
 @dataclass(frozen=True, slots=True)
-class Imbalance:
+class CovariateImbalance:
     """The value of a listed attribute whose share differs most between the two variations."""
 
     attribute: str
     value: str | None
-    pair: Pair
+    pair: SamplePair
     p_value: float
     """The p-value of the sequential test that no listed attribute differs."""
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class RouteDifference:
     """What the exposures show about the parts in which a candidate's route differs from control's route."""
 
     is_named: bool = True
@@ -196,48 +196,48 @@ class Difference:
 
 
 @dataclass(frozen=True, slots=True)
-class Calls:
+class RequestStats:
     """The failures, fallbacks and routes of the requests of a candidate and of control."""
 
-    unanswered: MetricSeen = MetricSeen(Both(NOTHING, NOTHING))
+    unanswered: MetricStats = MetricStats(ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
     """The share of a unit's requests that failed or were cancelled. Each unit counts once, however many it has."""
-    rates: Mapping[str, Sample] = field(default_factory=dict)
+    rates: Mapping[str, MetricSample] = field(default_factory=dict)
     """The candidate's rates that rollback rules limit, by the name of the incident."""
     own_route: float = 1.0
     control_route: float = 0.0
     """The shares of the candidate's calls that ran its own route, and control's."""
     own_route_lately: float = 1.0
     """Like `own_route`, for the last day."""
-    latest_unanswered: Pair = Both(NOTHING, NOTHING)  # noqa: RUF009 - immutable
-    latest_fallbacks: Sample = NOTHING
+    latest_unanswered: SamplePair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE)  # noqa: RUF009 - immutable
+    latest_fallbacks: MetricSample = EMPTY_SAMPLE
     """Both are shares of the calls in the candidate's last day of traffic, in which control may have had none."""
-    is_running: Both[bool] = Both(control=True, candidate=True)  # noqa: RUF009 - immutable
+    is_running: ControlAndCandidate[bool] = ControlAndCandidate(control=True, candidate=True)  # noqa: RUF009 - immutable
     """Whether each variation still gets traffic."""
-    quiet_days: Both[int] = Both(0, 0)  # noqa: RUF009 - immutable
+    quiet_days: ControlAndCandidate[int] = ControlAndCandidate(0, 0)  # noqa: RUF009 - immutable
     """For how many whole days no call has run each variation's route, as far as workers have read."""
     unreported: float = 0.0
     """The share of the candidate's calls that do not say what ran."""
-    retried: Both[float] = Both(0.0, 0.0)  # noqa: RUF009 - immutable
+    retried: ControlAndCandidate[float] = ControlAndCandidate(0.0, 0.0)  # noqa: RUF009 - immutable
     """The share of attempts that failed, and were followed by another."""
-    difference: Difference = Difference()
+    difference: RouteDifference = RouteDifference()
 
 
 @dataclass(frozen=True, slots=True)
-class Trial:
+class CandidateStats:
     """One candidate against control."""
 
-    units: Both[int]
+    units: ControlAndCandidate[int]
     """The units that entered in periods with a weight above 0."""
-    metrics: Mapping[str, MetricSeen]
+    metrics: Mapping[str, MetricStats]
     periods: Sequence[PeriodRow] = ()
-    clean: Pair = Both(NOTHING, NOTHING)  # noqa: RUF009 - immutable
+    clean: SamplePair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE)  # noqa: RUF009 - immutable
     """The first metric, without the units that had an incident."""
-    calls: Calls = Calls()
-    imbalance: Imbalance | None = None
+    calls: RequestStats = RequestStats()
+    imbalance: CovariateImbalance | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class SignalSeen:
+class ObservedSignal:
     """A rollback signal."""
 
     id: str
@@ -256,7 +256,7 @@ class SignalSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class Losses:
+class RecordLosses:
     """The records of the compared phase that are missing."""
 
     refused: Mapping[str, int] = field(default_factory=dict)
@@ -289,7 +289,7 @@ class EarlyTraffic:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Observed:
+class ObservedRelease:
     """The state of a release at a time."""
 
     flag_key: str
@@ -307,12 +307,12 @@ class Observed:
     first: datetime | None = None
     last: datetime | None = None
     """When the first and the last unit entered."""
-    trials: Mapping[str, Trial] = field(default_factory=dict)
+    trials: Mapping[str, CandidateStats] = field(default_factory=dict)
     """By candidate."""
     marks: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     """Units with an outcome, and with each incident, by variation."""
-    losses: Losses = Losses()
-    signals: Sequence[SignalSeen] = ()
+    losses: RecordLosses = RecordLosses()
+    signals: Sequence[ObservedSignal] = ()
     """The newest first."""
     chosen_later: Sequence[str] = ()
     """Metrics that the flag file did not have, or defined otherwise, when the first unit came."""
@@ -320,7 +320,7 @@ class Observed:
     """Until when units enter the final analysis; None if the test gets none."""
     is_superseded: bool = False
     """Whether a later experiment of the flag has begun."""
-    timeline: Timeline = Timeline()  # noqa: RUF009 - immutable
+    timeline: ReleaseTimeline = ReleaseTimeline()  # noqa: RUF009 - immutable
     experiments: Sequence[ExperimentRow] = ()
     sql: str = ""
     """A query that gives the units and the metrics of each variation."""
@@ -338,6 +338,6 @@ class Observed:
     """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
 
 
-def ordered(contract: Contract) -> list[Metric | Ratio]:
+def metrics_by_role(contract: Contract) -> list[Metric | RatioMetric]:
     """Return the metrics of a readout: the primary one, then the guardrails, then the others."""
     return sorted(contract.all_metrics, key=lambda metric: get_args(Role).index(metric.role))

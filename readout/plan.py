@@ -6,22 +6,22 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from contracts.comparison import Arm, tuned_to, uncertainty, units_needed
+from contracts.comparison import ArmStats, squared_error_margins, tuned_to, units_needed
 from contracts.durations import DAY
-from contracts.flags import Contract, Metric, Ratio
+from contracts.flags import Contract, Metric, RatioMetric
 from contracts.margins import DEFAULT_MARGIN, Margin
-from readout.observed import Observed
-from readout.statistics import Budget, Level
+from readout.observed import ObservedRelease
+from readout.statistics import ConfidenceLevel, ErrorBudget
 
 _MAX_UNITS: Final = 10**10  # more than any test gets
 
 
 @dataclass(frozen=True, slots=True)
-class Design:
+class IntervalDesign:
     """What the interval of a metric depends on, besides its values."""
 
     kind: str
-    level: Level
+    level: ConfidenceLevel
     share: float = 0.5
     """The candidate's share of the units of control and the candidate."""
     variance: float | None = None
@@ -29,7 +29,7 @@ class Design:
 
 
 @dataclass(frozen=True, slots=True)
-class Yield:
+class ValuesPerUnit:
     """How many values of a metric the units of a test give."""
 
     so_far: float
@@ -39,15 +39,15 @@ class Yield:
 
 
 @dataclass(frozen=True, slots=True)
-class Figures:
+class PlanningInputs:
     """The inputs of a plan, from the lake or from the user."""
 
-    arms: Mapping[str, Arm]
+    arms: Mapping[str, ArmStats]
     """The statistics of control, for each metric that has any."""
     units: Mapping[str, int]
     """Units so far, by variation."""
     units_a_day: float | None
-    yields: Mapping[str, Yield] = field(default_factory=dict)
+    yields: Mapping[str, ValuesPerUnit] = field(default_factory=dict)
     """By metric; without an entry, each unit gives a value."""
     values: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     """By metric: the effective sample sizes of control and of a candidate today."""
@@ -73,7 +73,7 @@ class PlannedMetric:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class SampleSizePlan:
     """The plan of a test."""
 
     flag_key: str
@@ -87,7 +87,7 @@ class Plan:
     """The units that each variation has by then: the suggested `minimumUnits` for the flag file."""
 
 
-def figures_of(observed: Observed) -> Figures:
+def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
     """Return control's statistics and the rate of new units, from a running test."""
     arms = {}
     yields = {}
@@ -99,23 +99,23 @@ def figures_of(observed: Observed) -> Figures:
                 continue
             arms[name] = control.arm
             values[name] = control.arm.count, candidate.arm.count if candidate.arm else 0
-            yields[name] = Yield(control.known, control.known)
+            yields[name] = ValuesPerUnit(control.known, control.known)
             if stats.arrivals is not None:
-                yields[name] = Yield(
+                yields[name] = ValuesPerUnit(
                     control.known * stats.entered / max(sum(trial.units), 1), control.known * stats.arrivals
                 )
     units_a_day = sum(observed.per_day.values()) or None
-    return Figures(arms, observed.units, units_a_day, yields, values, observed.planned_end is not None)
+    return PlanningInputs(arms, observed.units, units_a_day, yields, values, observed.planned_end is not None)
 
 
-def units_to_show(control: Arm, change: float, design: Design) -> int | None:
+def units_to_show(control: ArmStats, change: float, design: IntervalDesign) -> int | None:
     """Return how many units with a value control and a candidate need together to show a change.
 
     That is the size at which the `minimum_detectable_effect` falls below the change; None if no test gets so large.
     """
 
     def is_shown(units: int) -> bool:
-        return smallest_change(control, units, design) < change
+        return minimum_detectable_effect(control, units, design) < change
 
     if not is_shown(_MAX_UNITS):
         return None
@@ -123,21 +123,23 @@ def units_to_show(control: Arm, change: float, design: Design) -> int | None:
     return min_units + bisect_left(range(min_units, _MAX_UNITS), x=True, key=is_shown)
 
 
-def smallest_change(control: Arm, units: int, design: Design) -> float:
+def minimum_detectable_effect(control: ArmStats, units: int, design: IntervalDesign) -> float:
     """Return the half-width of the interval at this many units with a value, assuming no true difference.
 
     This is the minimum detectable effect at a statistical power of about 50%.
     """
     counts = round(units * (1 - design.share)), round(units * design.share)
-    control_arm = Arm(max(counts[0], 2), control.value, control.variance)
-    candidate_arm = Arm(
+    control_arm = ArmStats(max(counts[0], 2), control.value, control.variance)
+    candidate_arm = ArmStats(
         max(counts[1], 2), control.value, control.variance if design.variance is None else design.variance
     )
-    errors = design.level.errors(control_arm.count + candidate_arm.count)
-    return math.sqrt(sum(uncertainty(control_arm, candidate_arm, errors, rare=float(design.kind == "proportion"))))
+    errors = design.level.critical_value(control_arm.count + candidate_arm.count)
+    return math.sqrt(
+        sum(squared_error_margins(control_arm, candidate_arm, errors, rare=float(design.kind == "proportion")))
+    )
 
 
-def plan(contract: Contract, figures: Figures, change: Margin | None = None) -> Plan:
+def plan(contract: Contract, figures: PlanningInputs, change: Margin | None = None) -> SampleSizePlan:
     """Return the units and days that each metric needs to show `change`, or by default its margin.
 
     An absolute change applies only to proportions; other metrics keep their margin. The contract needs a control and
@@ -150,7 +152,7 @@ def plan(contract: Contract, figures: Figures, change: Margin | None = None) -> 
     max_units = max((metric.units or 0 for metric in possible), default=0)
     minimum_units = math.ceil(max_units * min(shares.values())) if slowest else None
 
-    return Plan(
+    return SampleSizePlan(
         flag_key=contract.flag_key,
         units=sum(figures.units.get(name, 0) for name in shares),
         units_a_day=figures.units_a_day,
@@ -161,7 +163,11 @@ def plan(contract: Contract, figures: Figures, change: Margin | None = None) -> 
 
 
 def _plan_metric(
-    metric: Metric | Ratio, contract: Contract, shares: Mapping[str, float], figures: Figures, change: Margin | None
+    metric: Metric | RatioMetric,
+    contract: Contract,
+    shares: Mapping[str, float],
+    figures: PlanningInputs,
+    change: Margin | None,
 ) -> PlannedMetric:
     target = metric.margin or DEFAULT_MARGIN
     if change and (change.is_relative or metric.kind == "proportion"):
@@ -172,23 +178,23 @@ def _plan_metric(
         return PlannedMetric(metric.name, metric.kind, metric.quantile, target)
     smallest_share = min(share for name, share in shares.items() if name != control)  # the last to be known
     pair_share = shares[control] + smallest_share
-    budget = Budget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract), figures.has_planned_end)
-    design = Design(metric.kind, budget.deciding(metric.role), smallest_share / pair_share)
+    budget = ErrorBudget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract), figures.has_planned_end)
+    design = IntervalDesign(metric.kind, budget.deciding(metric.role), smallest_share / pair_share)
     scale = abs(arm.value) if target.is_relative else 1.0
 
     values = units_to_show(arm, target.amount * scale, design)
-    values_per_unit = figures.yields.get(metric.name, Yield(1, 1))
+    values_per_unit = figures.yields.get(metric.name, ValuesPerUnit(1, 1))
     units = _units_for(values / pair_share, values_per_unit, sum(figures.units.values())) if values else None
     days = math.ceil(units / figures.units_a_day + metric.window_us / DAY) if units and figures.units_a_day else None
 
     today = None
     counts = figures.values.get(metric.name, (0, 0))
     if min(counts) >= units_needed(metric.kind) and scale:
-        today = smallest_change(arm, sum(counts), replace(design, share=counts[1] / sum(counts))) / scale
+        today = minimum_detectable_effect(arm, sum(counts), replace(design, share=counts[1] / sum(counts))) / scale
     return PlannedMetric(metric.name, metric.kind, metric.quantile, target, arm.value, units, days, today)
 
 
-def _units_for(values: float, values_per_unit: Yield, units_so_far: int) -> int | None:
+def _units_for(values: float, values_per_unit: ValuesPerUnit, units_so_far: int) -> int | None:
     """Return how many units give so many values; None if new units give none."""
     lacking = values - units_so_far * values_per_unit.so_far
     if lacking <= 0:
@@ -196,7 +202,7 @@ def _units_for(values: float, values_per_unit: Yield, units_so_far: int) -> int 
     return math.ceil(units_so_far + lacking / values_per_unit.lately) if values_per_unit.lately else None
 
 
-def _shares(contract: Contract, figures: Figures) -> dict[str, float]:
+def _shares(contract: Contract, figures: PlanningInputs) -> dict[str, float]:
     """Return each variation's share of the units: by the allocation if it includes control, or else equal shares."""
     shares = dict(contract.allocation)
     if contract.control not in shares or len(shares) == 1:

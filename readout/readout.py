@@ -12,22 +12,22 @@ import msgspec
 
 from contracts.comparison import tuned_to
 from contracts.flag_files import State
-from contracts.flags import DIMENSIONS, Contract, load_contract
+from contracts.flags import ROUTE_DIMENSIONS, Contract, load_contract
 from contracts.times import to_datetime, to_microseconds
-from readout.assessment import Assessment, assess, state_of
-from readout.checks import check_rows, graded
+from readout.assessment import CandidateAssessment, assess, state_of
+from readout.checks import check_rows, grade_evidence
 from readout.decision import PROPOSALS, advise, most_urgent, prove
 from readout.format import to_second
 from readout.gate.first_step import FirstStep, describe_past, first_step
-from readout.observed import Observed, ordered
+from readout.observed import ObservedRelease, metrics_by_role
 from readout.proofs.evidence import describe_dominants, describe_gaps, describe_responses
 from readout.proofs.hidden_harm import harm_row
-from readout.result import Decision, FullReadout, ProofRow, Readout, Routes, SignalRow, Step
-from readout.states import STAGES
+from readout.result import BaseReadout, DecisionDetails, FullReadout, ProofRow, SignalRow, StateRow, TestedRoutes
+from readout.states import STATE_POLICIES
 from readout.winners import choose_winner
 
 
-def readout(observed: Observed) -> Readout:
+def readout(observed: ObservedRelease) -> BaseReadout:
     """Return the readout of a flag: `FullReadout`, unless there is nothing to compare yet."""
     contract = load_contract(observed.contract, f"{observed.flag_key}.yaml")
     contract = replace(contract, variations=observed.routes or contract.variations)
@@ -40,13 +40,13 @@ def readout(observed: Observed) -> Readout:
     return _with_comparisons(outline, assess(contract, observed, contract.control))
 
 
-def _outline(contract: Contract, observed: Observed) -> Readout:
+def _outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
     """Return the part of a readout that compares nothing."""
     now = to_microseconds(observed.as_of)
     state = contract.state_at(now) if contract.states else "ab"
     signals = [msgspec.convert({**asdict(signal), "recent": signal.holds}, SignalRow) for signal in observed.signals]
     is_held = any(signal.holds and signal.severity == "severe" for signal in observed.signals)
-    return Readout(
+    return BaseReadout(
         flag_key=observed.flag_key,
         experiment_key=contract.experiment_key,
         epoch=observed.epoch,
@@ -60,7 +60,7 @@ def _outline(contract: Contract, observed: Observed) -> Readout:
         proposal="pause" if is_held else None,
         proposals={},
         state=state,
-        question=STAGES[state_of(contract, observed)].question,
+        question=STATE_POLICIES[state_of(contract, observed)].question,
         next_step="pause" if is_held else None,
         next_steps={},
         notes=[*observed.notes, *describe_past(contract, observed)],
@@ -71,16 +71,16 @@ def _outline(contract: Contract, observed: Observed) -> Readout:
     )
 
 
-def _decision_details(contract: Contract) -> Decision:
+def _decision_details(contract: Contract) -> DecisionDetails:
     experiment = contract.experiment
     date = experiment.decision_date if experiment else None
     action = experiment.rollback_action if experiment else None
     if action is None:
-        return Decision(contract.owner, date, stop=None)
-    return Decision(contract.owner, date, stop=action.immediate, scoped=action.scoped)
+        return DecisionDetails(contract.owner, date, stop=None)
+    return DecisionDetails(contract.owner, date, stop=action.immediate, scoped=action.scoped)
 
 
-def _before_traffic(outline: Readout, first: FirstStep) -> Readout:
+def _before_traffic(outline: BaseReadout, first: FirstStep) -> BaseReadout:
     if not first.reason:
         return outline
     next_step = most_urgent([outline.next_step, *first.steps.values()])
@@ -95,10 +95,10 @@ def _before_traffic(outline: Readout, first: FirstStep) -> Readout:
     )
 
 
-def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> FullReadout:
+def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAssessment]) -> FullReadout:
     contract = assessments[0].contract
     observed = assessments[0].observed
-    metrics = ordered(contract)
+    metrics = metrics_by_role(contract)
 
     proofs = {}
     advice = {}
@@ -114,7 +114,7 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
     running = [assessment for assessment in assessments if assessment.trial.calls.is_running.candidate] or assessments
     next_steps = {name: advice[name].step for name in advice}
     next_step = most_urgent(next_steps[assessment.names.candidate] for assessment in running)
-    deficits = [assessment.needed for assessment in running if assessment.needed]
+    deficits = [assessment.unit_deficit for assessment in running if assessment.unit_deficit]
     end_dates = [assessment.runs_until for assessment in running if assessment.runs_until]
 
     objections = [objection for proof in chain(*proofs.values()) for objection in proof.objections]
@@ -136,7 +136,7 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
         from_=to_second(observed.first or observed.as_of),
         until=to_second(observed.last or observed.as_of),
         control=assessments[0].names.control,
-        grade=graded([check.name for check in checks if not check.ok]),
+        grade=grade_evidence([check.name for check in checks if not check.ok]),
         needed=min(deficits, key=lambda deficit: deficit.units, default=None),
         runs_until=max(end_dates, default=None),
         metrics=[assessment.row(metric) for metric in metrics for assessment in assessments],
@@ -157,15 +157,15 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
     )
 
 
-def _ladder(contract: Contract, now: int) -> list[Step]:
+def _ladder(contract: Contract, now: int) -> list[StateRow]:
     begun = sum(since <= now for _, since in contract.states)
     return [
-        Step(state, to_second(to_datetime(since)), current=number == begun, past=number < begun)
+        StateRow(state, to_second(to_datetime(since)), current=number == begun, past=number < begun)
         for number, (state, since) in enumerate(contract.states, 1)
     ]
 
 
-def _why_no_comparison(contract: Contract, observed: Observed, state: State | None) -> str | None:
+def _why_no_comparison(contract: Contract, observed: ObservedRelease, state: State | None) -> str | None:
     """Say what is missing for a comparison, in one sentence; None if nothing is."""
     if not contract.all_metrics:
         return "The flag file has no metrics; add an experiment with some."
@@ -178,7 +178,7 @@ def _why_no_comparison(contract: Contract, observed: Observed, state: State | No
     return None
 
 
-def _why_no_units(contract: Contract, observed: Observed, state: State | None) -> str:
+def _why_no_units(contract: Contract, observed: ObservedRelease, state: State | None) -> str:
     if state in {"decision", "cleanup"}:
         return f"The test is over: in the state {state}, new units are not compared."
     if state in {None, "offline"}:
@@ -192,9 +192,9 @@ def _why_no_units(contract: Contract, observed: Observed, state: State | None) -
     return "No exposures have come yet; see evidence status."
 
 
-def _routes(contract: Contract, names: Sequence[str]) -> Routes:
+def _routes(contract: Contract, names: Sequence[str]) -> TestedRoutes:
     """Return each variation's route. The kind of test is `model` if only the model differs, and otherwise `route`."""
     routes = {name: contract.variations[name] for name in names}
-    parts = dict.fromkeys([*DIMENSIONS, *(part for route in routes.values() for part in route.parts)])
+    parts = dict.fromkeys([*ROUTE_DIMENSIONS, *(part for route in routes.values() for part in route.parts)])
     differing = [part for part in parts if len({route.parts.get(part) for route in routes.values()}) > 1]
-    return Routes("model" if differing == ["model_route"] else "route", differing, routes)
+    return TestedRoutes("model" if differing == ["model_route"] else "route", differing, routes)

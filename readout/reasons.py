@@ -2,20 +2,20 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from readout.format import capital, change, plain, shortlist
-from readout.result import GOOD, FullReadout, MetricRow
+from readout.format import capitalize_first, change, plain, shortlist
+from readout.result import GOOD_VERDICTS, FullReadout, MetricRow
 
 
 def reasons(readout: FullReadout) -> list[str]:
     """Return the sentences for all variations that the next step is about."""
-    sentences = of_test(readout)
+    sentences = shared_reasons(readout)
     for name, step in readout.next_steps.items():
-        if step == readout.next_step and (specific := of_variation(readout, name)):
+        if step == readout.next_step and (specific := variation_reasons(readout, name)):
             sentences += [f"{name}: {specific[0]}", *specific[1:]] if len(readout.next_steps) > 1 else specific
     return sentences
 
 
-def of_test(readout: FullReadout) -> list[str]:
+def shared_reasons(readout: FullReadout) -> list[str]:
     """Return the sentences that apply to all candidates; none if there is only one candidate."""
     first, *others = (_texts(readout, name) for name in readout.next_steps)
     if not others:
@@ -23,9 +23,9 @@ def of_test(readout: FullReadout) -> list[str]:
     return [text for text in first if all(text in texts for texts in others)]
 
 
-def of_variation(readout: FullReadout, name: str) -> list[str]:
+def variation_reasons(readout: FullReadout, name: str) -> list[str]:
     """Return the sentences that are specific to one variation: its objections, and what its metrics show."""
-    shared = of_test(readout)
+    shared = shared_reasons(readout)
     texts = [text for text in _texts(readout, name) if text not in shared]
     rules = {reason.rule for reason in readout.reasons if reason.variation == name}
     rows = [row for row in readout.metrics if row.variation == name]
@@ -71,8 +71,8 @@ def _describe_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> 
     elif primary is not None:
         yield from _describe_primary(primary, better, has_ended=has_ended)
         if unknown:
-            yield capital(risk)
-        elif better and guardrails and all(row.verdict in GOOD for row in [primary, *guardrails]):
+            yield capitalize_first(risk)
+        elif better and guardrails and all(row.verdict in GOOD_VERDICTS for row in [primary, *guardrails]):
             yield "Every guardrail metric is within its margin."
 
 

@@ -17,7 +17,7 @@ from sinks.imports import ImportFindings
 Verdict = Literal["better", "as_good", "worse", "open", "too_few", "unfit"]
 """`as_good` means within the margin. `unfit` means that missing values prevent a comparison, and so a win."""
 
-GOOD: Final[Sequence[Verdict]] = ("better", "as_good")
+GOOD_VERDICTS: Final[Sequence[Verdict]] = ("better", "as_good")
 
 Grade = Literal["clean", "contaminated", "blocked"]
 Proposal = Literal["expand", "continue", "pause", "roll_back"]
@@ -45,7 +45,7 @@ ProofName = Literal["assignment", "execution", "evidence", "control"]
 ProofStatus = Literal["shown", "not_shown", "broken"]
 """The worst is last."""
 
-Rule = Literal[
+ReasonCode = Literal[
     # Assignment
     "split",
     "balance",
@@ -97,7 +97,7 @@ class SignalRow(Struct, frozen=True):
     """What the rule watches: a metric, `the fallback rate` or `the failure rate`; null for other rules."""
 
 
-class Step(Struct, frozen=True):
+class StateRow(Struct, frozen=True):
     """A state of the experiment."""
 
     state: State
@@ -106,7 +106,7 @@ class Step(Struct, frozen=True):
     past: bool
 
 
-class Decision(Struct, frozen=True):
+class DecisionDetails(Struct, frozen=True):
     """Who decides, until when, and how to stop."""
 
     owner: str | None
@@ -120,7 +120,7 @@ class ReasonRow(Struct, frozen=True):
     """Why something is proposed for a variation."""
 
     variation: str
-    rule: Rule
+    rule: ReasonCode
     metric: str | None
     text: str | None = None
     """The reason as a sentence; null for the verdict of a metric, whose row has the figures."""
@@ -162,7 +162,7 @@ class DayRow(Struct, frozen=True):
     """Like `means`, for `the fallback rate` and `the failure rate`."""
 
 
-class Milestone(Struct, frozen=True):
+class TimelineMilestone(Struct, frozen=True):
     """An edit of the flag file, an edit that corrects the past, or a provider's new model version."""
 
     at: datetime
@@ -170,13 +170,13 @@ class Milestone(Struct, frozen=True):
     text: str
 
 
-class Timeline(Struct, frozen=True):
+class ReleaseTimeline(Struct, frozen=True):
     """The course of a release."""
 
     step: float = 86_400
     """Seconds from one row to the next: a day, unless the release is very short or very long."""
     days: Sequence[DayRow] = ()
-    milestones: Sequence[Milestone] = ()
+    milestones: Sequence[TimelineMilestone] = ()
 
 
 class ExperimentRow(Struct, frozen=True, kw_only=True):
@@ -302,7 +302,7 @@ class TrendPoint(Struct, frozen=True):
     high: float
 
 
-class Trend(Struct, frozen=True):
+class EffectTrend(Struct, frozen=True):
     """How the effect on a metric has developed."""
 
     name: str
@@ -319,7 +319,7 @@ class CheckRow(Struct, frozen=True):
     rates: Mapping[str, float]
 
 
-class Needed(Struct, frozen=True):
+class UnitDeficit(Struct, frozen=True):
     """A variation that has fewer units than the flag file's `minimumUnits`."""
 
     variation: str
@@ -328,7 +328,7 @@ class Needed(Struct, frozen=True):
     ready_at: datetime | None
 
 
-class Routes(Struct, frozen=True):
+class TestedRoutes(Struct, frozen=True):
     """What the variations run, and in what they differ."""
 
     kind: str
@@ -373,7 +373,7 @@ class GateResult(Struct, frozen=True):
         return self.scores[0].units
 
 
-class Readout(Struct, frozen=True, kw_only=True):
+class BaseReadout(Struct, frozen=True, kw_only=True):
     """The readout of a flag that has nothing to compare yet; `missing` says why."""
 
     flag_key: str
@@ -383,8 +383,8 @@ class Readout(Struct, frozen=True, kw_only=True):
     units: Mapping[str, int]
     unit: str | None
     signals: Sequence[SignalRow]
-    ladder: Sequence[Step]
-    decision: Decision
+    ladder: Sequence[StateRow]
+    decision: DecisionDetails
     missing: str | None
     proposal: Proposal | None
     proposals: Mapping[str, Proposal | None]
@@ -395,14 +395,14 @@ class Readout(Struct, frozen=True, kw_only=True):
     next_step: NextStep | None
     next_steps: Mapping[str, NextStep | None]
     notes: Sequence[str]
-    timeline: Timeline
+    timeline: ReleaseTimeline
     experiments: Sequence[ExperimentRow]
     imported: ImportFindings | None = None
     """For a test that was read from files: what the import left open."""
     gates: Sequence[GateResult] = ()
 
 
-class FullReadout(Readout, frozen=True, kw_only=True):
+class FullReadout(BaseReadout, frozen=True, kw_only=True):
     """The readout of a flag whose variations are compared."""
 
     reasons: Sequence[ReasonRow]
@@ -410,15 +410,15 @@ class FullReadout(Readout, frozen=True, kw_only=True):
     until: datetime
     control: str
     grade: Grade
-    needed: Needed | None
+    needed: UnitDeficit | None
     runs_until: datetime | None
     """When the test reaches `minimumDays`; None if it already has."""
     metrics: Sequence[MetricRow]
-    trend: Sequence[Trend]
+    trend: Sequence[EffectTrend]
     segments: Sequence[SegmentRow]
     checks: Sequence[CheckRow]
     clean: Sequence[MetricRow]
-    routes: Routes
+    routes: TestedRoutes
     contract_version: str
     tuned_to: int
     sql: str

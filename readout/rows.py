@@ -2,19 +2,21 @@
 
 from typing import Any
 
-from contracts.flags import Metric, Ratio
-from readout.format import finite, rounded, to_second
-from readout.observed import MetricSeen, Sample, Segment
+from contracts.flags import Metric, RatioMetric
+from readout.format import finite_or_none, round_significant, to_second
+from readout.observed import MetricSample, MetricStats, SegmentSamples
 from readout.result import EffectRow, MetricRow, SegmentRow
-from readout.statistics import Interval
-from readout.verdicts import Judgement
+from readout.statistics import ConfidenceInterval
+from readout.verdicts import MetricJudgement
 
 
-def effect_row(metric: Metric | Ratio, variation: str, judgement: Judgement) -> EffectRow:
+def effect_row(metric: Metric | RatioMetric, variation: str, judgement: MetricJudgement) -> EffectRow:
     return EffectRow(**_effect_fields(metric, variation, judgement))
 
 
-def segment_row(metric: Metric | Ratio, variation: str, judgement: Judgement, segment: Segment) -> SegmentRow:
+def segment_row(
+    metric: Metric | RatioMetric, variation: str, judgement: MetricJudgement, segment: SegmentSamples
+) -> SegmentRow:
     return SegmentRow(
         **_effect_fields(metric, variation, judgement),
         attribute=segment.attribute,
@@ -24,10 +26,10 @@ def segment_row(metric: Metric | Ratio, variation: str, judgement: Judgement, se
 
 
 def metric_row(
-    metric: Metric | Ratio,
+    metric: Metric | RatioMetric,
     variation: str,
-    judgement: Judgement,
-    stats: MetricSeen,
+    judgement: MetricJudgement,
+    stats: MetricStats,
     **outlook: Any,  # noqa: ANN401 - fields of the row
 ) -> MetricRow:
     """Return the row of a metric; `outlook` has the fields that depend on the test as a whole."""
@@ -41,11 +43,11 @@ def metric_row(
         value=_value(candidate),
         margin=str(metric.margin or comparison.margin),
         margin_is_default=metric.margin is None,
-        could_lose=finite(comparison.loss),
+        could_lose=finite_or_none(comparison.loss),
         control_units=control.units,
         units=candidate.units,
-        control_known=rounded(control.known),
-        known=rounded(candidate.known),
+        control_known=round_significant(control.known),
+        known=round_significant(candidate.known),
         window=metric.window_us / 1_000_000,
         unit=metric.unit,
         stopped_at=to_second(coverage.gaps[-1][0]) if has_lost_field else None,
@@ -53,11 +55,11 @@ def metric_row(
         contrast=stats.contrast,
         uncovered_units=coverage.uncovered_units,
         is_final=judgement.is_final,
-        cause=judgement.ruling.ground,
+        cause=judgement.ruling.cause,
     )
 
 
-def _effect_fields(metric: Metric | Ratio, variation: str, judgement: Judgement) -> dict[str, Any]:
+def _effect_fields(metric: Metric | RatioMetric, variation: str, judgement: MetricJudgement) -> dict[str, Any]:
     """Return the fields of `EffectRow`."""
     effect = judgement.comparison.effect
     absolute = _figures(effect.absolute if effect else None)
@@ -72,9 +74,9 @@ def _effect_fields(metric: Metric | Ratio, variation: str, judgement: Judgement)
     }
 
 
-def _figures(interval: Interval | None) -> list[float | None]:
-    return [*map(finite, (interval.estimate, interval.low, interval.high))] if interval else [None] * 3
+def _figures(interval: ConfidenceInterval | None) -> list[float | None]:
+    return [*map(finite_or_none, (interval.estimate, interval.low, interval.high))] if interval else [None] * 3
 
 
-def _value(sample: Sample) -> float | None:
-    return finite(sample.arm.value) if sample.arm else None
+def _value(sample: MetricSample) -> float | None:
+    return finite_or_none(sample.arm.value) if sample.arm else None

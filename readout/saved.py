@@ -8,26 +8,26 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from contracts.comparison import Arm
+from contracts.comparison import ArmStats
 from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
 from readout.observed import (
-    NOTHING,
-    Coverage,
-    Losses,
-    MetricSeen,
-    Observed,
-    Pair,
-    Point,
-    Sample,
-    Segment,
-    SignalSeen,
-    Trial,
-    ordered,
+    EMPTY_SAMPLE,
+    CandidateStats,
+    CumulativeSamples,
+    MetricSample,
+    MetricStats,
+    ObservedRelease,
+    ObservedSignal,
+    RecordLosses,
+    SamplePair,
+    SegmentSamples,
+    SourceCoverage,
+    metrics_by_role,
 )
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
-from unit_metrics.population.cohort import Both
+from unit_metrics.population.cohort import ControlAndCandidate
 
 _FORMAT: Final = 3
 """Incremented whenever earlier versions could not read the file."""
@@ -36,7 +36,7 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
-class Checkpoints:
+class SavedCheckpoints:
     """A saved file of format 1. It only identifies the facts that counted, so they are read from the lake again."""
 
     flag_key: str
@@ -55,12 +55,12 @@ class _File(Generic[_T]):
     observed: _T
 
 
-def text_to_save(observed: Observed) -> str:
+def text_to_save(observed: ObservedRelease) -> str:
     """Return the text that `read_saved` reads."""
     return msgspec.json.format(msgspec.json.encode(_File(_FORMAT, observed))).decode() + "\n"
 
 
-def read_saved(file: Path, flag_key: str) -> Observed | Checkpoints:
+def read_saved(file: Path, flag_key: str) -> ObservedRelease | SavedCheckpoints:
     """Read what `--save` wrote for the flag, in this version or an earlier one."""
     try:
         saved = _decode(file)
@@ -71,28 +71,28 @@ def read_saved(file: Path, flag_key: str) -> Observed | Checkpoints:
     return saved
 
 
-def _decode(file: Path) -> Observed | Checkpoints:
+def _decode(file: Path) -> ObservedRelease | SavedCheckpoints:
     text = file.read_bytes()
     match msgspec.json.decode(text, type=dict[str, object]).get("format", 1):
         case 1:
-            return msgspec.json.decode(text, type=Checkpoints)
+            return msgspec.json.decode(text, type=SavedCheckpoints)
         case 2:
             return msgspec.json.decode(text, type=_File[_Format2]).observed.upgrade()
         case int(number) if number > _FORMAT:
             raise SettingsError(f"--from {file} was written by a later version, in format {number}; upgrade to read it")
         case _:
-            return msgspec.json.decode(text, type=_File[Observed]).observed
+            return msgspec.json.decode(text, type=_File[ObservedRelease]).observed
 
 
 @dataclass(frozen=True, slots=True)
 class _Sample2:
-    arm: Arm | None
+    arm: ArmStats | None
     units: int
     read: int
 
-    def upgrade(self) -> Sample:
+    def upgrade(self) -> MetricSample:
         known = self.arm.count / self.units if self.arm and self.units else 0.0
-        return Sample(self.arm, self.units, self.read, known, may_be_negative=True)
+        return MetricSample(self.arm, self.units, self.read, known, may_be_negative=True)
 
 
 _Samples2 = Mapping[str, _Sample2]
@@ -132,12 +132,12 @@ class _Format2:
     marks: Mapping[str, Mapping[str, int]]
     refused: Mapping[str, int]
     unaccounted: int
-    signals: Sequence[SignalSeen]
+    signals: Sequence[ObservedSignal]
     sql: str
     unread: Mapping[str, str] = field(default_factory=dict)
     deleted: Sequence[str] = ()
 
-    def upgrade(self) -> Observed:
+    def upgrade(self) -> ObservedRelease:
         contract = load_contract(self.contract, f"{self.flag_key}.yaml")
         names = contract.allocation or [name for name in contract.variations if name in self.units]
         control = contract.control
@@ -146,7 +146,7 @@ class _Format2:
 
         units = {name: self.units.get(name, 0) for name in (control, *candidates) if name}
         per_day = {name: count / recent_days for name, count in self.lately.items() if recent_days}
-        return Observed(
+        return ObservedRelease(
             flag_key=self.flag_key,
             epoch=self.epoch,
             as_of=self.as_of,
@@ -155,9 +155,9 @@ class _Format2:
             per_day=per_day,
             first=self.first,
             last=self.last,
-            trials={name: self._trial(contract, Both(control, name)) for name in candidates if control},
+            trials={name: self._trial(contract, ControlAndCandidate(control, name)) for name in candidates if control},
             marks=self.marks,
-            losses=Losses(self.refused, unaccounted=self.unaccounted),
+            losses=RecordLosses(self.refused, unaccounted=self.unaccounted),
             signals=[replace(signal, holds=self._holds(signal)) for signal in self.signals],
             chosen_later=self.chosen_later,
             sql=self.sql,
@@ -169,11 +169,11 @@ class _Format2:
     def _days(self) -> float:
         return (self.last - self.first) / timedelta(days=1) if self.first and self.last else 0.0
 
-    def _holds(self, signal: SignalSeen) -> bool:
+    def _holds(self, signal: ObservedSignal) -> bool:
         return signal.ended is None or (signal.is_severe_issue and self.as_of - signal.time < timedelta(days=1))
 
-    def _trial(self, contract: Contract, names: Both[str]) -> Trial:
-        units = Both(*(self.units.get(name, 0) for name in names))
+    def _trial(self, contract: Contract, names: ControlAndCandidate[str]) -> CandidateStats:
+        units = ControlAndCandidate(*(self.units.get(name, 0) for name in names))
         shares = [contract.allocation.get(name, 0) for name in names]
         is_declared = None
         if all(shares):
@@ -188,25 +188,26 @@ class _Format2:
             weight=float(all(units)),
             is_declared=is_declared,
         )
-        metrics = {metric.name: self._metric(metric.name, names) for metric in ordered(contract)}
+        metrics = {metric.name: self._metric(metric.name, names) for metric in metrics_by_role(contract)}
         for name in [*metrics][:1]:
             segments = [
-                Segment(segment.attribute, segment.value, _pair(segment.samples, names)) for segment in self.segments
+                SegmentSamples(segment.attribute, segment.value, _pair(segment.samples, names))
+                for segment in self.segments
             ]
             metrics[name] = replace(metrics[name], segments=segments)
-        return Trial(units, metrics, [period], _pair(self.clean, names))
+        return CandidateStats(units, metrics, [period], _pair(self.clean, names))
 
-    def _metric(self, name: str, names: Both[str]) -> MetricSeen:
-        coverage = Coverage(problem=self.unread.get(name))
+    def _metric(self, name: str, names: ControlAndCandidate[str]) -> MetricStats:
+        coverage = SourceCoverage(problem=self.unread.get(name))
         if since := self.stopped.get(name):
             coverage = replace(coverage, gaps=[(since, self.last or since)], has_tail=True, lacks_field=True)
-        return MetricSeen(
+        return MetricStats(
             _pair(self.metrics[name], names),
             coverage=coverage,
             days=(self.as_of - (self.first or self.as_of)) / timedelta(days=1),
-            trend=[Point(point.at, _pair(point.samples, names)) for point in self.trend.get(name, ())],
+            trend=[CumulativeSamples(point.at, _pair(point.samples, names)) for point in self.trend.get(name, ())],
         )
 
 
-def _pair(samples: _Samples2, names: Both[str]) -> Pair:
-    return Both(*(samples[name].upgrade() if name in samples else NOTHING for name in names))
+def _pair(samples: _Samples2, names: ControlAndCandidate[str]) -> SamplePair:
+    return ControlAndCandidate(*(samples[name].upgrade() if name in samples else EMPTY_SAMPLE for name in names))

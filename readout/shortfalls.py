@@ -16,15 +16,22 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final, Literal, NamedTuple
 
-from contracts.aggregates import traits
-from contracts.flags import Metric, Ratio
-from readout.observed import Pair, Sample
-from readout.responses import is_chosen
-from readout.statistics import differ, uneven
-from readout.thresholds import COMPLETE_SHARE, EXPECTED_SHARE, EXPOSURE_GAP, MANY, OWED_SHARE, UNUSUAL
-from unit_metrics.population.cohort import Both
+from contracts.aggregates import aggregate_traits
+from contracts.flags import Metric, RatioMetric
+from readout.observed import MetricSample, SamplePair
+from readout.responses import is_optional
+from readout.statistics import proportions_differ, rates_differ
+from readout.thresholds import (
+    COMPLETE_SHARE,
+    EXPECTED_SHARE,
+    MAX_EXPOSURE_GAP,
+    MIN_UNITS_FOR_ABSENCE,
+    NEARLY_ALL_SHARE,
+    WORST_CASE_DEVIATIONS,
+)
+from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.values import is_expense
-from unit_metrics.query.metrics import is_owed_per_request
+from unit_metrics.query.metrics import is_expected_per_request
 
 _ROUNDING_ERROR: Final = 1e-9
 
@@ -69,7 +76,7 @@ _UNBOUNDED: Final = _Bounds(math.inf, math.inf)
 
 
 @dataclass(frozen=True, slots=True)
-class Shortfall:
+class MissingData:
     """Data of which one variation has significantly less than the other."""
 
     kind: MissingKind
@@ -84,17 +91,17 @@ class Shortfall:
         return self.shares.gap
 
     @property
-    def pauses(self) -> bool:
+    def pauses_release(self) -> bool:
         """Whether the release pauses, rather than waits, if the metric has no good verdict in the worst case."""
         if self.kind == "exposures":
-            return self.gap > EXPOSURE_GAP
+            return self.gap > MAX_EXPOSURE_GAP
         return self.is_of_candidate and self.kind != "responses"
 
-    def flattery(self, goal: str) -> float:
+    def max_favourable_bias(self, goal: str) -> float:
         """Return by how much the missing data may make the candidate look better than it is."""
         return self.down if self._higher_favours_candidate(goal) else self.up
 
-    def detraction(self, goal: str) -> float:
+    def max_adverse_bias(self, goal: str) -> float:
         """Return by how much the missing data may make the candidate look worse than it is."""
         if self.kind == "responses":  # harm among the users who respond is real harm
             return 0.0
@@ -105,7 +112,9 @@ class Shortfall:
         return self.is_of_candidate == (goal == "increase")
 
 
-def find_shortfalls(pair: Pair, metric: Metric | Ratio, alpha: float, exposed: Both[float]) -> list[Shortfall]:
+def find_missing_data(
+    pair: SamplePair, metric: Metric | RatioMetric, alpha: float, exposed: ControlAndCandidate[float]
+) -> list[MissingData]:
     """Return the data that either variation lacks.
 
     `alpha` is the false positive rate of each test. `exposed` is the share of each variation's units with an exposure.
@@ -124,13 +133,13 @@ def find_shortfalls(pair: Pair, metric: Metric | Ratio, alpha: float, exposed: B
 class _CompletenessCheck:
     """Checks the `sample` of one variation, using the other variation's sample as the `reference`."""
 
-    metric: Metric | Ratio
+    metric: Metric | RatioMetric
     alpha: float
-    sample: Sample
-    reference: Sample
+    sample: MetricSample
+    reference: MetricSample
     is_candidate: bool
 
-    def check_metric(self) -> Iterator[Shortfall]:
+    def check_metric(self) -> Iterator[MissingData]:
         yield from self._check_ids()
         if not self.sample.units or not self.reference.units:
             return
@@ -139,24 +148,24 @@ class _CompletenessCheck:
         yield from self._check_fields()
         yield from self._check_calls()
         yield from self._check_amounts()
-        if isinstance(self.metric, Ratio):
+        if isinstance(self.metric, RatioMetric):
             yield from self._check_ratio_parts()
 
-    def check_exposures(self, exposed: DataShares) -> Iterator[Shortfall]:
+    def check_exposures(self, exposed: DataShares) -> Iterator[MissingData]:
         """Look for units that are outside the test because this variation did not publish their exposures."""
-        if exposed.gap > EXPOSURE_GAP:
+        if exposed.gap > MAX_EXPOSURE_GAP:
             yield self._report("exposures", exposed, _UNBOUNDED)
         elif (gap := exposed.gap - self._shared_loss) > 0:
             yield self._report("exposures", exposed, self._bound_missing_units(gap / exposed.expected))
 
-    def _check_ids(self) -> Iterator[Shortfall]:
+    def _check_ids(self) -> Iterator[MissingData]:
         """Look for assigned units that do not name the metric's unit, such as their customer."""
         identified, units = zip(self.sample.identified, self.reference.identified, strict=True)
         shares = DataShares(identified[0] / max(units[0], 1), identified[1] / max(units[1], 1))
-        if shares.gap > 0 and differ(identified, units, self.alpha):
+        if shares.gap > 0 and proportions_differ(identified, units, self.alpha):
             yield self._report("ids", shares, self._bound_missing_units(shares.missing))
 
-    def _check_values(self) -> Iterator[Shortfall]:
+    def _check_values(self) -> Iterator[MissingData]:
         """Look for units without a value. Published failures excuse missing values, but only in control."""
         values, units = _count_values_and_units(self.sample)
         reference_values, reference_units = _count_values_and_units(self.reference)
@@ -165,7 +174,7 @@ class _CompletenessCheck:
         shares = DataShares(self.sample.known, self.reference.known)
         excused = 0 if self.is_candidate else self._extra_failures
         gap = shares.gap - excused - self._shared_loss
-        if gap > _ROUNDING_ERROR and differ([values, reference_values], unit_counts, self.alpha):
+        if gap > _ROUNDING_ERROR and proportions_differ([values, reference_values], unit_counts, self.alpha):
             missing = self._report("values", shares, self._bound_missing_units(gap / shares.expected))
             yield from self._allow_for_optional_values(missing)
             return
@@ -176,10 +185,10 @@ class _CompletenessCheck:
             shares = DataShares(self.sample.known, self.reference.known + avoided_failures)
             expected_values = round(shares.expected * reference_units)
             gap = shares.gap - self._shared_loss
-            if gap > _ROUNDING_ERROR and differ([values, expected_values], unit_counts, self.alpha):
+            if gap > _ROUNDING_ERROR and proportions_differ([values, expected_values], unit_counts, self.alpha):
                 yield self._report("outcomes", shares, self._bound_missing_units(gap / shares.expected))
 
-    def _check_events(self) -> Iterator[Shortfall]:
+    def _check_events(self) -> Iterator[MissingData]:
         """Look for lost events of a metric with `missing`, whose default gives every unit a value anyway."""
         with_events = [self.sample.read, self.reference.read]
         units = [self.sample.units, self.reference.units]
@@ -189,16 +198,20 @@ class _CompletenessCheck:
             # Harm that only one variation causes is a result, not a fault of the source.
             is_result = self._reads_guardrail or (self.metric.goal == "decrease" and not self.is_candidate)
             expects_events = self._should_report_every_unit or not is_result
-            if expects_events and uneven(with_events, units, self.alpha):
+            if expects_events and rates_differ(with_events, units, self.alpha):
                 yield self._report("events", shares, _UNBOUNDED)
             return
 
         gap = shares.gap - self._extra_failures  # a failed call has no answer to check
-        if self._should_report_every_unit and gap > _ROUNDING_ERROR and differ(with_events, units, self.alpha):
+        if (
+            self._should_report_every_unit
+            and gap > _ROUNDING_ERROR
+            and proportions_differ(with_events, units, self.alpha)
+        ):
             worst_value = 1.0 if self.metric.kind == "proportion" else self._worst_case_total / shares.expected
             yield self._report("reports", shares, _Bounds(up=gap * worst_value, down=0))
 
-    def _check_fields(self) -> Iterator[Shortfall]:
+    def _check_fields(self) -> Iterator[MissingData]:
         """Look for events without the metric's field. A sum with missing terms looks like a small sum."""
         excused = 0 if self.is_candidate else max(self.sample.lacking_failed - self.reference.lacking_failed, 0)
         shares = DataShares(1 - self.sample.lacking + excused, 1 - self.reference.lacking)
@@ -206,7 +219,7 @@ class _CompletenessCheck:
 
         with_events = [self.sample.read, self.reference.read]
         without_field = [round((1 - share) * count) for share, count in zip(shares, with_events, strict=True)]
-        if not (expects_field and shares.gap > 0 and differ(without_field, with_events, self.alpha)):
+        if not (expects_field and shares.gap > 0 and proportions_differ(without_field, with_events, self.alpha)):
             return
 
         missing = self._report("fields", shares, self._bound_missing_readings(shares.missing))
@@ -215,9 +228,9 @@ class _CompletenessCheck:
         else:
             yield from self._allow_for_optional_values(missing)
 
-    def _check_calls(self) -> Iterator[Shortfall]:
+    def _check_calls(self) -> Iterator[MissingData]:
         """Look for calls without an event after a unit's first call, if the reference has an event for each call."""
-        is_per_request = all(map(is_owed_per_request, self.metric.parts))
+        is_per_request = all(map(is_expected_per_request, self.metric.parts))
         expects_events = self._should_report_every_unit or not self._has_default_value
         if not (is_per_request and expects_events and self.sample.further and _has_event_per_call(self.reference)):
             return
@@ -228,14 +241,14 @@ class _CompletenessCheck:
         later_calls = [round(sample.further * sample.read) for sample in samples]
 
         # A small gap is tolerated: if outcomes are slower, the end of the window cuts off a few more of them.
-        if shares.actual < EXPECTED_SHARE * shares.expected and differ(unreported, later_calls, self.alpha):
+        if shares.actual < EXPECTED_SHARE * shares.expected and proportions_differ(unreported, later_calls, self.alpha):
             yield self._report("calls", shares, self._bound_missing_readings(self.sample.further * shares.gap))
 
-    def _check_amounts(self) -> Iterator[Shortfall]:
+    def _check_amounts(self) -> Iterator[MissingData]:
         """Look for a cost or a time that is always 0. Gateways report 0 for a model that they have no price for."""
         is_amount = isinstance(self.metric, Metric) and self.metric.kind != "proportion" and not self.metric.where
         zero_looks_good = self.is_candidate and self.metric.goal == "decrease" and not self._has_default_value
-        if not (is_amount and zero_looks_good) or min(self.sample.read, self.reference.read) < MANY:
+        if not (is_amount and zero_looks_good) or min(self.sample.read, self.reference.read) < MIN_UNITS_FOR_ABSENCE:
             return
 
         is_always_zero = self.sample.cleared == self.sample.read
@@ -243,7 +256,7 @@ class _CompletenessCheck:
         if is_always_zero and reference_has_amounts:
             yield self._report("amounts", DataShares(0, 1), _UNBOUNDED)
 
-    def _check_ratio_parts(self) -> Iterator[Shortfall]:
+    def _check_ratio_parts(self) -> Iterator[MissingData]:
         """Check the numerator and the denominator of a ratio separately."""
         ignored_kinds = {"values", "outcomes", "responses"}  # the ratio has no value for these units either
         sources = {(part.reads, part.event, part.table) for part in self.metric.parts}
@@ -259,20 +272,20 @@ class _CompletenessCheck:
                     bounds = self._bound_ratio(missing, is_numerator=index == 0)
                     yield self._report(missing.kind, missing.shares, bounds)
 
-    def _allow_for_optional_values(self, missing: Shortfall) -> Iterator[Shortfall]:
+    def _allow_for_optional_values(self, missing: MissingData) -> Iterator[MissingData]:
         """Yield the missing data, with the kind `responses` if the value is optional.
 
         Yield nothing if the candidate merely gets more responses, such as ratings from 12% of units instead of 8%.
         """
         actual, expected = missing.shares
-        rates = Both(expected, actual) if self.is_candidate else Both(actual, expected)
-        if not is_chosen(self.metric, rates):
+        rates = ControlAndCandidate(expected, actual) if self.is_candidate else ControlAndCandidate(actual, expected)
+        if not is_optional(self.metric, rates):
             yield missing
-        elif self.is_candidate or rates.candidate >= OWED_SHARE or self._sums_expenses:
+        elif self.is_candidate or rates.candidate >= NEARLY_ALL_SHARE or self._sums_expenses:
             yield replace(missing, kind="responses")
 
-    def _report(self, kind: MissingKind, shares: DataShares, bounds: _Bounds) -> Shortfall:
-        return Shortfall(kind, self.is_candidate, shares, bounds.up, bounds.down)
+    def _report(self, kind: MissingKind, shares: DataShares, bounds: _Bounds) -> MissingData:
+        return MissingData(kind, self.is_candidate, shares, bounds.up, bounds.down)
 
     def _bound_missing_units(self, missing_share: float) -> _Bounds:
         """Return how far the variation's value moves if this share of its units have extreme values."""
@@ -291,7 +304,7 @@ class _CompletenessCheck:
             down = missing_share * deviation / root_odds if missing_share < quantile else math.inf
             return _Bounds(up, down)
 
-        max_rise = max(UNUSUAL * deviation, abs(value), abs(self.reference.arm.value))
+        max_rise = max(WORST_CASE_DEVIATIONS * deviation, abs(value), abs(self.reference.arm.value))
         max_fall = max_rise if self.sample.may_be_negative else value
         return _Bounds(missing_share * max_rise, missing_share * max_fall)
 
@@ -302,7 +315,7 @@ class _CompletenessCheck:
             return bounds
         return _Bounds(up=missing_share * self._worst_case_total, down=bounds.down)
 
-    def _bound_ratio(self, missing: Shortfall, *, is_numerator: bool) -> _Bounds:
+    def _bound_ratio(self, missing: MissingData, *, is_numerator: bool) -> _Bounds:
         """Return how far a ratio moves, given the missing data of its numerator or its denominator."""
         numerator, denominator = (abs(part.arm.value) if part.arm else 0.0 for part in self.sample.parts)
         if not denominator or math.isinf(missing.up):
@@ -347,14 +360,14 @@ class _CompletenessCheck:
             return True
 
         # In a count with `where`, a 0 may be a report of another kind of harm.
-        is_filtered_count = bool(self.metric.where) and not traits(self.metric.aggregate).reads_values
+        is_filtered_count = bool(self.metric.where) and not aggregate_traits(self.metric.aggregate).reads_values
         return self._reads_guardrail and not is_filtered_count
 
     @property
     def _worst_case_total(self) -> float:
         """A unit's total if all its readings were extreme, assuming a standard deviation equal to their mean."""
         arms = [sample.arm for sample in (self.sample, self.reference) if sample.arm]
-        return (1 + UNUSUAL) * max((abs(arm.value) for arm in arms), default=0)
+        return (1 + WORST_CASE_DEVIATIONS) * max((abs(arm.value) for arm in arms), default=0)
 
     @property
     def _sums_expenses(self) -> bool:
@@ -370,13 +383,13 @@ class _CompletenessCheck:
         return isinstance(self.metric, Metric) and self.metric.reads == "guardrail"
 
 
-def _count_values_and_units(sample: Sample) -> tuple[int, int]:
+def _count_values_and_units(sample: MetricSample) -> tuple[int, int]:
     """Return the effective number of units with a value, and of all units."""
     if sample.arm is None or not sample.arm.count:
         return 0, sample.units
     return sample.arm.count, round(sample.arm.count / sample.known)
 
 
-def _has_event_per_call(sample: Sample) -> bool:
+def _has_event_per_call(sample: MetricSample) -> bool:
     """Return whether units with several calls have about one event for each call."""
     return sample.further > 0 and 1 - (sample.unreported + sample.surplus) / sample.further >= EXPECTED_SHARE

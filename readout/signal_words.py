@@ -18,7 +18,7 @@ def moment(text: str) -> str:
     return figures.moment(datetime.fromisoformat(text))
 
 
-def until(signal: Json, now: int) -> str:
+def describe_end(signal: Json, now: int) -> str:
     """Say whether the harm of a signal continues at a time (µs), or when it was over."""
     ended = signal["ended"]
     if ended is None or datetime.fromisoformat(ended).timestamp() * 1_000_000 > now:
@@ -53,7 +53,7 @@ def could_fire(rule: Json) -> bool:
     return bool(rule["most_units"] >= rule["minimum_units"])
 
 
-def fired(rule: Json) -> str:
+def describe_firings(rule: Json) -> str:
     """Say when a rule would have fired."""
     times: Sequence[str] = [signal["time"] for signal in rule["fired"]]
     if times:
@@ -74,7 +74,7 @@ def verdict(rule: Json) -> str:
         longer = f" Give it {hours}h or more." if hours else ""
         available = f"there were {max_units:,} at most"
         return f"It could not fire: it needs {needed:,} units of a variation{span}, and {available}.{longer}"
-    strictest = f"Strictest quiet threshold: {quiet(rule)}." if rule["quiet"] else ""
+    strictest = f"Strictest quiet threshold: {strictest_quiet_threshold(rule)}." if rule["quiet"] else ""
     if not rule["fired"]:
         return strictest
     first = rule["fired"][0]
@@ -83,7 +83,7 @@ def verdict(rule: Json) -> str:
     return f"{moment(first['time'])}: {first['summary']}.{later_signals} {strictest}".rstrip()
 
 
-def reached(rule: Json) -> str:
+def describe_worst_value(rule: Json) -> str:
     """Return the worst value that was measured, and the threshold."""
     value = rule["reached"]["value"]
     variation = rule["reached"]["variation"]
@@ -93,7 +93,7 @@ def reached(rule: Json) -> str:
     return f"{prefix}{amount(value, rule['measure'])}, threshold {amount(rule['limit'], rule['measure'])}"
 
 
-def others(rule: Json, signal: Json) -> str:
+def describe_other_variations(rule: Json, signal: Json) -> str:
     """Return the values that the other variations had when the signal was raised."""
     other_curves = [curve for curve in rule["curves"] if curve["variation"] not in {None, signal["variation"]}]
     latest_values = {
@@ -112,7 +112,7 @@ def incidents(counts: Json) -> str:
     return f"{reports:,} incident{'s' * (reports != 1)} in {units:,} unit{'s' * (units != 1)}"
 
 
-def quiet(rule: Json) -> str:
+def strictest_quiet_threshold(rule: Json) -> str:
     """Return the strictest threshold that would not have fired, as it is written in a flag file."""
     if rule["quiet"] is None:
         return ""

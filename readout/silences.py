@@ -5,18 +5,18 @@ Those units count as 0, which makes the candidate look better, and the overall t
 
 from collections.abc import Iterator
 
-from contracts.flags import Metric, Ratio
-from readout.observed import MetricSeen, Pair, Segment
-from unit_metrics.population.cohort import Both, must_deliver
+from contracts.flags import Metric, RatioMetric
+from readout.observed import MetricStats, SamplePair, SegmentSamples
+from unit_metrics.population.cohort import ControlAndCandidate, silence_counts_as_gap
 from unit_metrics.population.silences import has_stopped
 
-Silence = Segment | str
+SilentSubgroup = SegmentSamples | str
 """A segment, or the name of a scope of recent traffic."""
 
 
-def find_silence(metric: Metric | Ratio, stats: MetricSeen) -> Silence | None:
+def find_silence(metric: Metric | RatioMetric, stats: MetricStats) -> SilentSubgroup | None:
     """Return the longest recent time in which the candidate is silent, or else the first segment in which it is."""
-    subgroups: list[tuple[Silence, Pair]] = [*reversed([*stats.recent.items()])]
+    subgroups: list[tuple[SilentSubgroup, SamplePair]] = [*reversed([*stats.recent.items()])]
     subgroups += [(segment, segment.pair) for segment in stats.segments]
     for subgroup, pair in subgroups:
         for part, overall, in_subgroup in zip(metric.parts, _parts(stats.overall), _parts(pair), strict=False):
@@ -25,18 +25,18 @@ def find_silence(metric: Metric | Ratio, stats: MetricSeen) -> Silence | None:
     return None
 
 
-def _parts(pair: Pair) -> Iterator[Pair]:
+def _parts(pair: SamplePair) -> Iterator[SamplePair]:
     """Yield the numerator and the denominator of a ratio, or else the metric itself."""
-    return map(Both, *(sample.parts or [sample] for sample in pair))
+    return map(ControlAndCandidate, *(sample.parts or [sample] for sample in pair))
 
 
-def _would_gain(metric: Metric, overall: Pair) -> bool:
+def _would_gain(metric: Metric, overall: SamplePair) -> bool:
     """Return whether a silence of the candidate is a gap that looks like a gain."""
     has_cleared = any(sample.cleared for sample in overall)
-    return metric.missing is not None and must_deliver(metric, has_cleared=has_cleared).candidate
+    return metric.missing is not None and silence_counts_as_gap(metric, has_cleared=has_cleared).candidate
 
 
-def _is_silent(overall: Pair, subgroup: Pair) -> bool:
+def _is_silent(overall: SamplePair, subgroup: SamplePair) -> bool:
     """Return whether the candidate has no event in a subgroup, although many are expected.
 
     For example, control has events in 10% of the subgroup's units, and the candidate's overall rate is half of

@@ -7,7 +7,7 @@ from contracts.flag_files import State
 from readout.result import NextStep, ProofName
 
 
-class Stage(NamedTuple):
+class StatePolicy(NamedTuple):
     """The question and the possible next steps of a state.
 
     Harm overrides these steps. A comparison that has permanently ended gives `keep_control`.
@@ -25,16 +25,16 @@ class Stage(NamedTuple):
 _ALL: Final[Sequence[ProofName]] = get_args(ProofName)
 _HEALTH: Final[Sequence[ProofName]] = ("execution", "evidence", "control")
 
-STAGES: Final[Mapping[State | None, Stage]] = {
-    None: Stage("Has the experiment begun?", _ALL, "expand", "continue", "resume"),
-    "internal": Stage(
+STATE_POLICIES: Final[Mapping[State | None, StatePolicy]] = {
+    None: StatePolicy("Has the experiment begun?", _ALL, "expand", "continue", "resume"),
+    "internal": StatePolicy(
         "Does the route run, and does every metric receive values?", _HEALTH, "start_canary", "continue", "resume"
     ),
-    "canary": Stage(
+    "canary": StatePolicy(
         "Is the canary healthy, and how much harm could still be hiding?", _HEALTH, "start_test", "continue", "resume"
     ),
-    "ab": Stage("Does the candidate improve the primary metric?", _ALL, "expand", "continue", "resume"),
-    "decision": Stage("What is the result?", _ALL, "make_default", "continue", "keep_control"),
-    "cleanup": Stage("Does anything still run a losing route?", _ALL, "make_default", "continue", "keep_control"),
-    "offline": Stage("What is known so far?", _ALL, None, None, None),
+    "ab": StatePolicy("Does the candidate improve the primary metric?", _ALL, "expand", "continue", "resume"),
+    "decision": StatePolicy("What is the result?", _ALL, "make_default", "continue", "keep_control"),
+    "cleanup": StatePolicy("Does anything still run a losing route?", _ALL, "make_default", "continue", "keep_control"),
+    "offline": StatePolicy("What is known so far?", _ALL, None, None, None),
 }

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from statistics import NormalDist
 from typing import Final, NamedTuple
 
-from contracts.comparison import Arm, boundary, uncertainty
+from contracts.comparison import ArmStats, sequential_boundary, squared_error_margins
 from contracts.flags import Role
 
 SPLIT_LEVEL: Final = 0.01
@@ -20,7 +20,7 @@ RUNGS: Final = tuple(step * _RUNG for step in range(-32, 33))
 
 
 @dataclass(frozen=True, slots=True)
-class Level:
+class ConfidenceLevel:
     """The confidence level of an interval, for a sequential test or a single look."""
 
     alpha: float
@@ -28,19 +28,19 @@ class Level:
     tuned_to: int | None = None
     """For a sequential test, the units at which it is narrowest; None for a single look."""
 
-    def errors(self, units: int) -> float:
+    def critical_value(self, units: int) -> float:
         """Return half the width of the interval in standard errors."""
         if self.tuned_to is None:
             return NormalDist().inv_cdf(1 - self.alpha / 2)
-        return boundary(units, self.tuned_to, self.alpha)
+        return sequential_boundary(units, self.tuned_to, self.alpha)
 
 
-LIKELY: Final = Level(0.1)
+CANARY_HARM_LEVEL: Final = ConfidenceLevel(0.1)
 """The level at which a canary waits because of possible harm. It is lenient, since waiting costs a day at most."""
 
 
 @dataclass(frozen=True, slots=True)
-class Budget:
+class ErrorBudget:
     """Divides the error rate of a readout among its tests, by a weighted Bonferroni correction.
 
     For example, with one candidate and five metrics, the primary metric gets 2.5%, and each other metric 0.5%. A second
@@ -55,7 +55,7 @@ class Budget:
     is_equal: bool = False
     """Whether all metrics share 4% equally, as in version 0.1.0."""
 
-    def metric(self, role: Role) -> Level:
+    def metric(self, role: Role) -> ConfidenceLevel:
         """Give the primary metric most of the budget, which saves a fifth of the units."""
         if self.is_equal:
             return self._divide(0.04, self.metrics)
@@ -63,19 +63,19 @@ class Budget:
             return self._divide(0.025)
         return self._divide(0.02, self.metrics - 1)
 
-    def deciding(self, role: Role, *, is_final: bool = False) -> Level:
+    def deciding(self, role: Role, *, is_final: bool = False) -> ConfidenceLevel:
         """Return the level that a good verdict needs. Only a guardrail's bad end has to be within its margin."""
         if role == "guardrail":
             return self.final_guardrail_limit if is_final else self.guardrail_limit
         return self.final if is_final else self.metric(role)
 
     @property
-    def final(self) -> Level:
+    def final(self) -> ConfidenceLevel:
         """The level of the single analysis of the primary metric at the planned end of the test."""
-        return Level(0.015 / max(self.candidates, 1))
+        return ConfidenceLevel(0.015 / max(self.candidates, 1))
 
     @property
-    def guardrail_limit(self) -> Level:
+    def guardrail_limit(self) -> ConfidenceLevel:
         """The level of the harmful end of a guardrail's interval: 5%, one-sided, less the final analysis's share.
 
         Guardrails do not share it, since all must be within their margins (an intersection-union test): Berger,
@@ -84,33 +84,33 @@ class Budget:
         return self._divide(0.04 if self.has_planned_end else 0.1)
 
     @property
-    def final_guardrail_limit(self) -> Level:
+    def final_guardrail_limit(self) -> ConfidenceLevel:
         """Like `guardrail_limit`, for the final analysis: 3%, one-sided."""
-        return Level(0.06 / max(self.candidates, 1))
+        return ConfidenceLevel(0.06 / max(self.candidates, 1))
 
-    def segments(self, comparisons: int) -> Level:
+    def segments(self, comparisons: int) -> ConfidenceLevel:
         return self._divide(0.01, comparisons)
 
-    def segments_in_one_look(self, comparisons: int) -> Level:
+    def segments_in_one_look(self, comparisons: int) -> ConfidenceLevel:
         """Return the level of segments for a single look. It can only hold a release, which a later look may undo."""
-        return Level(self.segments(comparisons).alpha)
+        return ConfidenceLevel(self.segments(comparisons).alpha)
 
-    def calls(self, comparisons: int = 1) -> Level:
+    def calls(self, comparisons: int = 1) -> ConfidenceLevel:
         """Return the level for failed calls, and for the thresholds of rollback rules."""
         return self._divide(0.01, comparisons)
 
-    def recent(self, metrics: int) -> Level:
+    def recent(self, metrics: int) -> ConfidenceLevel:
         """Return the level for recent traffic, which gives under 1% false alarms in 14 daily looks.
 
         That is 3.5 standard errors for one metric, and 3.9 for five metrics.
         """
-        return Level(0.00046 / max(metrics * self.candidates, 1))
+        return ConfidenceLevel(0.00046 / max(metrics * self.candidates, 1))
 
-    def _divide(self, alpha: float, comparisons: int = 1) -> Level:
-        return Level(alpha / max(comparisons, 1) / max(self.candidates, 1), self.tuned_to)
+    def _divide(self, alpha: float, comparisons: int = 1) -> ConfidenceLevel:
+        return ConfidenceLevel(alpha / max(comparisons, 1) / max(self.candidates, 1), self.tuned_to)
 
 
-class Reach(NamedTuple):
+class ErrorBounds(NamedTuple):
     """An estimate, and how far below and above it the true value may be."""
 
     value: float
@@ -119,41 +119,45 @@ class Reach(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Interval:
+class ConfidenceInterval:
     """An estimate with its confidence limits."""
 
     estimate: float
     low: float
     high: float
 
-    def towards(self, goal: str) -> "Interval":
+    def towards(self, goal: str) -> "ConfidenceInterval":
         """Return the interval as an improvement, whose `low` is the worst case."""
-        return self if goal == "increase" else Interval(-self.estimate, -self.high, -self.low)
+        return self if goal == "increase" else ConfidenceInterval(-self.estimate, -self.high, -self.low)
 
 
 @dataclass(frozen=True, slots=True)
-class Effect:
+class TreatmentEffect:
     """A candidate against control."""
 
-    absolute: Interval
-    relative: Interval | None
+    absolute: ConfidenceInterval
+    relative: ConfidenceInterval | None
     """As a share of control; None if control may be 0."""
 
 
-def mean_reaches(control: Arm, candidate: Arm, errors: float, rare: float = 0.0) -> tuple[Reach, Reach]:
-    """Return how far two means may be off; `contracts.comparison.uncertainty` explains the arguments."""
-    control_error, candidate_error = map(math.sqrt, uncertainty(control, candidate, errors, rare))
-    return Reach(control.value, control_error, control_error), Reach(candidate.value, candidate_error, candidate_error)
+def mean_bounds(
+    control: ArmStats, candidate: ArmStats, errors: float, rare: float = 0.0
+) -> tuple[ErrorBounds, ErrorBounds]:
+    """Return how far two means may be off; `squared_error_margins` explains the arguments."""
+    control_error, candidate_error = map(math.sqrt, squared_error_margins(control, candidate, errors, rare))
+    return ErrorBounds(control.value, control_error, control_error), ErrorBounds(
+        candidate.value, candidate_error, candidate_error
+    )
 
 
-def quantile_reach(ladder: Sequence[float], errors: float) -> Reach:
+def quantile_bounds(ladder: Sequence[float], errors: float) -> ErrorBounds:
     """Return the error bounds of a quantile. `errors` is rounded up to one of `RUNGS`, because a quantile may jump."""
     middle = len(ladder) // 2
     steps = min(math.ceil(errors / _RUNG), middle)
-    return Reach(ladder[middle], ladder[middle] - ladder[middle - steps], ladder[middle + steps] - ladder[middle])
+    return ErrorBounds(ladder[middle], ladder[middle] - ladder[middle - steps], ladder[middle + steps] - ladder[middle])
 
 
-def effect_of(control: Reach, candidate: Reach) -> Effect:
+def effect_of(control: ErrorBounds, candidate: ErrorBounds) -> TreatmentEffect:
     """Combine the limits of two arms, which may be asymmetric.
 
     The method of variance estimates recovery: Zou and Donner, "Construction of confidence limits about effect
@@ -163,13 +167,13 @@ def effect_of(control: Reach, candidate: Reach) -> Effect:
     difference = candidate.value - control.value
     low = difference - math.hypot(control.up, candidate.down)
     high = difference + math.hypot(control.down, candidate.up)
-    absolute = Interval(difference, low, high)
+    absolute = ConfidenceInterval(difference, low, high)
     if abs(control.value) <= max(control.down, control.up):
-        return Effect(absolute, None)
+        return TreatmentEffect(absolute, None)
 
     relative_low, _ = _fieller(control.value, control.up, candidate.value, candidate.down)
     _, relative_high = _fieller(control.value, control.down, candidate.value, candidate.up)
-    return Effect(absolute, Interval(difference / abs(control.value), relative_low, relative_high))
+    return TreatmentEffect(absolute, ConfidenceInterval(difference / abs(control.value), relative_low, relative_high))
 
 
 def split_p_value(counts: Sequence[int], shares: Sequence[float], concentration: float = 1_000) -> float:
@@ -187,7 +191,7 @@ def split_p_value(counts: Sequence[int], shares: Sequence[float], concentration:
     return math.exp(min(0.0, -log_bayes_factor))
 
 
-def differ(marked: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL) -> bool:
+def proportions_differ(marked: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL) -> bool:
     """Return whether the share of marked units differs significantly between variations.
 
     If it does not, a variation with 10% of all units also has about 10% of the marked units. The test counts the marked
@@ -195,10 +199,10 @@ def differ(marked: Sequence[int], units: Sequence[int], level: float = SPLIT_LEV
     """
     if 2 * sum(marked) > sum(units):
         marked = [count - marked_count for count, marked_count in zip(units, marked, strict=True)]
-    return uneven(marked, units, level)
+    return rates_differ(marked, units, level)
 
 
-def uneven(counts: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL) -> bool:
+def rates_differ(counts: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL) -> bool:
     """Return whether the counts are significantly out of proportion to the variations' units."""
     total = sum(units)
     if not total:

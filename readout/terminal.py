@@ -11,11 +11,11 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from contracts.text import safe, shortened
+from contracts.text import safe_text, shorten
 from readout import words
-from readout.format import address_of, change, day, interval, label, measured, moment, plain
+from readout.format import change, day, format_value, interval, label, moment, plain, trace_address
 from readout.gate import words as gate_words
-from readout.result import FullReadout, GateResult, MarginRow, MetricRow, Readout
+from readout.result import BaseReadout, FullReadout, GateResult, MarginRow, MetricRow
 from readout.web.charts import MarginScale
 
 _STYLES: Final = {"better": "bold cyan", "as_good": "cyan", "worse": "bold red", "unfit": "bold red"}
@@ -39,27 +39,27 @@ class _Line(NamedTuple):
     verdict: str
 
 
-def rendered(readout: Readout, width: int, trace_url: str | None = None) -> RenderableType:
+def render_readout(readout: BaseReadout, width: int, trace_url: str | None = None) -> RenderableType:
     """Return the readout for a rich console of this width; `trace_url` is the pattern for the address of a trace."""
     why, advice = words.advice(readout)
     parts: list[RenderableType] = []
     for signal in readout.signals:
         if signal.recent:
-            details = f"{safe(words.of_signal(readout, signal))}\nMore: evidence signals {signal.id[:8]}\n"
+            details = f"{safe_text(words.describe_signal(readout, signal))}\nMore: evidence signals {signal.id[:8]}\n"
             parts.append(Text.assemble((f"Rollback signal, {moment(signal.time)} UTC\n", "bold red"), details))
     parts.append(Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}"))
     parts.append(Text(f"{readout.question}\n", "dim"))
     parts.append(Text(words.headline(readout), "bold underline"))
     if why:
-        parts.append(Text(safe(why)))
+        parts.append(Text(safe_text(why)))
     if commands := words.commands(readout):
-        lines = "".join(f"\n{safe(command)}" for command in commands)
+        lines = "".join(f"\n{safe_text(command)}" for command in commands)
         parts.append(Text(lines, no_wrap=True, overflow="ignore"))  # so that they can be copied
     if advice:
         table = Table.grid(padding=(0, 2))
         for name, step, reason in advice:
             style = "bold red" if step in _STOP_STEPS else "bold"
-            table.add_row(Text(name, "bold"), Text(plain(step), style), Text(safe(reason)))
+            table.add_row(Text(name, "bold"), Text(plain(step), style), Text(safe_text(reason)))
         parts.append(Padding(table, (1, 0, 0, 0)))
     if isinstance(readout, FullReadout):
         parts += [Padding(section, (1, 0, 0, 0)) for section in (*_body(readout, width), *_traces(readout, trace_url))]
@@ -67,19 +67,19 @@ def rendered(readout: Readout, width: int, trace_url: str | None = None) -> Rend
         current = [result for result in readout.gates if result.status != "outdated"]
         parts += [Padding(section, (1, 0, 0, 0)) for result in current for section in _scores(result, width)]
     if remarks := words.remarks(readout):
-        parts.append(Padding(Text("\n".join(map(safe, remarks))), (1, 0, 0, 0)))
+        parts.append(Padding(Text("\n".join(map(safe_text, remarks))), (1, 0, 0, 0)))
     return Group(*parts, Padding(_decision(readout), (1, 0)))
 
 
-def rendered_gate(result: GateResult, width: int) -> RenderableType:
+def render_gate(result: GateResult, width: int) -> RenderableType:
     """Return the result of an offline gate, in the same form."""
     title = Text.assemble((result.flag_key, "bold"), f"  {result.cases:,} cases\n")
-    verdict = Text(gate_words.headline(result), "bold underline"), Text(safe(gate_words.summary(result)))
+    verdict = Text(gate_words.headline(result), "bold underline"), Text(safe_text(gate_words.summary(result)))
     tables = [Padding(table, (1, 0, 0, 0)) for table in (*_scores(result, width), *_worst_cases(result))]
     return Group(title, *verdict, *tables, Text())
 
 
-def framed(*columns: str) -> Table:
+def make_table(*columns: str) -> Table:
     """Return a table with a line below its header; all columns but the first are right-aligned."""
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     first, *others = columns
@@ -92,11 +92,11 @@ def framed(*columns: str) -> Table:
 def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     has_several = len(readout.proposals) > 1
     if unknowns := [*words.unknowns(readout)]:
-        table = framed(words.unknowns_title(readout), readout.control, "could still be", "allowed")
+        table = make_table(words.unknowns_title(readout), readout.control, "could still be", "allowed")
         table.add_column("known", no_wrap=True)
         for row, could_be, allowed, known in unknowns:
             name = label(row.name, row.quantile) + (f", {row.variation}" if has_several else "")
-            table.add_row(Text(name), measured(row.control_value, row), could_be, allowed, known)
+            table.add_row(Text(name), format_value(row.control_value, row), could_be, allowed, known)
         yield table
     if notes := words.margins(readout):
         yield Text(" ".join(notes), "dim")
@@ -136,13 +136,14 @@ def _scores(result: GateResult, width: int) -> Iterator[RenderableType]:
 
 def _worst_cases(result: GateResult) -> Iterator[Table]:
     for row in result.scores:
-        table = framed(f"Worst cases: {plain(row.name)}", result.control, result.variation)
+        table = make_table(f"Worst cases: {plain(row.name)}", result.control, result.variation)
         for case in result.worst_cases:
             if case.name == row.name:
                 values = (
-                    "no result" if value is None else measured(value, row) for value in (case.control_value, case.value)
+                    "no result" if value is None else format_value(value, row)
+                    for value in (case.control_value, case.value)
                 )
-                table.add_row(Text(shortened(safe(case.case), _CASE_LENGTH)), *values)
+                table.add_row(Text(shorten(safe_text(case.case), _CASE_LENGTH)), *values)
         if table.rows:
             yield table
 
@@ -154,7 +155,7 @@ def _proofs(readout: FullReadout) -> Table:
     for proof in readout.proofs:
         name = words.PROOF_NAMES[proof.name] + (f", {proof.variation}" if len(readout.proposals) > 1 else "")
         status = Text(words.PROOFS[proof.status], _PROOF_STYLES[proof.status])
-        table.add_row(Text(name), status, Text(safe(proof.text), "dim" if proof.status == "shown" else ""))
+        table.add_row(Text(name), status, Text(safe_text(proof.text), "dim" if proof.status == "shown" else ""))
     return table
 
 
@@ -164,20 +165,20 @@ def _traces(readout: FullReadout, trace_url: str | None) -> Iterator[Text]:
         lines = [Text(f"Traces for {plain(row.name)}", "bold"), Text(words.how_chosen(readout, row), "dim")]
         width = max(len(trace.variation) for trace in traces)
         for trace in traces:
-            address = safe(address_of(trace.trace_id, trace_url))
+            address = safe_text(trace_address(trace.trace_id, trace_url))
             lines.append(Text.assemble(f"{trace.variation:<{width}}  {address}  ", (words.of_trace(trace, row), "dim")))
         yield Text("\n", no_wrap=True, overflow="ignore").join(lines)
 
 
 def _single_candidate_table(control: str, lines: Sequence[_Line], scale: MarginScale, length: int) -> Table:
     """Return the metrics beside control. Each metric has a line of values, and a line with units and the interval."""
-    table = framed("", control, lines[0].row.variation)
+    table = make_table("", control, lines[0].row.variation)
     _add_bars(table, length)
     for row, note, verdict in lines:
         table.add_row(
             _two_line_cell(label(row.name, row.quantile), note),
-            _two_line_cell(measured(row.control_value, row), words.units(row.control_units, row.control_known)),
-            _two_line_cell(measured(row.value, row), words.units(row.units, row.known)),
+            _two_line_cell(format_value(row.control_value, row), words.units(row.control_units, row.control_known)),
+            _two_line_cell(format_value(row.value, row), words.units(row.units, row.known)),
             *_draw_interval(row, scale, length),
             _two_line_cell(change(row), interval(row)),
             Text(verdict, _STYLES.get(row.verdict, "dim")),
@@ -187,15 +188,17 @@ def _single_candidate_table(control: str, lines: Sequence[_Line], scale: MarginS
 
 def _multi_candidate_table(readout: FullReadout, scale: MarginScale, length: int) -> Table:
     """Return the metrics one below the other, with a line for control and each variation."""
-    table = framed("", "", "units")
+    table = make_table("", "", "units")
     _add_bars(table, length)
     for _, group in groupby(readout.metrics, key=lambda row: row.name):
         rows = [*group]
         first = rows[0]
         name = Text.assemble((label(first.name, first.quantile), "bold"), (f": {readout.control}", "dim"))
-        table.add_row(name, measured(first.control_value, first), words.units(first.control_units, first.control_known))
+        table.add_row(
+            name, format_value(first.control_value, first), words.units(first.control_units, first.control_known)
+        )
         for row in rows:
-            figures = measured(row.value, row), words.units(row.units, row.known)
+            figures = format_value(row.value, row), words.units(row.units, row.known)
             name = Text.assemble(f"  {row.variation} ", (words.own_control(row, first), "dim"))
             table.add_row(name, *figures, *_draw_interval(row, scale, length), change(row), _verdict(readout, row))
     return table
@@ -233,7 +236,7 @@ def _draw_interval(row: MarginRow, scale: MarginScale, length: int) -> Iterator[
     yield Text("".join(cells), _STYLES.get(row.verdict, "dim"))
 
 
-def _decision(readout: Readout) -> Table:
+def _decision(readout: BaseReadout) -> Table:
     """Return who is harmed, where the experiment is, who decides, and how to stop it."""
     decision = readout.decision
     steps = [
@@ -241,7 +244,7 @@ def _decision(readout: Readout) -> Table:
     ]
     rows: dict[str, str | Text] = {}
     if isinstance(readout, FullReadout) and words.has_segments(readout):
-        rows["Segments"] = safe(words.segments(readout))
+        rows["Segments"] = safe_text(words.segments(readout))
 
     deadline = f", by {day(decision.date)}" if decision.date else ""
     rows["State"] = Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states")

@@ -9,16 +9,16 @@ from typing import Final
 
 # Units
 
-MANY: Final = 100
+MIN_UNITS_FOR_ABSENCE: Final = 100
 """The units needed to conclude that something is absent.
 
 A value that 5% of units have is absent from 100 units in under 1% of tests.
 """
 
-ROUTE_SAMPLE: Final = 20
+MIN_UNITS_FOR_ROUTE: Final = 20
 """The units needed to show which route runs. A wrong route affects nearly all units, so few are enough."""
 
-VALUES_IN_TAIL: Final = 4
+MIN_VALUES_IN_TAIL: Final = 4
 """The expected values beyond a quantile that are needed to bound it: 4 of 80 for a p95.
 
 Under 2% of such samples have no value beyond the quantile.
@@ -32,45 +32,45 @@ PLACEHOLDER_SHARE: Final = 0.5
 
 # Missing values and records
 
-VALUE_GAP: Final = 0.01
+MAX_VALUE_GAP: Final = 0.01
 """How far the candidate's share of units with a value may be below control's share while a verdict is open."""
 
-HIDDEN_MARGIN: Final = 0.5
+MAX_HIDDEN_MARGIN_SHARE: Final = 0.5
 """The share of a metric's margin that missing values may hide. Beyond this share, more units hardly help."""
 
-UNUSUAL: Final = 3.0
+WORST_CASE_DEVIATIONS: Final = 3.0
 """Standard deviations by which missing values are taken to differ from the others in the worst case."""
 
 EXPECTED_SHARE: Final = 0.75
 """If this share of control's units has a value, all units should. A rarer value is optional, like a rating."""
 
-OWED_SHARE: Final = 0.9
+NEARLY_ALL_SHARE: Final = 0.9
 """If this share of the candidate's units has a value that is rare in control, control may have lost values."""
 
-EXPOSURE_GAP: Final = 0.05
+MAX_EXPOSURE_GAP: Final = 0.05
 """How far the shares of units with an exposure may differ. Random losses hit units with few requests more often."""
 
 COMPLETE_SHARE: Final = 0.98
 """If at least this share of units has a value, the remaining units are no sign of a fault."""
 
-REFUSAL_GAP: Final = 0.01
+MAX_REFUSAL_GAP: Final = 0.01
 """How far variations may differ in refused records per unit. The refused records may be the bad outcomes."""
 
-UNRELAYED_SHARE: Final = 0.01
+MAX_UNRELAYED_SHARE: Final = 0.01
 """Records that the relay may lose per unit with a reading. It is low, since they may all be of one variation."""
 
-LOST_SHARE: Final = 0.1
+MAX_LOST_SHARE: Final = 0.1
 """The limit for losses that hit all variations alike: refused records per unit, or the share of time in gaps."""
 
-UNCOVERED_SHARE: Final = 0.5
+MAX_UNCOVERED_SHARE: Final = 0.5
 """The share of units for which a source may have delivered nothing. The other units must represent the test."""
 
-SOURCE_DELAY: Final = timedelta(hours=26)
+MAX_SOURCE_DELAY: Final = timedelta(hours=26)
 """How far behind a source may be. This allows for a nightly delivery, with two hours to spare."""
 
 # Routes and failures
 
-FAILURE_GAP: Final = 0.01
+FAILURE_RATE_MARGIN: Final = 0.01
 """How far the candidate's share of failed requests may exceed control's share."""
 
 OUTAGE_SHARE: Final = 0.1
@@ -79,32 +79,32 @@ OUTAGE_SHARE: Final = 0.1
 Providers fail a few percent of calls on a bad day.
 """
 
-OWN_ROUTE_SHARE: Final = 0.5
+MIN_OWN_ROUTE_SHARE: Final = 0.5
 """The share of a variation's calls that must run its route. Otherwise the test mostly measures another route."""
 
 DEAD_ROUTE_SHARE: Final = 0.05
 """A route that runs in less than this share of its variation's calls is broken, and waiting does not help."""
 
-LEAST_CONTRAST: Final = 0.5
+MIN_CONTRAST: Final = 0.5
 """The contrast needed to show non-inferiority. With less, the result would be extrapolated more than twofold."""
 
 # The split
 
-UNDECLARED_WEIGHT: Final = 0.1
+MAX_UNDECLARED_WEIGHT: Final = 0.1
 """The total weight that periods with an undeclared split may have. The other periods must represent the test."""
 
-UNDECLARED_TIME: Final = timedelta(days=1)
+MAX_UNDECLARED_TIME: Final = timedelta(days=1)
 """How long an undeclared split may go on: the flag file and the flag service are never changed at once."""
 
 # Time
 
-CANARY_TIME: Final = timedelta(days=0.9)
+MIN_CANARY_TIME: Final = timedelta(days=0.9)
 """The time from a canary's first unit to its last: one daily cycle, less the delay of a readout at the same hour."""
 
 DAY_TOLERANCE: Final = 0.25
 """Days by which `minimumDays` may fall short, since the windows of the last hours have not ended."""
 
-HOLIDAY: Final = timedelta(days=4)
+MAX_HOLIDAY: Final = timedelta(days=4)
 """The longest normal time without new units: a weekend with two public holidays."""
 
 ABANDONED_DAYS: Final = 7
@@ -113,5 +113,5 @@ ABANDONED_DAYS: Final = 7
 REPAIR_TIME: Final = timedelta(days=7)
 """How long a test that has ended waits for a source that has stopped."""
 
-FORECAST_DAYS: Final = 365
+MAX_FORECAST_DAYS: Final = 365
 """Forecasts beyond this many days give no date, because they only show that the test takes too long."""

@@ -4,16 +4,22 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Literal, NamedTuple, get_args
 
-from contracts.flags import Metric, Ratio
-from readout.comparison import Comparison, Finding, Standard, compare
-from readout.observed import NOTHING, Dominant, MetricSeen, Pair
-from readout.result import GOOD, Verdict
-from readout.shortfalls import Shortfall
-from readout.silences import Silence, find_silence
-from readout.thresholds import COMPLETE_SHARE, HIDDEN_MARGIN, LEAST_CONTRAST, MANY, VALUE_GAP
-from unit_metrics.population.cohort import Both
+from contracts.flags import Metric, RatioMetric
+from readout.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare
+from readout.observed import EMPTY_SAMPLE, InfluentialUnit, MetricStats, SamplePair
+from readout.result import GOOD_VERDICTS, Verdict
+from readout.shortfalls import MissingData
+from readout.silences import SilentSubgroup, find_silence
+from readout.thresholds import (
+    COMPLETE_SHARE,
+    MAX_HIDDEN_MARGIN_SHARE,
+    MAX_VALUE_GAP,
+    MIN_CONTRAST,
+    MIN_UNITS_FOR_ABSENCE,
+)
+from unit_metrics.population.cohort import ControlAndCandidate
 
-Ground = Literal[
+VerdictCause = Literal[
     "guessed",
     "unusable_source",
     "lost_field",
@@ -31,11 +37,11 @@ Ground = Literal[
 ]
 """The cause of a verdict."""
 
-_FINDINGS: Final = get_args(Finding)
+_FINDINGS: Final = get_args(IntervalFinding)
 
 
 @dataclass(frozen=True, slots=True)
-class Circumstances:
+class VerdictContext:
     """Conditions that apply to all metrics of a candidate. Harm is reported at once; only a good verdict waits."""
 
     is_comparable: bool = True
@@ -48,35 +54,35 @@ class Circumstances:
     """Whether an import has guessed which variation is control, or what a metric means."""
 
 
-class Ruling(NamedTuple):
+class ExplainedVerdict(NamedTuple):
     """A verdict, its cause, and the details of that cause."""
 
     verdict: Verdict
-    ground: Ground
-    shortfall: Shortfall | None = None
-    dominant: Dominant | None = None
-    silence: Silence | None = None
+    cause: VerdictCause
+    missing_data: MissingData | None = None
+    dominant: InfluentialUnit | None = None
+    silence: SilentSubgroup | None = None
 
 
-class Judgement(NamedTuple):
+class MetricJudgement(NamedTuple):
     """The ruling on a metric, and the comparison that it is about."""
 
-    ruling: Ruling
-    comparison: Comparison
+    ruling: ExplainedVerdict
+    comparison: MetricComparison
     is_final: bool = False
     """Whether that is the final analysis."""
 
 
 def judge(
-    metric: Metric | Ratio,
-    stats: MetricSeen,
-    criteria: Standard,
-    circumstances: Circumstances = Circumstances(),
-    final: Standard | None = None,
-) -> Judgement:
+    metric: Metric | RatioMetric,
+    stats: MetricStats,
+    criteria: ComparisonCriteria,
+    circumstances: VerdictContext = VerdictContext(),
+    final: ComparisonCriteria | None = None,
+) -> MetricJudgement:
     """Judge a metric by the sequential test, or by the final analysis if that is due and shows more."""
     # The few rows of an unusable source that join, and the units that count as 0, would mislead.
-    pair = Both(NOTHING, NOTHING) if stats.coverage.problem else stats.overall
+    pair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE) if stats.coverage.problem else stats.overall
     sequential = _Analysis(metric, stats, pair, criteria, circumstances).judge()
     verdict = sequential.ruling.verdict
     if final is None or stats.final is None or stats.coverage.problem or verdict in {"better", "worse"}:
@@ -94,13 +100,13 @@ def judge(
 class _Analysis:
     """One look at a metric. Each guard returns a ruling, or None to pass."""
 
-    metric: Metric | Ratio
-    stats: MetricSeen
-    pair: Pair
-    criteria: Standard
-    circumstances: Circumstances
+    metric: Metric | RatioMetric
+    stats: MetricStats
+    pair: SamplePair
+    criteria: ComparisonCriteria
+    circumstances: VerdictContext
 
-    def judge(self) -> Judgement:
+    def judge(self) -> MetricJudgement:
         guards = (
             self._unusable,
             self._harm,
@@ -113,93 +119,103 @@ class _Analysis:
             self._refusals,
             self._not_robust,
         )
-        ruling = next(filter(None, (guard() for guard in guards)), Ruling(self._comparison.finding, "interval"))
-        return Judgement(ruling, self._comparison)
+        ruling = next(
+            filter(None, (guard() for guard in guards)), ExplainedVerdict(self._comparison.finding, "interval")
+        )
+        return MetricJudgement(ruling, self._comparison)
 
-    def _unusable(self) -> Ruling | None:
+    def _unusable(self) -> ExplainedVerdict | None:
         if self.circumstances.is_guessed:
-            return Ruling("open", "guessed")
-        return Ruling("open", "unusable_source") if self.stats.coverage.problem else None
+            return ExplainedVerdict("open", "guessed")
+        return ExplainedVerdict("open", "unusable_source") if self.stats.coverage.problem else None
 
-    def _harm(self) -> Ruling | None:
+    def _harm(self) -> ExplainedVerdict | None:
         if self._comparison.finding != "worse" or not self.circumstances.is_comparable:
             return None
         return self._with_dominant("worse")
 
-    def _no_values(self) -> Ruling | None:
+    def _no_values(self) -> ExplainedVerdict | None:
         """Rule on values that all variations lack."""
         valued = [(sample.arm, sample.known) for sample in self.pair if sample.arm]
         if self.stats.coverage.lacks_field and self.stats.coverage.has_tail:
-            return Ruling("unfit", "lost_field")
+            return ExplainedVerdict("unfit", "lost_field")
 
-        is_overdue = self.circumstances.has_waited and sum(sample.units for sample in self.pair) >= MANY
+        is_overdue = (
+            self.circumstances.has_waited and sum(sample.units for sample in self.pair) >= MIN_UNITS_FOR_ABSENCE
+        )
         if self.stats.coverage.lacks_field or (not valued and is_overdue):
-            return Ruling("unfit", "no_values")
+            return ExplainedVerdict("unfit", "no_values")
 
         is_always_yes = self.metric.kind == "proportion" and all(arm.value == 1 for arm, _ in valued)
         is_incomplete = any(known < COMPLETE_SHARE for _, known in valued)
-        if is_always_yes and is_incomplete and sum(arm.count for arm, _ in valued) >= MANY:
-            return Ruling("unfit", "only_yes")  # as if a service left out `false`
+        if is_always_yes and is_incomplete and sum(arm.count for arm, _ in valued) >= MIN_UNITS_FOR_ABSENCE:
+            return ExplainedVerdict("unfit", "only_yes")  # as if a service left out `false`
         return None
 
-    def _not_comparable(self) -> Ruling | None:
-        return None if self.circumstances.is_comparable else Ruling("too_few", "not_comparable")
+    def _not_comparable(self) -> ExplainedVerdict | None:
+        return None if self.circumstances.is_comparable else ExplainedVerdict("too_few", "not_comparable")
 
-    def _missing_data(self) -> Ruling | None:
+    def _missing_data(self) -> ExplainedVerdict | None:
         """Rule on values that one variation lacks. A good finding has survived their worst case, and stands."""
         comparison = self._comparison
         goal = self.metric.goal
-        if comparison.finding in GOOD:
+        if comparison.finding in GOOD_VERDICTS:
             return None
-        for missing in sorted(comparison.shortfalls, key=lambda missing: -missing.gap):
-            hides_margin = missing.flattery(goal) > HIDDEN_MARGIN * comparison.allowed
-            hides_harm = missing.detraction(goal) > HIDDEN_MARGIN * comparison.allowed
-            if hides_margin or (missing.gap > VALUE_GAP and (missing.is_of_candidate or hides_harm)):
-                return Ruling("unfit", "shortfall", missing)
+        for missing in sorted(comparison.missing_data, key=lambda missing: -missing.gap):
+            hides_margin = missing.max_favourable_bias(goal) > MAX_HIDDEN_MARGIN_SHARE * comparison.absolute_margin
+            hides_harm = missing.max_adverse_bias(goal) > MAX_HIDDEN_MARGIN_SHARE * comparison.absolute_margin
+            if hides_margin or (missing.gap > MAX_VALUE_GAP and (missing.is_of_candidate or hides_harm)):
+                return ExplainedVerdict("unfit", "shortfall", missing)
         return None
 
-    def _stopped_source(self) -> Ruling | None:
+    def _stopped_source(self) -> ExplainedVerdict | None:
         if self.stats.coverage.stop:
-            return Ruling("unfit", "stopped_source")
+            return ExplainedVerdict("unfit", "stopped_source")
         silence = find_silence(self.metric, self.stats)
-        return Ruling("unfit", "stopped_source", silence=silence) if silence else None
+        return ExplainedVerdict("unfit", "stopped_source", silence=silence) if silence else None
 
-    def _too_few(self) -> Ruling | None:
+    def _too_few(self) -> ExplainedVerdict | None:
         has_enough = self._comparison.has_enough and self.circumstances.has_minimum_units
-        return None if has_enough else Ruling("too_few", "too_few")
+        return None if has_enough else ExplainedVerdict("too_few", "too_few")
 
-    def _inconclusive(self) -> Ruling | None:
+    def _inconclusive(self) -> ExplainedVerdict | None:
         if self._comparison.finding != "open":
             return None
-        is_diluted = self.criteria.contrast < LEAST_CONTRAST or self._comparison.hidden > self._comparison.allowed
-        return Ruling("open", "diluted") if is_diluted else self._with_dominant("open")
+        is_diluted = (
+            self.criteria.contrast < MIN_CONTRAST or self._comparison.hidden_loss > self._comparison.absolute_margin
+        )
+        return ExplainedVerdict("open", "diluted") if is_diluted else self._with_dominant("open")
 
-    def _refusals(self) -> Ruling | None:
+    def _refusals(self) -> ExplainedVerdict | None:
         """Rule on unequal refusals: the remaining records may be biased in the candidate's favour."""
-        return Ruling("open", "refusals") if self.circumstances.has_unequal_refusals else None
+        return ExplainedVerdict("open", "refusals") if self.circumstances.has_unequal_refusals else None
 
-    def _not_robust(self) -> Ruling | None:
+    def _not_robust(self) -> ExplainedVerdict | None:
         """Rule on a good finding that rests on periods with an undeclared split, or on one unit or customer."""
-        rulings = [Ruling(finding, "dominant", dominant=dominant) for dominant, finding in self._without_dominants]
+        rulings = [
+            ExplainedVerdict(finding, "dominant", dominant=dominant) for dominant, finding in self._without_dominants
+        ]
         if self.stats.declared is not None:
-            rulings.append(Ruling(compare(self.stats.declared, self.metric, self.criteria).finding, "undeclared_split"))
+            rulings.append(
+                ExplainedVerdict(compare(self.stats.declared, self.metric, self.criteria).finding, "undeclared_split")
+            )
 
         weakest = min(rulings, key=lambda ruling: _FINDINGS.index(ruling.verdict), default=None)
         if weakest is None or _FINDINGS.index(weakest.verdict) >= _FINDINGS.index(self._comparison.finding):
             return None
         return weakest if weakest.verdict == "as_good" else weakest._replace(verdict="open")
 
-    def _with_dominant(self, finding: Finding) -> Ruling:
+    def _with_dominant(self, finding: IntervalFinding) -> ExplainedVerdict:
         """Return the finding as the verdict, and name a unit or customer without which the metric would be good."""
-        dominant = next((dominant for dominant, without in self._without_dominants if without in GOOD), None)
-        return Ruling(finding, "interval", dominant=dominant)
+        dominant = next((dominant for dominant, without in self._without_dominants if without in GOOD_VERDICTS), None)
+        return ExplainedVerdict(finding, "interval", dominant=dominant)
 
     @cached_property
-    def _comparison(self) -> Comparison:
+    def _comparison(self) -> MetricComparison:
         return compare(self.pair, self.metric, self.criteria)
 
     @cached_property
-    def _without_dominants(self) -> list[tuple[Dominant, Finding]]:
+    def _without_dominants(self) -> list[tuple[InfluentialUnit, IntervalFinding]]:
         """The finding without each influential unit or customer, where enough units remain for a finding."""
         comparisons = (
             (dominant, compare(dominant.others, self.metric, self.criteria)) for dominant in self.stats.dominants

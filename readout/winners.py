@@ -4,13 +4,13 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from contracts.flags import Metric, Ratio
-from readout.assessment import Assessment
+from contracts.flags import Metric, RatioMetric
+from readout.assessment import CandidateAssessment
 from readout.comparison import compare
-from readout.decision import Advice, reasons_of
-from readout.objections import Objection
-from readout.observed import ordered
-from readout.statistics import Interval
+from readout.decision import CandidateAdvice, reasons_of
+from readout.objections import ReleaseObjection
+from readout.observed import metrics_by_role
+from readout.statistics import ConfidenceInterval
 
 _WINNING_STEPS: Final = ("expand", "make_default")
 
@@ -22,7 +22,9 @@ class _Lead(NamedTuple):
     is_significant: bool
 
 
-def choose_winner(assessments: Sequence[Assessment], advice: Mapping[str, Advice]) -> dict[str, Advice]:
+def choose_winner(
+    assessments: Sequence[CandidateAssessment], advice: Mapping[str, CandidateAdvice]
+) -> dict[str, CandidateAdvice]:
     """Return the advice, changed so that at most one candidate becomes the default.
 
     For example, A improves the primary metric by 5 points and B by 3, and both have the step `make_default`. A keeps
@@ -64,18 +66,20 @@ def choose_winner(assessments: Sequence[Assessment], advice: Mapping[str, Advice
     return updated
 
 
-def _choose_ranking_metric(winners: Sequence[Assessment]) -> Metric | Ratio:
+def _choose_ranking_metric(winners: Sequence[CandidateAssessment]) -> Metric | RatioMetric:
     """Return the first metric on which any winner is better: the primary metric, unless all are only as good."""
-    metrics = ordered(winners[0].contract)
+    metrics = metrics_by_role(winners[0].contract)
     return next(metric for metric in metrics if any(winner.verdict(metric) == "better" for winner in winners))
 
 
-def _count_defeats(candidate: Assessment, winners: Sequence[Assessment], metric: Metric | Ratio) -> int:
+def _count_defeats(
+    candidate: CandidateAssessment, winners: Sequence[CandidateAssessment], metric: Metric | RatioMetric
+) -> int:
     """Return how many other winners are ahead of a candidate."""
     return sum(_measure_lead(candidate, rival, metric).size < 0 for rival in winners if rival is not candidate)
 
 
-def _measure_lead(candidate: Assessment, rival: Assessment, metric: Metric | Ratio) -> _Lead:
+def _measure_lead(candidate: CandidateAssessment, rival: CandidateAssessment, metric: Metric | RatioMetric) -> _Lead:
     """Return the lead during the time in which both candidates ran, if that lead is significant.
 
     Otherwise return the difference of their overall improvements, which never counts as significant.
@@ -92,20 +96,22 @@ def _measure_lead(candidate: Assessment, rival: Assessment, metric: Metric | Rat
     return _Lead(estimate - rival_estimate, is_significant=False)
 
 
-def _differ_significantly(first: Interval, second: Interval) -> bool:
+def _differ_significantly(first: ConfidenceInterval, second: ConfidenceInterval) -> bool:
     """Compare two improvements as if they were independent. That is conservative if they share control's units."""
     behind, ahead = sorted((first, second), key=lambda interval: interval.estimate)
     margin_of_error = math.hypot(ahead.estimate - ahead.low, behind.high - behind.estimate)
     return ahead.estimate - behind.estimate > margin_of_error
 
 
-def _improvement(candidate: Assessment, metric: Metric | Ratio, alongside: Assessment | None = None) -> Interval | None:
+def _improvement(
+    candidate: CandidateAssessment, metric: Metric | RatioMetric, alongside: CandidateAssessment | None = None
+) -> ConfidenceInterval | None:
     """Return a candidate's improvement over control: overall, or while it ran alongside another candidate."""
     stats = candidate.trial.metrics[metric.name]
     pair = stats.alongside.get(alongside.names.candidate, stats.overall) if alongside else stats.overall
-    effect = compare(pair, metric, candidate.standard(metric)).effect
+    effect = compare(pair, metric, candidate.criteria(metric)).effect
     return effect.absolute.towards(metric.goal) if effect else None
 
 
-def _add_reason(advice: Advice, candidate: Assessment, reason: Objection) -> Advice:
-    return Advice(advice.step, [*advice.reasons, *reasons_of(candidate, [reason])])
+def _add_reason(advice: CandidateAdvice, candidate: CandidateAssessment, reason: ReleaseObjection) -> CandidateAdvice:
+    return CandidateAdvice(advice.step, [*advice.reasons, *reasons_of(candidate, [reason])])

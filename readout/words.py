@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 
 from contracts.figures import duration
 from contracts.margins import Margin
-from readout.format import ahead, day, label, listed, measured, moment, unit_name
-from readout.reasons import of_test, of_variation, reasons
-from readout.result import EffectRow, FullReadout, MetricRow, NextStep, Readout, SignalRow, TraceRow
-from readout.thresholds import LEAST_CONTRAST
+from readout.format import day, format_value, future_day, join_names, label, moment, unit_name
+from readout.reasons import reasons, shared_reasons, variation_reasons
+from readout.result import BaseReadout, EffectRow, FullReadout, MetricRow, NextStep, SignalRow, TraceRow
+from readout.thresholds import MIN_CONTRAST
 
 VERDICTS: Final = {
     "better": "better",
@@ -66,7 +66,7 @@ _MAX_MARGIN_IN_POINTS: Final = 0.02
 """Up to this size, a proportion's margin is suggested in points rather than as a share of control."""
 
 
-def extent(readout: Readout) -> str:
+def extent(readout: BaseReadout) -> str:
     """Return how many units are compared, and when they came."""
     units = f"{sum(readout.units.values()):,} {unit_name(readout.unit)}"
     if not isinstance(readout, FullReadout):
@@ -76,7 +76,7 @@ def extent(readout: Readout) -> str:
     return f"{units}, on {first}" if first == last else f"{units}, {first} to {last}"
 
 
-def headline(readout: Readout) -> str:
+def headline(readout: BaseReadout) -> str:
     """Return the next step in one short sentence."""
     if not isinstance(readout, FullReadout):
         return _without_comparison(readout)
@@ -86,25 +86,25 @@ def headline(readout: Readout) -> str:
         return "The imported test shows no winner"
     if readout.next_step != "continue":
         names = [name for name, step in readout.next_steps.items() if step == readout.next_step]
-        return _HEADLINES[readout.next_step].format(listed(names), control=readout.control)
+        return _HEADLINES[readout.next_step].format(join_names(names), control=readout.control)
 
     if any(_has_ended(readout, name) for name, step in readout.next_steps.items() if step == "continue"):
         return "Wait for the last values"
     text = f"Continue {_CONTINUED[readout.compared_state]}"
     ready = _expected_decision_time(readout)
-    return f"{text} until about {ahead(ready, readout.as_of)}" if ready and ready != _NEVER else text
+    return f"{text} until about {future_day(ready, readout.as_of)}" if ready and ready != _NEVER else text
 
 
-def _without_comparison(readout: Readout) -> str:
+def _without_comparison(readout: BaseReadout) -> str:
     if readout.next_step == "start_internal":
-        return f"Start internal traffic for {listed(readout.next_steps)}"
+        return f"Start internal traffic for {join_names(readout.next_steps)}"
     if readout.next_step:
         return "Pause the rollout"
     is_held = readout.gates and all(result.status != "passed" for result in readout.gates)
     return "The offline gate is not passed" if is_held else "Nothing to compare yet"
 
 
-def summary(readout: Readout) -> str:
+def summary(readout: BaseReadout) -> str:
     """Explain the next step in one paragraph."""
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
@@ -114,13 +114,13 @@ def summary(readout: Readout) -> str:
     return fired + (readout.missing or "")
 
 
-def brief(readout: Readout) -> str:
+def brief(readout: BaseReadout) -> str:
     """Explain the next step in one sentence."""
     sentences = reasons(readout) if isinstance(readout, FullReadout) and not is_guessed(readout) else []
     return sentences[0] if sentences else summary(readout)
 
 
-def of_signal(readout: Readout, signal: SignalRow) -> str:
+def describe_signal(readout: BaseReadout, signal: SignalRow) -> str:
     """Describe a signal. Its figures are left out if the readout's reasons already have figures for the same rule."""
     harms = readout.harms if isinstance(readout, FullReadout) else ()
     if any((harm.kind, harm.value, harm.variation) == ("threshold", signal.rule, signal.variation) for harm in harms):
@@ -128,16 +128,16 @@ def of_signal(readout: Readout, signal: SignalRow) -> str:
     return signal.summary
 
 
-def recent_signals(readout: Readout) -> list[tuple[str, SignalRow]]:
+def recent_signals(readout: BaseReadout) -> list[tuple[str, SignalRow]]:
     """Return the recent signals with their descriptions, keeping the first signal for each distinct description."""
     signals: dict[str, SignalRow] = {}
     for signal in readout.signals:
         if signal.recent:
-            signals.setdefault(of_signal(readout, signal), signal)
+            signals.setdefault(describe_signal(readout, signal), signal)
     return [*signals.items()]
 
 
-def action(readout: Readout) -> str | None:
+def action(readout: BaseReadout) -> str | None:
     """Return how to stop the harm; None if the next step stops nothing."""
     if readout.proposal not in {"pause", "roll_back"} or readout.imported:
         return None
@@ -145,23 +145,23 @@ def action(readout: Readout) -> str | None:
     return scoped or readout.decision.stop or "The flag file does not say how (rollbackAction.immediate)"
 
 
-def _offer_single_look(readout: Readout) -> list[str]:
+def _offer_single_look(readout: BaseReadout) -> list[str]:
     if readout.imported and not readout.imported.single_look and readout.next_step == "keep_control":
         return ["If the test is over, and was not stopped for its figures, import all its files with --single-look."]
     return []
 
 
-def is_guessed(readout: Readout) -> bool:
+def is_guessed(readout: BaseReadout) -> bool:
     """Return whether the figures rest on what an import has guessed, so that nothing is called better or worse."""
     return readout.imported is not None and bool(readout.imported.open_questions)
 
 
-def commands(readout: Readout) -> Sequence[str]:
+def commands(readout: BaseReadout) -> Sequence[str]:
     """Return the commands that settle what an import has left open."""
     return readout.imported.commands if readout.imported else ()
 
 
-class Advice(NamedTuple):
+class AdviceRow(NamedTuple):
     """What to do with one of several variations, and why."""
 
     variation: str
@@ -169,7 +169,7 @@ class Advice(NamedTuple):
     why: str
 
 
-def advice(readout: Readout) -> tuple[str, list[Advice]]:
+def advice(readout: BaseReadout) -> tuple[str, list[AdviceRow]]:
     """Return why the step is proposed, and if there are several variations, what to do with each."""
     if not isinstance(readout, FullReadout) or len(readout.next_steps) == 1 or is_guessed(readout):
         return summary(readout), []
@@ -178,9 +178,9 @@ def advice(readout: Readout) -> tuple[str, list[Advice]]:
     rows = []
     for name, step in readout.next_steps.items():
         shown_step = "runner_up" if name in runners_up else step or no_step
-        rows.append(Advice(name, shown_step, " ".join(of_variation(readout, name))))
+        rows.append(AdviceRow(name, shown_step, " ".join(variation_reasons(readout, name))))
 
-    explanation = " ".join([*of_test(readout), *_warn_of_decision_date(readout), *_offer_single_look(readout)])
+    explanation = " ".join([*shared_reasons(readout), *_warn_of_decision_date(readout), *_offer_single_look(readout)])
     has_specific_reasons = any(row.why for row in rows)
     return explanation, rows if has_specific_reasons else []
 
@@ -215,7 +215,7 @@ def _expected_decision_time(readout: FullReadout) -> datetime | None:
     return max(times, default=None)
 
 
-class Unknown(NamedTuple):
+class UndecidedMetric(NamedTuple):
     """A metric that could still be worse than is allowed, with the variation for which it could be worst."""
 
     row: MetricRow
@@ -226,14 +226,14 @@ class Unknown(NamedTuple):
     """When it will be known."""
 
 
-def unknowns(readout: FullReadout) -> Iterator[Unknown]:
+def unknowns(readout: FullReadout) -> Iterator[UndecidedMetric]:
     """Yield the metrics that a decision waits for, each once."""
     for row in _worst_row_per_metric(readout, _OPEN):
         could_be = _format_worsened_value(row, row.could_lose)
         allowed = _format_worsened_value(row, row.allowed.amount)
         if could_be == allowed and row.could_lose is not None:  # it is worse, but not in these digits
             could_be = f"{'over' if row.goal == 'decrease' else 'under'} {allowed}"
-        yield Unknown(row, could_be, allowed, _why_not_in_test(readout, row) or _when_known(readout, row))
+        yield UndecidedMetric(row, could_be, allowed, _why_not_in_test(readout, row) or _when_known(readout, row))
 
 
 def _why_not_in_test(readout: FullReadout, row: MetricRow) -> str | None:
@@ -251,10 +251,10 @@ def _why_not_in_test(readout: FullReadout, row: MetricRow) -> str | None:
 
 def _when_known(readout: FullReadout, row: MetricRow) -> str:
     if row.ready_at:
-        return ahead(row.ready_at, readout.as_of)
+        return future_day(row.ready_at, readout.as_of)
     if not row.units or not row.control_units:
         return f"after {day(readout.from_ + timedelta(seconds=row.window))}"
-    if row.contrast < LEAST_CONTRAST:
+    if row.contrast < MIN_CONTRAST:
         return "never: too diluted"
     return "not within a year" if row.allowed.amount else "never: name a margin"
 
@@ -275,7 +275,7 @@ def margins(readout: FullReadout) -> list[str]:
         return []
     suggestions = [f"{row.name} {margin}" for row in rows if (margin := _suggest_margin(row))]
     default = "Where the flag file names no margin, a metric may be 10% worse, but only while no harm is shown."
-    return [default, *([f"The smallest margins that hold today: {listed(suggestions)}."] if suggestions else [])]
+    return [default, *([f"The smallest margins that hold today: {join_names(suggestions)}."] if suggestions else [])]
 
 
 def _suggest_margin(row: MetricRow) -> Margin | None:
@@ -318,7 +318,7 @@ def _format_worsened_value(row: MetricRow, change: float | None) -> str:
         return "–"
     scale = abs(row.control_value) if row.allowed.is_relative else 1
     worst = row.control_value + change * scale * (1 if row.goal == "decrease" else -1)
-    return measured(min(max(worst, 0), 1) if row.kind == "proportion" else worst, row)
+    return format_value(min(max(worst, 0), 1) if row.kind == "proportion" else worst, row)
 
 
 def verdict(readout: FullReadout, row: EffectRow) -> str:
@@ -342,8 +342,8 @@ def units(total: int, known: float) -> str:
 
 def own_control(row: MetricRow, shown: MetricRow) -> str:
     """Return control's value for this row if it differs from the `shown` row, as when candidates ran at other times."""
-    control_value = measured(row.control_value, row)
-    return "" if control_value == measured(shown.control_value, shown) else f"against {control_value}"
+    control_value = format_value(row.control_value, row)
+    return "" if control_value == format_value(shown.control_value, shown) else f"against {control_value}"
 
 
 def notes(row: MetricRow) -> str:
@@ -382,10 +382,10 @@ def of_trace(trace: TraceRow, row: MetricRow) -> str:
         return ""
     if row.kind == "proportion" and trace.value in {0, 1}:
         return "yes" if trace.value else "no"
-    return measured(trace.value, row)
+    return format_value(trace.value, row)
 
 
-def remarks(readout: Readout) -> list[str]:
+def remarks(readout: BaseReadout) -> list[str]:
     """Say what a reader should know about the units that count: what is left out, corrected or missing."""
     corrections = [
         f"Edited afterwards, around {moment(milestone.at)} UTC, with effect on the past. {milestone.text}."
@@ -399,7 +399,7 @@ def remarks(readout: Readout) -> list[str]:
     for row in readout.metrics:
         if row.problem and row.role == "other":
             unread.setdefault(row.problem, {})[label(row.name).lower()] = None
-    problems = [f"No figures for {listed(names)}: {why}." for why, names in unread.items()]
+    problems = [f"No figures for {join_names(names)}: {why}." for why, names in unread.items()]
     return [*readout.notes, *corrections, *problems, *readout.deleted]
 
 
@@ -415,7 +415,7 @@ def segments(readout: FullReadout) -> str:
     several = len(readout.proposals) > 1
     names = {f"{attribute} {value}" + (f" with {name}" if several else ""): None for attribute, value, name in harmed}
     if names:
-        return f"Harmed: {listed(names)}"
+        return f"Harmed: {join_names(names)}"
     if any(reason.rule == "segment" for reason in readout.reasons):
         return "A segment is worse, probably by more than the margin"
     if any(row.verdict == "worse" and row.role != "other" for row in readout.metrics):

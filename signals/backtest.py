@@ -16,21 +16,21 @@ import pyarrow.compute as pc
 from contracts.durations import MINUTE
 from contracts.flags import Contract
 from contracts.times import format_time
-from signals.evaluation.recent import MAX_EVENTS, sampled
-from signals.rules.against_control import AgainstControl
-from signals.rules.comparison import Comparison
-from signals.rules.detector import Detector, TimeRange, Watch, columns_of_all
-from signals.rules.episodes import episodes
+from signals.evaluation.recent import MAX_EVENTS, sample_units
+from signals.rules.against_control import ControlComparisonDetector
+from signals.rules.comparison import WorseByDetector
+from signals.rules.detector import Detector, RuleSeries, TimeRange, columns_of_all
+from signals.rules.episodes import find_signal_changes
 from signals.statistics.windows import STEP
 from signals.store import SignalStore
 from sinks.committing.contract_store import stored_contracts
-from sinks.committing.lineage import read_lake
+from sinks.committing.lineage import read_lake_id
 from sinks.formats.arrays import Integers
 from sinks.snapshot import take_snapshot
-from sinks.sql_text import literal, quoted
+from sinks.sql_text import literal, quote_identifier
 from sinks.storage import open_storage
-from unit_metrics.query.failures import explained
-from unit_metrics.unit_values.observations import NEVER, Floats, Observations, together
+from unit_metrics.query.failures import translate_query_error
+from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats, concatenate
 from unit_metrics.views import connect
 from unit_metrics.warehouse.observations import add_table_rows
 
@@ -53,31 +53,31 @@ _FLAG_EVENTS_SQL: Final = """
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class BacktestEvents:
     """The events of a flag in a span of time."""
 
     since: int
     """When the first event happened, in µs."""
     until: int
     """The end of the last window: the last event or the last evaluation of the rules, whichever is later."""
-    events: int
-    seen: Mapping[str, Observations]
+    event_count: int
+    observations: Mapping[str, EventArrays]
     """The observations that each rule needs, by rule name."""
     known_until: Mapping[str, int]
     """For each rule that reads warehouse tables, the time up to which the tables are complete."""
 
-    def input_of(self, detector: Detector[Any]) -> tuple[Observations, TimeRange]:
+    def input_of(self, detector: Detector[Any]) -> tuple[EventArrays, TimeRange]:
         """Return the events of a rule. As in workers, a busy flag is compared with control on a sample of its units."""
-        observations = self.seen[detector.name]
+        observations = self.observations[detector.name]
         one_in = 1
-        if isinstance(detector, Comparison):
+        if isinstance(detector, WorseByDetector):
             events_in_memory = len(observations) * min(detector.lookback / (self.until - self.since), 1)
             one_in = max(math.ceil(events_in_memory / MAX_EVENTS), 1)
-            observations = sampled(observations, one_in)
+            observations = sample_units(observations, one_in)
         known_until = self.known_until.get(detector.name, NEVER)
         return observations, TimeRange(self.since, self.until, one_in=one_in, known_until=known_until)
 
-    def watches(self, detector: Detector[Any]) -> list[Watch]:
+    def series_of(self, detector: Detector[Any]) -> list[RuleSeries]:
         """Return a rule's series for the whole flag, or for each variation that had traffic."""
         all_series = [*detector.watch(*self.input_of(detector))]
         return [series for series in all_series if series.units.any()] or all_series
@@ -86,11 +86,13 @@ class History:
 def latest_contract(lake: str | Path, flag_key: str) -> Contract:
     """Return the newest contract of a flag in the lake. Raises UnknownFlag, and LakeError if there is no lake."""
     storage = open_storage(str(lake))
-    read_lake(storage)
+    read_lake_id(storage)
     return take_snapshot(storage, flag_key).contracts[-1]
 
 
-def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: str, since: int, until: int) -> History:
+def read_history(
+    lake: str | Path, detectors: Sequence[Detector[Any]], version: str, since: int, until: int
+) -> BacktestEvents:
     """Read the events that the rules of a flag need from `since` to `until`, in µs.
 
     `version` is that of the flag's latest contract in the lake.
@@ -100,17 +102,19 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
     versions = {contract.version: contract for contract in stored_contracts(storage, (), flag_key)}
     current = versions.get(version, detectors[0].contract)
     detectors = [
-        detector.without_other_tests(versions.values(), current) if isinstance(detector, AgainstControl) else detector
+        detector.without_other_tests(versions.values(), current)
+        if isinstance(detector, ControlComparisonDetector)
+        else detector
         for detector in detectors
     ]
 
-    parts: dict[str, list[Observations]] = {detector.name: [] for detector in detectors}
+    parts: dict[str, list[EventArrays]] = {detector.name: [] for detector in detectors}
     first = until
     last = since
     events = 0
     with closing(connect(lake, flag=flag_key, flag_views=False)) as connection:
         try:
-            names = ", ".join(map(quoted, columns_of_all(detectors) - {"record_time"}))
+            names = ", ".join(map(quote_identifier, columns_of_all(detectors) - {"record_time"}))
             for table in _read(
                 connection, _FLAG_EVENTS_SQL.format(columns=names, flag=literal(flag_key)), since, until
             ):
@@ -125,17 +129,17 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
                 for detector in readers:
                     parts[detector.name].append(detector.observe(table))
         except duckdb.Error as error:
-            raise explained(str(lake), error) from None
+            raise translate_query_error(str(lake), error) from None
 
-    observations = {detector.name: together(parts.pop(detector.name)) for detector in detectors}
+    observations = {detector.name: concatenate(parts.pop(detector.name)) for detector in detectors}
     known_until = {}
     for detector in detectors:
-        if isinstance(detector, AgainstControl) and detector.reads_warehouse:
+        if isinstance(detector, ControlComparisonDetector) and detector.reads_warehouse:
             observations[detector.name], known_until[detector.name] = add_table_rows(
                 str(lake), detector.metric, observations[detector.name], until
             )
     evaluated = SignalStore(storage).evaluated_through() or 0  # silence continues after the last event
-    return History(first, max(last + STEP, min(evaluated, until)), events, observations, known_until)
+    return BacktestEvents(first, max(last + STEP, min(evaluated, until)), events, observations, known_until)
 
 
 def _read(connection: duckdb.DuckDBPyConnection, query: str, since: int, until: int) -> Iterator[pa.Table]:
@@ -146,23 +150,23 @@ def _read(connection: duckdb.DuckDBPyConnection, query: str, since: int, until: 
     )
 
 
-def backtest(detectors: Sequence[Detector[Any]], history: History) -> Json:
+def backtest(detectors: Sequence[Detector[Any]], history: BacktestEvents) -> Json:
     """Return for each rule when it would have fired, how close it came, and which threshold would not have fired."""
     return {
         "flag_key": detectors[0].contract.flag_key,
         "file": detectors[0].contract.file,
         "from": format_time(history.since),
         "until": format_time(history.until),
-        "events": history.events,
+        "events": history.event_count,
         "rules": [_backtest_rule(detector, history) for detector in detectors],
     }
 
 
-def _backtest_rule(detector: Detector[Any], history: History) -> Json:
+def _backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
     scale = detector.scale()
-    all_series = history.watches(detector)
+    all_series = history.series_of(detector)
     has_fired = any(series.fires.any() for series in all_series)
-    changes = episodes(detector, *history.input_of(detector), {}) if has_fired else ()
+    changes = find_signal_changes(detector, *history.input_of(detector), {}) if has_fired else ()
     signals = {signal.id: signal for signal in changes}  # as they were in the end
     units = max((int(series.units.max()) for series in all_series), default=0)
 
@@ -208,7 +212,7 @@ def _downsample(until: Integers, values: Floats, worst: Callable[..., Any]) -> l
 
 
 def _find_quiet_bound(
-    detector: Detector[Any], bounds: Sequence[float], history: History, *, has_fired: bool
+    detector: Detector[Any], bounds: Sequence[float], history: BacktestEvents, *, has_fired: bool
 ) -> float | None:
     """Return the strictest of these thresholds at which the rule would not have fired. Durations are in µs."""
     observations, time_range = history.input_of(detector)
@@ -218,7 +222,7 @@ def _find_quiet_bound(
             return not has_fired
         variant = detector.with_rule(**{detector.bound_field: bound})
         return not any(
-            series.fires.any() for series in variant.watch(observations, time_range._replace(most_looks=_SEARCH_LOOKS))
+            series.fires.any() for series in variant.watch(observations, time_range._replace(max_looks=_SEARCH_LOOKS))
         )
 
     index = bisect_left(bounds, True, key=is_quiet)  # noqa: FBT003

@@ -9,10 +9,10 @@ from contracts.times import format_time
 from signals.backtest import backtest, latest_contract, read_history
 from signals.rules.detector import Detector, wait_of
 from signals.rules.kinds import detectors_of
-from signals.rules.severe_issue import SevereIssue
+from signals.rules.severe_issue import SevereIssueDetector
 from signals.signal import Signal
 from sinks.sql_text import literal
-from unit_metrics.views import reading
+from unit_metrics.views import read_with_retries
 
 _WINDOWS_BEFORE: Final = 6  # windows before the signal that are shown
 _WINDOWS_AFTER: Final = 2
@@ -40,7 +40,7 @@ ORDER BY harm DESC, event_time DESC
 LIMIT {limit}"""
 
 
-def explanation(lake: str | Path, signal: Signal) -> dict[str, Any]:
+def explain_signal(lake: str | Path, signal: Signal) -> dict[str, Any]:
     """Return the signal, its rule with curves, a query, and traces of the units that are affected most.
 
     Rule and query are None if the rule no longer exists. A severe issue has `incidents` too.
@@ -66,25 +66,25 @@ def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> 
     traces: list[tuple[str, str]] = []
     if affected := detector.harm_sql(signal):
         query = traces_query(signal, *affected)
-        with reading(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
+        with read_with_retries(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
             traces = rows
 
-    incidents = _read_incidents(lake, signal, detector) if isinstance(detector, SevereIssue) else None
+    incidents = _read_incidents(lake, signal, detector) if isinstance(detector, SevereIssueDetector) else None
     if incidents:
         traced = {report["unit_id"]: report["trace_id"] for report in incidents["first"] if report["trace_id"]}
         traces = [*traced.items()][:_MAX_TRACES]
     return {
         "incidents": incidents,
-        "rule": backtest([detector], history)["rules"][0] if history.events else None,
+        "rule": backtest([detector], history)["rules"][0] if history.event_count else None,
         "query": detector.query(signal),
         "traces": [{"unit_id": unit, "trace_id": trace} for unit, trace in traces],
     }
 
 
-def _read_incidents(lake: str | Path, signal: Signal, detector: SevereIssue) -> dict[str, Any] | None:
+def _read_incidents(lake: str | Path, signal: Signal, detector: SevereIssueDetector) -> dict[str, Any] | None:
     """Return how many reports and units a severe issue has, and the first reports; None before their checkpoint."""
     query = detector.incidents_query(signal)
-    with reading(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
+    with read_with_retries(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
         first = [
             {"time": format_time(time), "unit_id": unit, "guardrail": guardrail, "trace_id": trace}
             for _, _, time, unit, guardrail, trace in rows

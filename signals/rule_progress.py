@@ -12,10 +12,10 @@ from contracts.flag_files import RollbackRule, SegmentRule
 from contracts.flags import Contract
 from sinks.storage import Storage
 
-Rules = Literal["window", "segment"]
+RuleGroup = Literal["window", "segment"]
 """Window rules are evaluated every 20 seconds to five minutes, segment rules once an hour."""
 
-OVERDUE: Final[Mapping[Rules, int]] = {"window": 10 * MINUTE, "segment": 3 * HOUR}
+MAX_RULE_LAG: Final[Mapping[RuleGroup, int]] = {"window": 10 * MINUTE, "segment": 3 * HOUR}
 """The lag from which rules count as behind, in µs; the alert EvidenceRulesBehind has the same thresholds."""
 
 _DIRECTORY: Final = "rule-progress"
@@ -26,20 +26,20 @@ class RuleProgress:
     """How far one kind of a flag's rules has been evaluated."""
 
     flag: str
-    rules: Rules
+    rules: RuleGroup
     evaluated_through: int | None
     """Event time in µs; None before the first evaluation."""
 
     def is_behind(self, now: int) -> bool:
-        return self.evaluated_through is not None and now - self.evaluated_through > OVERDUE[self.rules]
+        return self.evaluated_through is not None and now - self.evaluated_through > MAX_RULE_LAG[self.rules]
 
 
-def kinds_of_rules(contract: Contract) -> list[Rules]:
+def kinds_of_rules(contract: Contract) -> list[RuleGroup]:
     """Return the kinds of rules that a flag file has."""
     return sorted(set(map(kind_of_rule, contract.rollback_rules.values())), reverse=True)
 
 
-def kind_of_rule(rule: RollbackRule) -> Rules:
+def kind_of_rule(rule: RollbackRule) -> RuleGroup:
     return "segment" if isinstance(rule, SegmentRule) else "window"
 
 

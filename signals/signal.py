@@ -34,7 +34,7 @@ Time = Annotated[
 """RFC 3339 text on the wire, microseconds since the epoch in Python."""
 
 
-class Scope(NamedTuple):
+class SignalScope(NamedTuple):
     """The subject of a signal. At most one signal per scope is open at a time."""
 
     flag_key: str
@@ -92,8 +92,8 @@ class Signal(_Part):
     action: Action = Action()
 
     @property
-    def scope(self) -> Scope:
-        return Scope(self.flag_key, self.rule, self.variation, self.segment)
+    def scope(self) -> SignalScope:
+        return SignalScope(self.flag_key, self.rule, self.variation, self.segment)
 
     @property
     def rollback_helps(self) -> bool:
@@ -122,6 +122,6 @@ class Signal(_Part):
         }
 
 
-def signal_id(scope: Scope, time: int) -> str:
+def signal_id(scope: SignalScope, time: int) -> str:
     """Return the ID of the signal that is raised at `time`, in µs."""
     return hashlib.sha256(json.dumps([*scope, format_time(time)]).encode()).hexdigest()[:_ID_LENGTH]

@@ -18,11 +18,11 @@ from pydantic import BaseModel, ValidationError
 
 from contracts.durations import DAY, MINUTE
 from contracts.errors import DamagedFile
-from signals.signal import Scope, Signal, Time
+from signals.signal import Signal, SignalScope, Time
 from sinks.formats.file_index import flag_tag
 from sinks.storage import Storage
 
-QUIET: Final = 30 * MINUTE
+QUIET_PERIOD: Final = 30 * MINUTE
 """Reports of a severe issue that are less than this apart belong to one signal, in µs."""
 
 _DIRECTORY: Final = "signals"
@@ -48,7 +48,7 @@ class Acknowledgement(BaseModel, frozen=True):
     by: str
 
 
-class Review(NamedTuple):
+class IssueReview(NamedTuple):
     """A signal of a severe issue that needs an acknowledgement."""
 
     signal: Signal
@@ -70,7 +70,7 @@ class SignalStore:
         signals = [signal for signal in self.known() if flag_key in {None, signal.flag_key}]
         return sorted(signals, key=lambda signal: (signal.time, signal.id))
 
-    def reviews(self, flag_key: str | None = None) -> dict[str, Review]:
+    def reviews(self, flag_key: str | None = None) -> dict[str, IssueReview]:
         """Return the severe issues that await an acknowledgement or have one, by ID, oldest first.
 
         An acknowledgement does not cover reports that came after it. Raises DamagedFile.
@@ -80,7 +80,7 @@ class SignalStore:
         reviews = {}
         for signal in issues:
             if signal.ended is None or self._name(signal) + _HELD in names:
-                reviews[signal.id] = Review(signal, self._acknowledgement(signal, names))
+                reviews[signal.id] = IssueReview(signal, self._acknowledgement(signal, names))
         return reviews
 
     def acknowledge(self, signal: Signal, acknowledgement: Acknowledgement) -> None:
@@ -88,7 +88,7 @@ class SignalStore:
         name = f"{self._name(signal)}.{acknowledgement.time:016d}{_ACKNOWLEDGED}"
         self._storage.create_once(name, acknowledgement.model_dump_json().encode())
 
-    def newest(self, flag_key: str, rule: str) -> dict[Scope, Signal]:
+    def newest(self, flag_key: str, rule: str) -> dict[SignalScope, Signal]:
         """Return the open signal, or else the last ended signal, of each scope of a rule.
 
         Call `all` first to refresh.
@@ -166,7 +166,7 @@ class SignalStore:
         except ValidationError as error:
             raise DamagedFile(f"{latest} was changed after it was written; delete it and acknowledge again") from error
         # A signal ends within a minute after its reports have been quiet.
-        is_reported_again = signal.ended is not None and signal.ended - QUIET - MINUTE > acknowledgement.time
+        is_reported_again = signal.ended is not None and signal.ended - QUIET_PERIOD - MINUTE > acknowledgement.time
         return None if is_reported_again else acknowledgement
 
     def known(self) -> Iterator[Signal]:
@@ -184,16 +184,16 @@ class SignalStore:
     def covers(self, signal: Signal) -> bool:
         """Return whether a known signal already reports the same harm."""
         for known in self.known():
-            if known.scope != signal.scope or signal.time < known.time - QUIET:
+            if known.scope != signal.scope or signal.time < known.time - QUIET_PERIOD:
                 continue
-            if known.ended is None or signal.time <= max(known.ended - QUIET, known.time):
+            if known.ended is None or signal.time <= max(known.ended - QUIET_PERIOD, known.time):
                 return True
         return False
 
     def _name(self, signal: Signal) -> str:
         return next(name for name, known in self._files.copy().items() if known.id == signal.id).removesuffix(_ENDED)
 
-    def _next_name(self, scope: Scope) -> str:
+    def _next_name(self, scope: SignalScope) -> str:
         digest = hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]
         prefix = f"{_DIRECTORY}/{flag_tag(scope.flag_key)}_{digest}-"
         names = [*self._files]  # another thread may add to them

@@ -8,7 +8,7 @@ from sinks.storage import Storage
 _DIRECTORY: Final = "exports"
 
 
-def note_export(storage: Storage, destination: str) -> None:
+def record_export(storage: Storage, destination: str) -> None:
     """Remember an absolute path or URL. Raises StorageUnavailable, also if the lake is read-only."""
     text = destination.encode(errors="backslashreplace")
     name = f"{_DIRECTORY}/{hashlib.sha256(text).hexdigest()[:16]}.txt"
@@ -16,5 +16,5 @@ def note_export(storage: Storage, destination: str) -> None:
         storage.create_once(name, text)
 
 
-def exported_to(storage: Storage) -> list[str]:
+def export_destinations(storage: Storage) -> list[str]:
     return sorted(storage.read(name).decode(errors="replace") for name in storage.list(_DIRECTORY))

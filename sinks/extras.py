@@ -12,7 +12,7 @@ from typing import Final
 _NAME: Final = "evidence-pipeline"
 
 
-def remedy(extra: str) -> str:
+def install_hint(extra: str) -> str:
     """Return the fix for an error message: the command that adds an extra to this installation."""
     return f"run: {shlex.join(_install_command(extra, Path(sys.prefix)))}"
 

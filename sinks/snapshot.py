@@ -13,13 +13,13 @@ from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, UnknownF
 from contracts.flags import Contract, Metric
 from contracts.placement import murmur2_partition
 from contracts.times import to_datetime
-from sinks.committing.archives import SCHEMAS, file_list
+from sinks.committing.archives import ARCHIVE_SCHEMAS, file_list
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.tables import day_of
-from sinks.storage import Storage, parallel, way_out
+from sinks.storage import Storage, damaged_file_fix, parallel_map
 
 _MARGIN: Final = DAY
 """Records without a flag are read for this long before and after the flag's metric windows."""
@@ -31,7 +31,7 @@ _MAX_LISTINGS: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class LakeSnapshot:
     """The lake, or one flag's part of it, as the newest manifests describe it."""
 
     flag: str | None
@@ -59,7 +59,7 @@ class Snapshot:
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class TableSelection:
     """Selects table files for a query that needs only records, and no metrics."""
 
     tables: Collection[str]
@@ -69,7 +69,7 @@ class Selection:
     """Only files of the day of this time in µs, and of later days."""
 
 
-def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int = 0, since: int = 0) -> Snapshot:
+def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int = 0, since: int = 0) -> LakeSnapshot:
     """Return the current snapshot of a flag, or of all flags. Opens no table file and no segment.
 
     `longest_window` (µs) is the longest window of any metrics that are not in the lake's contracts. Raises UnknownFlag,
@@ -97,10 +97,10 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
             raise error
 
     files, missing = _locate(storage, files, manifests, existing)
-    return Snapshot(flag, manifests, contracts, files, segments, missing, _count_unaccounted(manifests, listed))
+    return LakeSnapshot(flag, manifests, contracts, files, segments, missing, _count_unaccounted(manifests, listed))
 
 
-def snapshot_of_unit(storage: Storage, unit: str) -> Snapshot:
+def snapshot_of_unit(storage: Storage, unit: str) -> LakeSnapshot:
     """Return a snapshot of the files that may have records of a unit: its partition's files, and all of `refused`."""
     manifests = newest_manifests(storage)
     logs = [log for manifest in manifests for log in manifest.logs()]
@@ -123,10 +123,10 @@ def snapshot_of_unit(storage: Storage, unit: str) -> Snapshot:
     files += _as_files(_list_files(storage, others).filter(pc.field("table") == "refused"))
     files, missing = _locate(storage, files, manifests, _list_existing(storage, files))
     segments = [(manifest, segment) for manifest in owners for segment in manifest.segments]
-    return Snapshot(None, manifests, stored_contracts(storage, manifests), files, segments, missing, 0)
+    return LakeSnapshot(None, manifests, stored_contracts(storage, manifests), files, segments, missing, 0)
 
 
-def select_tables(storage: Storage, selection: Selection) -> Snapshot:
+def select_tables(storage: Storage, selection: TableSelection) -> LakeSnapshot:
     """Return a snapshot of some table files, without contracts and segments."""
     manifests = newest_manifests(storage)
     listed = _list_files(storage, manifests)
@@ -135,7 +135,7 @@ def select_tables(storage: Storage, selection: Selection) -> Snapshot:
         is_wanted &= _may_have(selection.flag)
     files = _as_files(listed.filter(is_wanted))
     files, missing = _locate(storage, files, manifests, _list_existing(storage, files))
-    return Snapshot(selection.flag, manifests, (), files, (), missing, _count_unaccounted(manifests, listed))
+    return LakeSnapshot(selection.flag, manifests, (), files, (), missing, _count_unaccounted(manifests, listed))
 
 
 def active_flags(storage: Storage, flags: Sequence[str], since: int) -> list[str]:
@@ -160,17 +160,19 @@ def longest_window_of(contract: Contract) -> int:
 def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
     """Return the error for files that were not found: damage if the newest manifests still name one of them."""
     for manifest in newest_manifests(storage):
-        named = {*manifest.live(), *file_list(storage, manifest)["name"].to_pylist()}
+        named = {*manifest.state_file_names(), *file_list(storage, manifest)["name"].to_pylist()}
         for name in names:
             if name in named and not storage.exists(name):
                 others = f" ({len(names) - 1:,} more are missing)" if len(names) > 1 else ""
-                return DamagedFile(f"{name} is missing, manifest {manifest.seq} names it{others}; {way_out(name)}")
+                return DamagedFile(
+                    f"{name} is missing, manifest {manifest.seq} names it{others}; {damaged_file_fix(name)}"
+                )
     return FilesReplaced(f"{names[0]} was replaced; table files were merged while the query ran, run it again")
 
 
 def _list_files(storage: Storage, manifests: Sequence[Manifest]) -> pa.Table:
-    lists = parallel(partial(file_list, storage), manifests)
-    return pa.concat_tables([SCHEMAS["files"].empty_table(), *lists])
+    lists = parallel_map(partial(file_list, storage), manifests)
+    return pa.concat_tables([ARCHIVE_SCHEMAS["files"].empty_table(), *lists])
 
 
 def _is_since(time: int) -> pc.Expression:
@@ -225,7 +227,7 @@ def _locate(
     storage: Storage, files: Iterable[FileRef], manifests: Iterable[Manifest], existing: Collection[str]
 ) -> tuple[list[FileRef], list[str]]:
     """Return the files, with `staged` where they are not published yet, and the names of those that are missing."""
-    staged = {file.name: str(file.staged) for manifest in manifests for file in manifest.unpublished()}
+    staged = {file.name: str(file.staged) for manifest in manifests for file in manifest.unpublished_files()}
     located = []
     missing = []
     for file in files:

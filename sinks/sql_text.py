@@ -8,7 +8,7 @@ import pyarrow as pa
 from contracts.columns import TIMESTAMP
 
 
-def quoted(name: str) -> str:
+def quote_identifier(name: str) -> str:
     """Return the name as a quoted SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
 
@@ -18,14 +18,16 @@ def literal(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
 
 
-def texts(values: Iterable[str]) -> str:
+def string_list(values: Iterable[str]) -> str:
     """Return the strings as a SQL list literal."""
     return f"[{', '.join(map(literal, values))}]::VARCHAR[]"
 
 
-def no_rows(fields: Iterable[pa.Field]) -> str:
+def empty_select(fields: Iterable[pa.Field]) -> str:
     """Return a query with these columns and no rows."""
-    return f"SELECT {', '.join(f'NULL::{_duckdb_type(f.type)} AS {quoted(f.name)}' for f in fields)} WHERE false"
+    return (
+        f"SELECT {', '.join(f'NULL::{_duckdb_type(f.type)} AS {quote_identifier(f.name)}' for f in fields)} WHERE false"
+    )
 
 
 def parquet_rows(files: str, fields: Iterable[pa.Field]) -> str:
@@ -40,9 +42,9 @@ def parquet_rows(files: str, fields: Iterable[pa.Field]) -> str:
     return f"read_parquet({files}, schema = MAP {{{', '.join(columns)}}})"
 
 
-def selected(fields: Iterable[pa.Field], missing: Mapping[str, str]) -> str:
+def select_list(fields: Iterable[pa.Field], missing: Mapping[str, str]) -> str:
     """Return a SELECT list of the fields. `missing` has a SQL default for each column that old files lack."""
-    names = ((quoted(field.name), missing.get(field.name)) for field in fields)
+    names = ((quote_identifier(field.name), missing.get(field.name)) for field in fields)
     return ", ".join(name if value is None else f"coalesce({name}, {value}) AS {name}" for name, value in names)
 
 
@@ -52,7 +54,8 @@ def _duckdb_type(kind: pa.DataType) -> str:
     if pa.types.is_list(kind):
         return f"{_duckdb_type(kind.value_type)}[]"
     if pa.types.is_struct(kind):
-        return f"STRUCT({', '.join(f'{quoted(field.name)} {_duckdb_type(field.type)}' for field in kind.fields)})"
+        members = (f"{quote_identifier(field.name)} {_duckdb_type(field.type)}" for field in kind.fields)
+        return f"STRUCT({', '.join(members)})"
     return _TYPES[kind]
 
 

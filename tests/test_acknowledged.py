@@ -14,8 +14,8 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from evidence_client import KafkaPublisher
 from evidence_client.events import Message as ClientMessage
 from operations.demo.publish import publish
-from operations.demo.traffic import Message
-from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
+from operations.demo.traffic import SyntheticMessage
+from pipeline.runtime.kafka.producer import OutgoingRecord, RetryingProducer
 from tests.support.kafka.mock_brokers import mock_brokers
 
 TOPIC: Final = "exposures"
@@ -42,13 +42,15 @@ def by_default(address: str) -> int:
 
 
 def by_publish(address: str) -> int:
-    messages = (Message("exposure", b"u", b"%d" % number, 0) for number in range(COUNT))
+    messages = (SyntheticMessage("exposure", b"u", b"%d" % number, 0) for number in range(COUNT))
     return publish({"bootstrap.servers": address, **ONE_PER_BATCH}, {"exposure": TOPIC}, messages)
 
 
 def by_outbox(address: str) -> int:
     delivered: list[int] = []
-    outbox = Outbox({"bootstrap.servers": address, **ONE_PER_BATCH}, lambda _, offset: delivered.append(offset))
+    outbox = RetryingProducer(
+        {"bootstrap.servers": address, **ONE_PER_BATCH}, lambda _, offset: delivered.append(offset)
+    )
     try:
         for number in range(COUNT):
             outbox.send(OutgoingRecord(TOPIC, 0, b"u", b"%d" % number, [], 0))
@@ -67,12 +69,12 @@ def by_client(address: str) -> int:
 
 
 @pytest.mark.parametrize("send", [by_publish, by_outbox, by_client])
-def test_what_is_acknowledged_is_there(refusing: str, send: Callable[[str], int]) -> None:
+def test_acknowledged_records_are_in_the_topic(refusing: str, send: Callable[[str], int]) -> None:
     assert send(refusing) == COUNT
     assert stored(refusing) == COUNT
 
 
-def test_librdkafka_by_itself_loses_the_first_one(refusing: str) -> None:
+def test_plain_librdkafka_loses_the_first_record(refusing: str) -> None:
     """If this fails, librdkafka is fixed and `max.in.flight` can be removed."""
     assert by_default(refusing) == COUNT
     assert stored(refusing) == COUNT - 1

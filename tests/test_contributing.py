@@ -27,7 +27,7 @@ def test_every_named_definition_is_there():
         assert re.search(rf"^\s*(def |class )?{name}\b", (ROOT / file).read_text(), re.MULTILINE), name
 
 
-def test_the_ways_of_a_record_are_modules():
+def test_the_data_flow_diagram_names_existing_modules():
     picture = (ROOT / "docs/architecture.md").read_text().split("```")[1]
     for name in re.findall(r"(?:read|decode|write|join)/\w+", picture):
         assert (ROOT / "pipeline" / f"{name}.py").exists(), name

@@ -16,7 +16,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from operations.relay.metrics import PORT
-from pipeline.runtime.settings import PREFIX, describe
+from pipeline.runtime.settings import PREFIX, describe_settings
 from tests.support.installation import built_wheel, pins
 
 LOCKS = {
@@ -127,7 +127,7 @@ def test_image_does_not_run_as_root(checkout: Path) -> None:
 # the composition
 
 
-def test_composition_follows_the_compose_specification(composition: dict[str, Any]) -> None:
+def test_compose_file_follows_the_specification(composition: dict[str, Any]) -> None:
     """The parser does not support YAML merge keys, so `yaml` resolves them first."""
     services = PyCompose.from_yaml(yaml.safe_dump(composition)).services
     assert services is not None
@@ -140,7 +140,7 @@ def test_one_service_builds_the_image_and_no_other_pulls_it(composition: dict[st
     assert {service["pull_policy"] for service in ours if "build" not in service} == {"never"}
 
 
-def test_composition_refers_to_what_it_defines(composition: dict[str, Any]) -> None:
+def test_compose_file_has_no_undefined_references(composition: dict[str, Any]) -> None:
     """Services depend on services that exist, and on their health only if they have a check; volumes are declared."""
     services = composition["services"]
     for service in services.values():
@@ -151,26 +151,26 @@ def test_composition_refers_to_what_it_defines(composition: dict[str, Any]) -> N
             assert source.startswith("./") or source in composition["volumes"]
 
 
-def test_composition_sets_only_known_settings(composition: dict[str, Any]) -> None:
+def test_compose_file_sets_only_known_settings(composition: dict[str, Any]) -> None:
     """The command refuses unknown EVIDENCE_* variables."""
     used = {name for service in composition["services"].values() for name in service.get("environment", ())}
-    assert {name for name in used if name.startswith(PREFIX)} <= {row.name for row in describe()}
+    assert {name for name in used if name.startswith(PREFIX)} <= {row.name for row in describe_settings()}
 
 
-def test_composition_publishes_ports_on_loopback_only(composition: dict[str, Any]) -> None:
+def test_compose_file_publishes_ports_on_loopback_only(composition: dict[str, Any]) -> None:
     ports = [port for service in composition["services"].values() for port in service.get("ports", [])]
     assert ports
     assert {port["host_ip"] for port in ports} == {"127.0.0.1"}
 
 
-def test_composition_mounts_what_exists(composition: dict[str, Any], checkout: Path) -> None:
+def test_compose_file_mounts_existing_paths(composition: dict[str, Any], checkout: Path) -> None:
     """Docker would create an empty directory for a missing one."""
     volumes = [volume for service in composition["services"].values() for volume in service.get("volumes", [])]
     mounted = [source for volume in volumes if (source := volume.split(":")[0]).startswith("./")]
     assert [source for source in mounted if not (checkout / source).is_dir()] == []
 
 
-def test_prometheus_scrapes_the_workers_of_the_composition(checkout: Path, composition: dict[str, Any]) -> None:
+def test_prometheus_scrapes_the_workers_of_the_compose_file(checkout: Path, composition: dict[str, Any]) -> None:
     config = yaml.safe_load((checkout / "monitoring" / "prometheus" / "prometheus.yml").read_text())
     job, relays, responder = config["scrape_configs"]
     assert "6064" in str(responder)
@@ -195,7 +195,7 @@ def test_grafana_finds_its_prometheus_and_its_dashboard(checkout: Path, composit
     assert (checkout / mounts[str(Path(home).parent)] / Path(home).name).is_file()
 
 
-def test_composition_runs_the_kafka_that_the_tests_run(checkout: Path, composition: dict[str, Any]) -> None:
+def test_compose_file_uses_the_tested_kafka_version(checkout: Path, composition: dict[str, Any]) -> None:
     pom = ET.fromstring((checkout / "tests" / "support" / "kafka" / "pom.xml").read_text())  # noqa: S314  # our own file
     version = pom.findtext("{*}properties/{*}kafka.version")
     assert composition["services"]["kafka"]["image"] == f"apache/kafka:{version}"

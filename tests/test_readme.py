@@ -14,7 +14,7 @@ from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import ContractBook, load_contract
 from examples.rollback_loop.model_server import model_server
 from operations.demo.broker import embedded_broker
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.settings import Settings
 from tests.support.client.topics import Topics
 from tests.support.pages import README, ROOT, Terminal, blocks, docs, exchanges, rehearse
@@ -75,7 +75,7 @@ def test_the_client_example_publishes_valid_events(tmp_path: Path, settings_for:
         assert terminal.type("python service.py") == "0 4\n"
         records = topics.read(4)
     flag = load_contract((ROOT / "examples" / "support_answer_model_route.yaml").read_text(), "example")
-    decoder = Decoder(ContractBook([flag]), max_value_bytes=1 << 20, max_future_us=0)
+    decoder = BatchDecoder(ContractBook([flag]), max_value_bytes=1 << 20, max_future_us=0)
     now = time.time_ns() // 1_000
     own: dict[Kind, str] = {"exposure": "modelRoute", "outcome": "latencyMs", "guardrail": "guardrail"}
     for kind, field_name in own.items():
@@ -95,7 +95,7 @@ def test_commands_for_flag_files_print_what_is_shown(tmp_path: Path) -> None:
 # tables
 
 
-def test_the_overview_of_views_has_all() -> None:
+def test_the_overview_lists_every_view() -> None:
     page = docs("tables")
     assert set(re.findall(r"\[`(.+?)`\]\(#", page)) == set(re.findall("^### `(.+)`$", page, re.MULTILINE))
 

@@ -17,23 +17,23 @@ from typing import Final, TypeVar
 import duckdb
 import pyarrow as pa
 
-from contracts.changes import epochs, undecided
+from contracts.changes import epochs, versions_of_multi_epoch_flags
 from contracts.dead_letters import REASONS
 from contracts.fates import MARKS, UNJOINED_REASONS
-from contracts.flags import DIMENSIONS, Metric
+from contracts.flags import ROUTE_DIMENSIONS, Metric
 from contracts.times import to_datetime
-from sinks.committing.lineage import read_lake
+from sinks.committing.lineage import read_lake_id
 from sinks.formats import version_1
 from sinks.formats.tables import TABLES, day_of
-from sinks.snapshot import Selection, Snapshot, missing_error, select_tables, snapshot_of_unit, take_snapshot
-from sinks.sql_text import literal, no_rows, parquet_rows, selected
+from sinks.snapshot import LakeSnapshot, TableSelection, missing_error, select_tables, snapshot_of_unit, take_snapshot
+from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage import Storage, is_bucket, location_of, open_storage
 from unit_metrics.population.view import create_comparison_views
-from unit_metrics.query.failures import explained
+from unit_metrics.query.failures import translate_query_error
 from unit_metrics.query.flag_views import flag_views
-from unit_metrics.query.metrics import names_alone
+from unit_metrics.query.metrics import flagless_event_names_sql
 from unit_metrics.query.open_events import DECIDED_TABLES, OpenEvents, read_decided
-from unit_metrics.query.retries import again
+from unit_metrics.query.retries import retry_on_compaction
 from unit_metrics.query.segment_rows import SegmentRows
 from unit_metrics.query.session import open_database
 from unit_metrics.query.templates import render
@@ -92,7 +92,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     """
     location = location_of(lake)
     storage = open_storage(location)
-    read_lake(storage)
+    read_lake_id(storage)
 
     def attempt() -> duckdb.DuckDBPyConnection:
         snapshot = take_snapshot(storage, flag, longest_window, since)
@@ -100,16 +100,16 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
             raise missing_error(storage, snapshot.missing)
         return _connect_to(location, storage, snapshot, checkpoints, with_flag_views=flag_views)
 
-    return again(attempt)
+    return retry_on_compaction(attempt)
 
 
-def unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
+def count_unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
     """Return how many records of all flags have no fate, by the manifests alone; the view `account` reads every row."""
     return int(connection.sql("SELECT getvariable('unaccounted')").fetchall()[0][0])
 
 
 @contextmanager
-def reading(  # noqa: PLR0913 - the options of `connect`
+def read_with_retries(  # noqa: PLR0913 - the options of `connect`
     lake: str | Path,
     read: Callable[[duckdb.DuckDBPyConnection], _T],
     checkpoints: Mapping[int, int] | None = None,
@@ -131,18 +131,20 @@ def reading(  # noqa: PLR0913 - the options of `connect`
         with _closed_on_error(connection, lake):
             return connection, read(connection)
 
-    connection, result = again(attempt)
+    connection, result = retry_on_compaction(attempt)
     with closing(connection):
         yield result
 
 
-def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], selection: Selection) -> _T:
+def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], selection: TableSelection) -> _T:
     """Return the result of `read` on a connection that has only the selected tables. Retries after a compaction."""
     location = location_of(lake)
     storage = open_storage(location)
-    read_lake(storage)
+    read_lake_id(storage)
 
-    return again(lambda: _query_snapshot_tables(location, select_tables(storage, selection), selection.tables, read))
+    return retry_on_compaction(
+        lambda: _query_snapshot_tables(location, select_tables(storage, selection), selection.tables, read)
+    )
 
 
 def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], unit: str) -> _T:
@@ -152,18 +154,23 @@ def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T]
     """
     location = location_of(lake)
     storage = open_storage(location)
-    read_lake(storage)
+    read_lake_id(storage)
 
     def attempt() -> _T:
         connection = _connect_to(location, storage, snapshot_of_unit(storage, unit), None, with_flag_views=False)
         with closing(connection), _closed_on_error(connection, location):
             return read(connection)
 
-    return again(attempt)
+    return retry_on_compaction(attempt)
 
 
 def _connect_to(
-    location: str, storage: Storage, snapshot: Snapshot, checkpoints: Mapping[int, int] | None, *, with_flag_views: bool
+    location: str,
+    storage: Storage,
+    snapshot: LakeSnapshot,
+    checkpoints: Mapping[int, int] | None,
+    *,
+    with_flag_views: bool,
 ) -> duckdb.DuckDBPyConnection:
     connection = _open_database(location, snapshot)
     with _closed_on_error(connection, location):
@@ -174,7 +181,7 @@ def _connect_to(
     return connection
 
 
-def _open_database(location: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
+def _open_database(location: str, snapshot: LakeSnapshot) -> duckdb.DuckDBPyConnection:
     connection = open_database()
     connection.execute("SET parquet_metadata_cache = true")  # table files never change
     if is_bucket(location):
@@ -196,7 +203,7 @@ def _closed_on_error(connection: duckdb.DuckDBPyConnection, lake: str | Path) ->
         yield
     except duckdb.Error as error:
         connection.close()
-        raise explained(lake, error) from None
+        raise translate_query_error(lake, error) from None
     except BaseException:
         connection.close()
         raise
@@ -206,7 +213,7 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     connection: duckdb.DuckDBPyConnection,
     location: str,
     storage: Storage,
-    snapshot: Snapshot,
+    snapshot: LakeSnapshot,
     checkpoints: Mapping[int, int] | None,
     *,
     with_flag_views: bool,
@@ -214,7 +221,7 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     queries = {table: _table_query(location, table, snapshot) for table in TABLES}
 
     # The files store an unreported part of a route as empty text, because their columns cannot be null.
-    route = ", ".join(f"nullif({name}, '') AS {name}" for name in DIMENSIONS)
+    route = ", ".join(f"nullif({name}, '') AS {name}" for name in ROUTE_DIMENSIONS)
     queries["facts"] = f"SELECT * REPLACE ({route}) FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
     views = {table: table for table in TABLES} | {"facts": "source.facts"}
 
@@ -239,13 +246,13 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
 
     # Nearly all queries of a flag need the decided offsets. During a query, reading them takes twice as long.
     if snapshot.flag is not None and snapshot.segments:
-        open_events.look_up(read_decided(connection, snapshot))
+        open_events.preload_decided(read_decided(connection, snapshot))
 
 
-def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot, facts: str) -> None:
+def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot, facts: str) -> None:
     """Insert what manifests and contracts say. `facts` is the query that reads the facts."""
     contracts = snapshot.contracts
-    numbers = epochs(contracts, _first_used(connection, facts, undecided(contracts)))
+    numbers = epochs(contracts, _first_used(connection, facts, versions_of_multi_epoch_flags(contracts)))
     for name, rows in (manifest_tables(storage, snapshot) | contract_tables(contracts, numbers)).items():
         if rows:
             schema = connection.table(name).to_arrow_table().schema
@@ -255,21 +262,21 @@ def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapsh
     connection.execute(f"SET VARIABLE generation = {snapshot.generation}")
 
 
-def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot) -> None:
+def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot) -> None:
     connection.execute(_ACCOUNT)
     if snapshot.manifests:
         for name in ("undelivered", "removed", "lost"):
             connection.from_arrow(range_table(storage, snapshot.manifests, name)).insert_into(f"source.{name}")
 
 
-def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot, unit_events: str | None) -> None:
+def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot, unit_events: str | None) -> None:
     """Create the views of each flag. `unit_events` is the query that reads that table; None leaves its rows out."""
     manifests = snapshot.manifests
     flagless: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
     if unit_events and any(file.table == "unit_events" for file in snapshot.files):
         # Looking up the names of these events is only worthwhile if retention has deleted the events of some facts.
         has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
-        flagless = {*connection.sql(names_alone(f"({unit_events})")).fetchall()} if has_lost else None
+        flagless = {*connection.sql(flagless_event_names_sql(f"({unit_events})")).fetchall()} if has_lost else None
     for statement in flag_views(snapshot.versions_by_flag, flagless):
         connection.execute(statement)
 
@@ -283,10 +290,10 @@ def _published_by(checkpoints: Mapping[int, int] | None) -> str:
 
 
 def _no_rows_of(table: str) -> str:
-    return no_rows([*TABLES[table], pa.field("dt", pa.date32())])
+    return empty_select([*TABLES[table], pa.field("dt", pa.date32())])
 
 
-def _table_query(location: str, table: str, snapshot: Snapshot) -> str:
+def _table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
     """Return the query that reads the snapshot's rows of a table."""
     missing = set(snapshot.missing)
     files = [file for file in snapshot.files if file.table == table]
@@ -302,7 +309,7 @@ def _table_query(location: str, table: str, snapshot: Snapshot) -> str:
         day = f"CASE filename {cases} ELSE {day} END"
 
     schema = TABLES[table]
-    columns = selected(schema, version_1.MISSING.get(table, {}))
+    columns = select_list(schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
     query = f"SELECT {columns}, ({day})::DATE AS dt FROM {parquet_rows(f'[{paths}]', schema)}"
     if snapshot.flag is None or "flag_key" not in schema.names:
         return query
@@ -311,12 +318,12 @@ def _table_query(location: str, table: str, snapshot: Snapshot) -> str:
 
 
 def _create_segments(
-    connection: duckdb.DuckDBPyConnection, location: str, storage: Storage, snapshot: Snapshot
+    connection: duckdb.DuckDBPyConnection, location: str, storage: Storage, snapshot: LakeSnapshot
 ) -> OpenEvents:
     """Create the views over the files of open events, which are read when they are queried."""
     rows = SegmentRows(storage, snapshot)
     open_events = OpenEvents(rows, partial(_read_decided, location, snapshot))
-    marked = open_events.marked()
+    marked = open_events.with_is_open()
     views = {
         "segments": connection.from_arrow(rows.all()),
         "open_events": connection.from_arrow(marked).filter("is_open").select("* EXCLUDE (is_open)"),
@@ -329,12 +336,12 @@ def _create_segments(
     return open_events
 
 
-def _read_decided(location: str, snapshot: Snapshot) -> pa.Table:
+def _read_decided(location: str, snapshot: LakeSnapshot) -> pa.Table:
     return _query_snapshot_tables(location, snapshot, DECIDED_TABLES, partial(read_decided, snapshot=snapshot))
 
 
 def _query_snapshot_tables(
-    location: str, snapshot: Snapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
+    location: str, snapshot: LakeSnapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
 ) -> _T:
     """Return the result of `read` on a connection of its own, which has only these tables."""
     with closing(_open_database(location, snapshot)) as connection, _closed_on_error(connection, location):

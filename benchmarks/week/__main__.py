@@ -72,7 +72,7 @@ class _Workers:
         self._reporter = SignalPublisher(
             Settings(bootstrap_servers="127.0.0.1:1"), SignalStore(storage), clock
         )  # sends nothing
-        self._reporter.use(self._book)
+        self._reporter.set_contracts(self._book)
         store = SignalStore(storage)
         self._comparisons = ComparisonEvaluator(storage, store)
         self._evaluator = WindowEvaluator(
@@ -87,13 +87,13 @@ class _Workers:
         events = self._lake.checkpoint(partition, at)
         reports = events.filter(pa.compute.equal(events["kind"], "guardrail"))
         if len(reports):
-            self._reporter.report(reports.combine_chunks().to_batches(), partition)
+            self._reporter.record_severe_issues(reports.combine_chunks().to_batches(), partition)
 
     def judge(self) -> None:
-        book = self._files.changed()
+        book = self._files.reload()
         if book is not None:
             self._book = book
-            self._reporter.use(book)
+            self._reporter.set_contracts(book)
         contracts = [each for each in self._book if each.rollback_rules]
         for _ in self._evaluator.evaluate(contracts):
             pass

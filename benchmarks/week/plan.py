@@ -9,7 +9,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from benchmarks.open_events import event_table
-from contracts.columns import EVENT, utf8
+from contracts.columns import EVENT, plain_schema
 from contracts.durations import HOUR, MINUTE
 
 Numbers = npt.NDArray[np.float64]
@@ -20,7 +20,7 @@ START: Final = 1_780_272_000_000_000
 
 Effect = Literal["fallbacks", "failures", "latency", "cost", "enterprise", "exposures", "outcomes", "report"]
 
-_SCHEMA: Final = pa.schema([field.with_nullable(nullable=True) for field in utf8(EVENT)])
+_SCHEMA: Final = pa.schema([field.with_nullable(nullable=True) for field in plain_schema(EVENT)])
 _FILE: Final = """\
 flag:
   key: {key}

@@ -11,15 +11,15 @@ from uuid import uuid4
 import typer
 from rich.table import Table
 
-from cli.console import Exit, JsonOption, confirm, print_table, say, shown_progress
+from cli.console import ExitCode, JsonOption, confirm, print_result, print_table, progress_bar
 from cli.dlq import output
 from contracts.dead_letters import DLQ_SUFFIX, DeadLetter
 from contracts.errors import EvidenceError, SettingsError
-from contracts.text import safe
-from operations.dead_letters.corrections import Correction
-from operations.dead_letters.reading import Filter, former_topics, parse_moment, read_letters
+from contracts.text import safe_text
+from operations.dead_letters.corrections import RecordCorrection
+from operations.dead_letters.reading import DeadLetterFilter, former_topics, parse_time_or_age, read_letters
 from operations.dead_letters.replay import ReplayLedger, find_replayed
-from operations.dead_letters.session import OldValues, Replay
+from operations.dead_letters.session import OldValues, ReplaySession
 from pipeline.flags_in_use import known_flags
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicReader
@@ -58,14 +58,19 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
     letter_filter = _build_filter(reason, flag, at, since, until)
     settings = load()
     ledger = ReplayLedger(open_storage(settings.lake), "")
-    settled = ledger.sent(lambda _: set(), settle=False) | ledger.dismissed
+    settled = ledger.read_sent(lambda _: set(), settle=False) | ledger.dismissed
     reader = KafkaReader(settings)
     letters = (letter for letter in _read_matching(settings, reader, letter_filter) if letter.origin not in settled)
     groups = output.count_letters(letters, now)
     table = output.groups_table(groups, now) if groups else None
-    _show(as_json, output.groups_json(groups), table, "no dead letters" if letter_filter == Filter() else _NO_MATCH)
+    _show(
+        as_json,
+        output.groups_json(groups),
+        table,
+        "no dead letters" if letter_filter == DeadLetterFilter() else _NO_MATCH,
+    )
     if not as_json and any(group.reason == "late" for group in groups):
-        say("\nLate records need no replay: readouts count them.")
+        print_result("\nLate records need no replay: readouts count them.")
 
 
 @dlq_app.command("show")
@@ -76,7 +81,7 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show one dead letter: its field errors, headers and value."""
-    letter_filter = Filter(origins=(at,))
+    letter_filter = DeadLetterFilter(origins=(at,))
     settings = load()
     reader = KafkaReader(settings)
     letter = next(_read_matching(settings, reader, letter_filter), None)
@@ -123,20 +128,20 @@ def replay(  # noqa: PLR0913, PLR0917
     """
     letter_filter = replace(_build_filter(reason, flag, at, since, until), variations=variation or ())
     settings = load()
-    contracts = known_flags(settings.flags, open_storage(settings.lake)).usable()
-    correction = Correction.parse(assignments or (), shift, contracts, renames or ())
+    contracts = known_flags(settings.flags, open_storage(settings.lake)).usable_contracts()
+    correction = RecordCorrection.parse(assignments or (), shift, contracts, renames or ())
     reader = KafkaReader(settings)
-    session = Replay(settings, reader, partial(_read_matching, settings, reader, letter_filter), correction)
+    session = ReplaySession(settings, reader, partial(_read_matching, settings, reader, letter_filter), correction)
 
     old_values: OldValues = {}
     if dry_run or correction.fields:
         summary, old_values = session.preview()
     if old_values and not as_json:
         print_table(output.old_values_table(old_values, correction.fields))
-        say("")
+        print_result("")
     warnings = output.merge_warnings(old_values, correction.fields)
     for warning in warnings:
-        typer.echo(f"warning: {safe(warning)}", err=True)
+        typer.echo(f"warning: {safe_text(warning)}", err=True)
 
     if not dry_run:
         if warnings and sys.stdin.isatty() and sys.stderr.isatty():
@@ -145,8 +150,8 @@ def replay(  # noqa: PLR0913, PLR0917
     table = summary.as_table(dry_run=dry_run) if summary.letters else None
     overwritten = {"old_values": output.old_values_json(old_values), "warnings": warnings} if correction.fields else {}
     _show(as_json, summary.as_json(dry_run=dry_run) | overwritten, table, _NO_MATCH)
-    if summary.is_left:
-        raise typer.Exit(Exit.PARTLY)
+    if summary.has_unresolved:
+        raise typer.Exit(ExitCode.PARTLY)
 
 
 @dlq_app.command("dismiss")
@@ -161,51 +166,53 @@ def dismiss(  # noqa: PLR0913, PLR0917
 ) -> None:
     """Hide dead letters that you do not plan to fix. Their records stay in Kafka."""
     letter_filter = _build_filter(reason, flag, at, since, until)
-    if letter_filter == Filter():
+    if letter_filter == DeadLetterFilter():
         raise SettingsError("choose dead letters with --reason, --flag, --at, --since or --until")
     settings = load()
     ledger = ReplayLedger(open_storage(settings.lake), uuid4().hex)
     reader = KafkaReader(settings)
-    sent = ledger.sent(lambda since: find_replayed(reader, since), settle=not dry_run)
+    sent = ledger.read_sent(lambda since: find_replayed(reader, since), settle=not dry_run)
     matching = {letter.origin for letter in _read_matching(settings, reader, letter_filter)}
     letters = matching & ledger.dismissed if undo else matching - sent - ledger.dismissed
     if letters and not dry_run:
         ledger.dismiss(letters, Clock().now(), undo=undo)
     result = f"{'would be ' if dry_run else ''}{'listed again' if undo else 'dismissed'}"
-    say(f"{len(letters):,} dead letter{'' if len(letters) == 1 else 's'} {result}")
+    print_result(f"{len(letters):,} dead letter{'' if len(letters) == 1 else 's'} {result}")
 
 
 @dlq_app.command("history")
 def history(as_json: JsonOption = False) -> None:
     """List what was replayed and dismissed, and which fields were corrected."""
     ledger = ReplayLedger(open_storage(load().lake), "")
-    ledger.sent(lambda _: set(), settle=False)
+    ledger.read_sent(lambda _: set(), settle=False)
     table = output.history_table(ledger.entries) if ledger.entries else None
     _show(as_json, output.history_json(ledger.entries), table, "nothing was replayed or dismissed")
 
 
 def _show(as_json: bool, data: object, table: Table | None, empty_message: str = "") -> None:  # noqa: FBT001 - the option
     if as_json:
-        say(json.dumps(data))
+        print_result(json.dumps(data))
     elif table is not None:
         print_table(table)
     else:
-        say(empty_message)
+        print_result(empty_message)
 
 
 def _build_filter(
     reasons: list[str] | None, flags: list[str] | None, at: list[str] | None, since: str | None, until: str | None
-) -> Filter:
+) -> DeadLetterFilter:
     now = Clock().now()
-    return Filter(reasons or (), flags or (), at or (), parse_moment(since, now), parse_moment(until, now))
+    return DeadLetterFilter(
+        reasons or (), flags or (), at or (), parse_time_or_age(since, now), parse_time_or_age(until, now)
+    )
 
 
-def _read_matching(settings: Settings, reader: TopicReader, letter_filter: Filter) -> Iterator[DeadLetter]:
+def _read_matching(settings: Settings, reader: TopicReader, letter_filter: DeadLetterFilter) -> Iterator[DeadLetter]:
     former = [*former_topics(settings)]
     starts = None
     if letter_filter.since is not None:  # letters are sent when a record is refused
         starts = offsets_since(
             settings, {topic + DLQ_SUFFIX for topic in (*settings.topics, *former)}, letter_filter.since
         )
-    with shown_progress("letters") as progress:
+    with progress_bar("letters") as progress:
         yield from read_letters(reader, settings.topics, letter_filter, starts, progress, former=former)

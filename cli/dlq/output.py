@@ -12,7 +12,7 @@ from rich.text import Text
 from contracts.dead_letters import REASONS, DeadLetter, read_problems, wrong_field
 from contracts.durations import MINUTE
 from contracts.figures import duration
-from contracts.text import safe, safe_bytes, shortened
+from contracts.text import safe_bytes, safe_text, shorten
 from contracts.times import format_time
 from operations.dead_letters.replay import LedgerAction, LedgerEntry
 from operations.dead_letters.session import OldValues
@@ -78,12 +78,12 @@ def groups_table(groups: Sequence[LetterGroup], now: int) -> Table:
     table.add_column(overflow="fold")
     for group in groups:
         names = (f"{group.reason:<{_REASON_WIDTH}}", group.flag or "no flag named", group.variation or "")
-        field = f"\nfield {safe(shortened(group.field, 40))}" if group.field else ""
+        field = f"\nfield {safe_text(shorten(group.field, 40))}" if group.field else ""
         details = (
-            f"newest {safe(group.example)} {duration(now - group.last, short=True)} ago, "
+            f"newest {safe_text(group.example)} {duration(now - group.last, short=True)} ago, "
             f"first {duration(now - group.first, short=True)} ago, {group.recent:,} in 10 min"
         )
-        text = Text.assemble("  ".join(safe(shortened(name, 40)) for name in names), field, (f"\n{details}", "dim"))
+        text = Text.assemble("  ".join(safe_text(shorten(name, 40)) for name in names), field, (f"\n{details}", "dim"))
         table.add_row(f"{group.letters:,}", text, style="" if group.recent else "dim")
     return table
 
@@ -130,10 +130,10 @@ def letter_table(letter: DeadLetter) -> Table:
     table.add_column(style="dim", no_wrap=True)
     table.add_column(overflow="fold")
     for name, text in rows:
-        table.add_row(Text(safe(name)), Text(shortened(safe(text), SHOWN_CHARACTERS)))
-    record = [("header", safe(name) + ": ", value) for name, value in letter.original_headers]
+        table.add_row(Text(safe_text(name)), Text(shorten(safe_text(text), SHOWN_CHARACTERS)))
+    record = [("header", safe_text(name) + ": ", value) for name, value in letter.original_headers]
     for name, prefix, data in (("key", "", letter.key), *record, ("value", "", letter.value)):
-        table.add_row(name, Text(prefix + shortened(safe_bytes(data), SHOWN_CHARACTERS)))
+        table.add_row(name, Text(prefix + shorten(safe_bytes(data), SHOWN_CHARACTERS)))
     if letter.cut is not None:
         table.add_row("", f"the rest of its {letter.cut[0]:,} bytes was cut off", style="bold")
     return table
@@ -173,7 +173,7 @@ def old_values_table(old_values: OldValues, fields: Mapping[str, str]) -> Table:
             rows.append((_OTHERS, counts.total() - sum(count for _, count in rows)))
         for value, count in rows:
             cells = (name, "(absent)" if value == "null" else value, fields[name] or "(absent)")
-            table.add_row(f"{count:,}", *(Text(safe(shortened(cell, 60))) for cell in cells))
+            table.add_row(f"{count:,}", *(Text(safe_text(shorten(cell, 60))) for cell in cells))
     return table
 
 
@@ -212,7 +212,7 @@ def history_table(entries: Iterable[LedgerEntry]) -> Table:
         changes = [f"{old} renamed to {new}" for old, new in entry.changed.get("rename", {}).items()]
         changes += [f"{name}={value}" for name, value in entry.changed.get("set", {}).items()]
         changes += [f"time {entry.changed['shift']}"] if "shift" in entry.changed else []
-        table.add_row(time, _ACTION_LABELS[entry.action], f"{entry.letters:,}", Text(safe(", ".join(changes))))
+        table.add_row(time, _ACTION_LABELS[entry.action], f"{entry.letters:,}", Text(safe_text(", ".join(changes))))
     return table
 
 

@@ -9,18 +9,18 @@ from typing import Annotated
 import duckdb
 import typer
 
-from cli.console import JsonOption, print_data_exactly, say, typed
-from cli.query.formats import Form, formatted
+from cli.console import JsonOption, decode_argument, enable_lossless_output, print_result
+from cli.query.formats import OutputFormat, format_result
 from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
-from contracts.text import safe
+from contracts.text import safe_text
 from contracts.times import format_time
 from pipeline.runtime.settings import Settings, load
-from unit_metrics.query.failures import explained
-from unit_metrics.query.read_only import check_read_only, lock
-from unit_metrics.query.retries import Retries
+from unit_metrics.query.failures import translate_query_error
+from unit_metrics.query.read_only import check_read_only, lock_settings
+from unit_metrics.query.retries import CompactionRetries
 from unit_metrics.views import connect
-from unit_metrics.warehouse.views import problems
+from unit_metrics.warehouse.views import table_errors
 
 
 def query(
@@ -32,19 +32,19 @@ def query(
     if as_json and as_csv:
         raise SettingsError("--json and --csv exclude each other; leave one out")
     if as_csv:
-        print_data_exactly()
+        enable_lossless_output()
     width = get_terminal_size().columns if sys.stdout.isatty() else None
-    for piece in answer(load(), typed(sql), "json" if as_json else "csv" if as_csv else "text", width):
-        say(piece)
+    for piece in run_query(load(), decode_argument(sql), "json" if as_json else "csv" if as_csv else "text", width):
+        print_result(piece)
 
 
-def answer(settings: Settings, sql: str, form: Form = "text", width: int | None = None) -> Iterator[str]:
+def run_query(settings: Settings, sql: str, form: OutputFormat = "text", width: int | None = None) -> Iterator[str]:
     """Run the statement and yield its result in pieces, each to be printed with a line end.
 
     `width` is that of the terminal they go to, None for a file or a pipe. Raises EvidenceError for a statement that
     would write into the lake, and for errors of DuckDB.
     """
-    retries = Retries()
+    retries = CompactionRetries()
     while True:
         printed = False
         try:
@@ -59,25 +59,25 @@ def answer(settings: Settings, sql: str, form: Form = "text", width: int | None 
             return
 
 
-def _run_once(settings: Settings, sql: str, form: Form, width: int | None) -> Iterator[str]:
+def _run_once(settings: Settings, sql: str, form: OutputFormat, width: int | None) -> Iterator[str]:
     with closing(connect(settings.lake)) as connection:
         try:
-            lock(connection)
+            lock_settings(connection)
             check_read_only(connection, sql, settings.lake)
-            pieces = formatted(connection.sql(sql), form, width)
+            pieces = format_result(connection.sql(sql), form, width)
             first = next(pieces, None)
             if first is not None:
                 yield first
                 yield from pieces
             elif form == "text":
                 yield _explain_no_rows(connection, settings)
-            for problem in problems(connection):
-                typer.echo(f"evidence: {safe(problem)}; metrics that read it are NULL", err=True)
+            for problem in table_errors(connection):
+                typer.echo(f"evidence: {safe_text(problem)}; metrics that read it are NULL", err=True)
         except duckdb.CatalogException as error:
             names = ", ".join(name for (name,) in connection.sql("SHOW TABLES").fetchall())
-            raise EvidenceError(f"{explained(settings.lake, error)}; there are: {names}") from None
+            raise EvidenceError(f"{translate_query_error(settings.lake, error)}; there are: {names}") from None
         except duckdb.Error as error:
-            raise explained(settings.lake, error) from None
+            raise translate_query_error(settings.lake, error) from None
 
 
 def _explain_no_rows(connection: duckdb.DuckDBPyConnection, settings: Settings) -> str:

@@ -11,10 +11,10 @@ import duckdb
 import pyarrow as pa
 from pyarrow import csv
 
-from contracts.text import safe, shortened
+from contracts.text import safe_text, shorten
 from sinks.sql_text import literal
 
-Form = Literal["text", "csv", "json"]
+OutputFormat = Literal["text", "csv", "json"]
 
 SHOWN_ROWS: Final = 1_000  # rows that a terminal gets, and rows that decide how wide the columns of a table are
 NARROW_ROWS: Final = 20
@@ -28,7 +28,7 @@ _FORMULA: Final = "^[=+@\t\r\n\uff1d\uff0b\uff0d\uff20-]"
 """Matches text that a spreadsheet treats as a formula. Japanese spreadsheets also accept full-width =, +, - and @."""
 
 
-def formatted(relation: duckdb.DuckDBPyRelation, form: Form, width: int | None) -> Iterator[str]:
+def format_result(relation: duckdb.DuckDBPyRelation, form: OutputFormat, width: int | None) -> Iterator[str]:
     """Run the statement and yield its rows in pieces, each to be printed with a line end.
 
     On a terminal of this width a table ends after SHOWN_ROWS, and nothing in a value moves the cursor or sets colours.
@@ -41,28 +41,28 @@ def formatted(relation: duckdb.DuckDBPyRelation, form: Form, width: int | None) 
             pieces = _format_csv(relation)
         case "json":
             pieces = _format_json(relation)
-    return pieces if width is None else ("\n".join(map(safe, piece.split("\n"))) for piece in pieces)
+    return pieces if width is None else ("\n".join(map(safe_text, piece.split("\n"))) for piece in pieces)
 
 
 def _format_table(relation: duckdb.DuckDBPyRelation, width: int | None) -> Iterator[str]:
-    names = [*map(safe, relation.columns)]
+    names = [*map(safe_text, relation.columns)]
     reader = _open_reader(relation, [f"coalesce(#{n}::VARCHAR, 'NULL')" for n in range(1, len(names) + 1)])
     rows = (row for batch in reader for row in zip(*(column.to_pylist() for column in batch.columns), strict=True))
     first_rows = [*islice(rows, SHOWN_ROWS)]
     if not first_rows:
         return
-    widths = [max(len(safe(cell)) for cell in column) for column in zip(names, *first_rows, strict=True)]
+    widths = [max(len(safe_text(cell)) for cell in column) for column in zip(names, *first_rows, strict=True)]
     too_wide = width is not None and sum(widths) + len(_GAP) * (len(widths) - 1) > width
     if len(first_rows) <= NARROW_ROWS and (too_wide or any("\n" in cell for row in first_rows for cell in row)):
         yield from _format_vertically(names, first_rows)
         return
     is_numeric = [_NUMBER.fullmatch(str(kind)) is not None for kind in relation.types]
     for row in chain([names, ["─" * length for length in widths]], first_rows, rows if width is None else ()):
-        cells = zip(map(safe, row), widths, is_numeric, strict=True)
+        cells = zip(map(safe_text, row), widths, is_numeric, strict=True)
         line = _GAP.join(
             cell.rjust(length) if number else cell.ljust(length) for cell, length, number in cells
         ).rstrip()
-        yield line if width is None else shortened(line, width)
+        yield line if width is None else shorten(line, width)
     if width is not None and next(rows, None) is not None:
         yield f"the first {SHOWN_ROWS:,} rows; for all of them add --csv or --json, or write to a file"
 
@@ -75,7 +75,7 @@ def _format_vertically(names: Sequence[str], rows: Sequence[Sequence[str]]) -> I
         if number > 0:
             yield ""
         for name, cell in zip(names, row, strict=True):
-            lines = map(safe, cell.rstrip().split("\n"))
+            lines = map(safe_text, cell.rstrip().split("\n"))
             yield f"{name:>{widest}}{_GAP}{indent.join(lines)}"
 
 

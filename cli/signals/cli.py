@@ -9,21 +9,21 @@ from typing import Annotated
 
 import typer
 
-from cli.console import JsonOption, print_table, say, write
+from cli.console import JsonOption, print_result, print_table, write_output_file
 from cli.signals import terminal
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import Contract
-from contracts.text import safe
-from operations.dead_letters.reading import parse_moment
-from pipeline.flag_directory import flag_files
+from contracts.text import safe_text
+from operations.dead_letters.reading import parse_time_or_age
+from pipeline.flag_directory import read_flag_files
 from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
 from signals.backtest import latest_contract, read_history
-from signals.explanation import explanation
+from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import Acknowledgement, SignalStore
-from sinks.committing.lineage import read_lake
+from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 
 
@@ -40,21 +40,21 @@ def signals(
     settings = load()
     lake = settings.lake
     storage = open_storage(lake)
-    read_lake(storage)
+    read_lake_id(storage)
     newest_first = SignalStore(storage).all()[::-1]
     if signal is None:
         if as_json:
             for stored_signal in newest_first:
-                say(stored_signal.to_bytes().decode())
+                print_result(stored_signal.to_bytes().decode())
         else:
-            print_table(terminal.listed(newest_first, _now()))
+            print_table(terminal.render_signals(newest_first, _now()))
         return
     selected = _find_by_prefix(newest_first, signal)
-    details = explanation(lake, selected)
+    details = explain_signal(lake, selected)
     if as_json:
-        say(json.dumps(details, ensure_ascii=False))
+        print_result(json.dumps(details, ensure_ascii=False))
     else:
-        print_table(terminal.explained(details, _now(), settings.trace_url))
+        print_table(terminal.render_explanation(details, _now(), settings.trace_url))
 
 
 def acknowledge(
@@ -68,19 +68,21 @@ def acknowledge(
     if not why.strip():
         raise SettingsError("--why is empty; say why the release may continue")
     storage = open_storage(load().lake)
-    read_lake(storage)
+    read_lake_id(storage)
     store = SignalStore(storage)
     selected = _find_by_prefix(store.all(), signal)
     if selected.id not in store.reviews(selected.flag_key):
         reason = "it ended before the upgrade to 0.2.0" if selected.kind == "severe_issue" else "it ends with its harm"
-        say(f"Signal {selected.id} needs no acknowledgement: {reason}.")
+        print_result(f"Signal {selected.id} needs no acknowledgement: {reason}.")
         return
 
     user = os.environ.get("USER") or os.environ.get("USERNAME") or "unknown"
-    store.acknowledge(selected, Acknowledgement(time=_now(), why=safe(why.strip()), by=user))
-    say(f"Acknowledged {selected.id}: {safe(selected.summary)}.")
+    store.acknowledge(selected, Acknowledgement(time=_now(), why=safe_text(why.strip()), by=user))
+    print_result(f"Acknowledged {selected.id}: {safe_text(selected.summary)}.")
     if selected.ended is None:
-        say("The signal stays open until 30 minutes after the last report. A later report needs a new acknowledgement.")
+        print_result(
+            "The signal stays open until 30 minutes after the last report. A later report needs a new acknowledgement."
+        )
 
 
 def backtest(
@@ -101,18 +103,18 @@ def backtest(
     detectors = detectors_of(contract)
     if not detectors:
         raise EvidenceError(f"{flag} has no rollback rules; add experiment.rollbackWhen to {contract.file}")
-    history = read_history(settings.lake, detectors, latest.version, parse_moment(since, now) or 0, now)
-    if not history.events:
+    history = read_history(settings.lake, detectors, latest.version, parse_time_or_age(since, now) or 0, now)
+    if not history.event_count:
         raise EvidenceError(f"the lake has no events of {flag} since {since}; begin earlier with --since")
     report = backtested(detectors, history)
     if html is not None:
         from readout.web.backtest import page  # noqa: PLC0415
 
-        write(html, page(report))
+        write_output_file(html, page(report))
     if as_json:
-        say(json.dumps(report, ensure_ascii=False))
+        print_result(json.dumps(report, ensure_ascii=False))
     else:
-        print_table(terminal.backtested(report))
+        print_table(terminal.render_backtest(report))
 
 
 def _now() -> int:
@@ -129,4 +131,4 @@ def _find_by_prefix(signals: Sequence[Signal], id_prefix: str) -> Signal:
 
 def _local_contract(flags: Path, flag_key: str) -> Contract | None:
     """Return the contract in the directory of flag files; None if there is none for the flag."""
-    return flag_files(flags).usable().flags.get(flag_key) if flags.is_dir() else None
+    return read_flag_files(flags).usable_contracts().flags.get(flag_key) if flags.is_dir() else None

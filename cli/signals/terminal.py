@@ -12,10 +12,10 @@ from rich.table import Table
 from rich.text import Text
 
 from contracts.figures import amount
-from contracts.text import safe
+from contracts.text import safe_text
 from contracts.times import format_time
 from readout import signal_words as words
-from readout.format import address_of
+from readout.format import trace_address
 from signals.backtest import Json
 from signals.signal import Signal
 
@@ -28,7 +28,7 @@ _BLOCKS: Final = " ▁▂▃▄▅▆▇█"
 _EIGHTHS: Final = 8
 
 
-def listed(signals: Sequence[Signal], now: int) -> RenderableType:
+def render_signals(signals: Sequence[Signal], now: int) -> RenderableType:
     """Return a table of signals, open signals first. `now` is in µs."""
     if not signals:
         return Text("No signals. How close the rules of a flag come: evidence backtest FLAG")
@@ -40,16 +40,16 @@ def listed(signals: Sequence[Signal], now: int) -> RenderableType:
         table.add_row(
             Text(signal.id[:8], style),
             words.moment(format_time(signal.time)),
-            Text(words.until(signal.model_dump(mode="json", by_alias=True), now), style),
-            Text(safe(signal.flag_key)),
-            Text(safe(signal.summary)),
+            Text(words.describe_end(signal.model_dump(mode="json", by_alias=True), now), style),
+            Text(safe_text(signal.flag_key)),
+            Text(safe_text(signal.summary)),
         )
     more = len(signals) - _MAX_LISTED
     note = f"\n{more:,} older ones: evidence signals --json" if more > 0 else "\nMore about one: evidence signals ID"
     return Group(table, Text(note, "dim"))
 
 
-def explained(explanation: Json, now: int, trace_url: str | None = None) -> RenderableType:
+def render_explanation(explanation: Json, now: int, trace_url: str | None = None) -> RenderableType:
     """Return what happened, a chart of it, what to do, traces of affected units, and how to see the events.
 
     `trace_url` is the pattern for the address of a trace.
@@ -57,18 +57,18 @@ def explained(explanation: Json, now: int, trace_url: str | None = None) -> Rend
     signal = explanation["signal"]
     rule = explanation["rule"]
     header = Text.assemble(
-        (safe(signal["flagKey"]), "bold"),
-        f"  {safe(signal['rule'])}, {words.moment(signal['time'])} UTC, ",
-        (words.until(signal, now), "" if signal["ended"] else "bold red"),
+        (safe_text(signal["flagKey"]), "bold"),
+        f"  {safe_text(signal['rule'])}, {words.moment(signal['time'])} UTC, ",
+        (words.describe_end(signal, now), "" if signal["ended"] else "bold red"),
         "\n\n",
-        (safe(signal["summary"]), "bold underline"),
+        (safe_text(signal["summary"]), "bold underline"),
         "\n",
     )
     if "unread" in signal["evidence"]["numbers"]:  # the pipeline stands still, not the variation
         return Group(header, Text("What is stuck, and how to fix it: evidence status"))
     action = signal["action"]
     rows = {
-        "The others": words.others(rule, signal) if rule else None,
+        "The others": words.describe_other_variations(rule, signal) if rule else None,
         "To stop at once": action["immediate"] or "the flag file does not say (rollbackAction.immediate)",
         "For one segment": action["scoped"] if signal["segment"] else None,
         "Afterwards": action["aftercare"],
@@ -77,7 +77,7 @@ def explained(explanation: Json, now: int, trace_url: str | None = None) -> Rend
     table = Table.grid(padding=(0, 2))
     for name, text in rows.items():
         if text:
-            table.add_row(Text(name, "dim"), Text(safe(text)))
+            table.add_row(Text(name, "dim"), Text(safe_text(text)))
     parts: list[RenderableType] = [header]
     if rule and rule["measure"] != "events":
         parts.append(_chart(rule, signal))
@@ -86,8 +86,8 @@ def explained(explanation: Json, now: int, trace_url: str | None = None) -> Rend
         parts += _incidents(explanation["incidents"], trace_url)
     for number, trace in enumerate(() if explanation["incidents"] else explanation["traces"]):
         head = "" if number else "\nTraces of affected units\n"
-        address = safe(address_of(trace["trace_id"], trace_url))
-        parts.append(Text.assemble((head, "bold"), address, (f"  {safe(trace['unit_id'])}", "dim"), no_wrap=True))
+        address = safe_text(trace_address(trace["trace_id"], trace_url))
+        parts.append(Text.assemble((head, "bold"), address, (f"  {safe_text(trace['unit_id'])}", "dim"), no_wrap=True))
     if explanation["query"]:
         escaped = re.sub(r'([\\"$`])', r"\\\1", explanation["query"])  # for a shell
         parts.append(Text(f'\nSee it: evidence query "\n{escaped}"', "dim"))
@@ -97,16 +97,18 @@ def explained(explanation: Json, now: int, trace_url: str | None = None) -> Rend
 def _incidents(incidents: Json, trace_url: str | None) -> Iterator[RenderableType]:
     yield Text(f"\n{words.incidents(incidents)}", "bold red")
     shown = incidents["first"][:_MAX_LISTED]
-    width = max(len(safe(report["unit_id"])) for report in shown)
+    width = max(len(safe_text(report["unit_id"])) for report in shown)
     for report in shown:
-        trace = address_of(report["trace_id"], trace_url) if report["trace_id"] else ""
-        line = f"  {safe(report['unit_id']):<{width}}  {safe(report['guardrail'])}  {safe(trace)}".rstrip()
+        trace = trace_address(report["trace_id"], trace_url) if report["trace_id"] else ""
+        line = (
+            f"  {safe_text(report['unit_id']):<{width}}  {safe_text(report['guardrail'])}  {safe_text(trace)}".rstrip()
+        )
         yield Text.assemble((words.moment(report["time"]), "dim"), line, no_wrap=True)
     if more := incidents["reports"] - len(shown):
         yield Text(f"{more:,} more: see the query", "dim")
 
 
-def backtested(backtest: Json) -> RenderableType:
+def render_backtest(backtest: Json) -> RenderableType:
     """Show what each rule would have done, with a chart for each rule that would have fired."""
     span = f"{words.moment(backtest['from'])} to {words.moment(backtest['until'])} UTC"
     head = Text.assemble(
@@ -125,9 +127,9 @@ def _body(rules: Sequence[Json]) -> Iterator[RenderableType]:
     for rule in rules:
         table.add_row(
             Text.assemble(rule["name"], (f"\n{rule['title']}", "dim")),
-            Text(words.fired(rule), "bold red" if rule["fired"] else "dim"),
-            words.reached(rule),
-            words.quiet(rule),
+            Text(words.describe_firings(rule), "bold red" if rule["fired"] else "dim"),
+            words.describe_worst_value(rule),
+            words.strictest_quiet_threshold(rule),
         )
     yield Padding(table, (1, 0))
     for rule in rules:

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from evidence_client.recent import Recent
+from evidence_client.recent import ExpiringCache
 
 DAY_S: Final = 86_400.0
 _WIRE_NAMES = {"model_route": "modelRoute", "prompt_version": "promptVersion", "retrieval_profile": "retrievalProfile"}
@@ -75,7 +75,7 @@ class Assignment:
 NamesOfVariations = Mapping[str, str | Mapping[str, str]]
 
 
-class Variations:
+class VariationNames:
     """Translates a flag service's names of variations to the names in the flag files."""
 
     def __init__(self, names: NamesOfVariations | None) -> None:
@@ -116,7 +116,9 @@ class Assignments:
         self.flags = dict(flags)
         self._attributes = tuple(attributes)
         self._segments = segments
-        self._last: Recent[tuple[str, str], tuple[Assignment, bool]] = Recent(most, ttl_s)  # and if it is valid
+        self._last: ExpiringCache[tuple[str, str], tuple[Assignment, bool]] = ExpiringCache(
+            most, ttl_s
+        )  # and if it is valid
 
     def of(self, flag: str, unit_id: str) -> Assignment | None:
         """Return the assignment of the unit by the flag's last evaluation; None if that decided nothing."""

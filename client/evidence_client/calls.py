@@ -8,15 +8,15 @@ from typing import Any, Final
 from evidence_client.assignments import Route
 from evidence_client.events import NOT_USED
 from evidence_client.prices import Prices, cost_of
-from evidence_client.reading import Reader
-from evidence_client.responses import Reply
+from evidence_client.reading import ReplyReader
+from evidence_client.responses import ModelReply
 
 CACHE: Final = "cache"
 """The model route of a cache hit."""
 
 
 @dataclass
-class Call:
+class CallState:
     """The state of one `with` block of a run. It outlives the block if a stream is read afterwards."""
 
     began_at: float
@@ -28,11 +28,11 @@ class Call:
     names_model: bool = False
     """Whether the reported route's model takes precedence over the model in the answer."""
     fallback_used: bool = False
-    readers: list[Reader] = field(default_factory=list)
+    readers: list[ReplyReader] = field(default_factory=list)
     """The readers of all model calls, including helper calls."""
-    steps: list[Reader] = field(default_factory=list)
+    steps: list[ReplyReader] = field(default_factory=list)
     """The readers of the calls that are not helper calls."""
-    answer_reader: Reader | None = None
+    answer_reader: ReplyReader | None = None
     is_cached: bool = False
     stated_settings: dict[str, str] = field(default_factory=dict)
     raised: type[BaseException] | None = None
@@ -41,7 +41,7 @@ class Call:
     is_recorded: bool = False
 
     @property
-    def answer(self) -> Reply | None:
+    def answer(self) -> ModelReply | None:
         """The reply that the user got."""
         return None if self.answer_reader is None else self.answer_reader.reply
 
@@ -58,13 +58,13 @@ class Call:
         self.is_cached = True
         self.is_measured = True
 
-    def add_helper(self) -> Reader:
+    def add_helper(self) -> ReplyReader:
         self.is_measured = True
-        reader = Reader()
+        reader = ReplyReader()
         self.readers.append(reader)
         return reader
 
-    def add_answer(self, response: object, stated: Route, promised: Route) -> Reader:
+    def add_answer(self, response: object, stated: Route, promised: Route) -> ReplyReader:
         """Return the reader that a response belongs to: chunks and the final message of a stream count once."""
         previous = self.reported or promised
         self.names_model = False
@@ -179,7 +179,7 @@ class Call:
         return sum(parts) if is_known else None
 
 
-def _models(readers: list[Reader]) -> list[str]:
+def _models(readers: list[ReplyReader]) -> list[str]:
     """Return the models that answered these calls, in order."""
     replies = [reader.reply for reader in readers if not reader.reply.failed]
     return [model for reply in replies for model in (*reply.earlier_models, reply.usage.model) if model]

@@ -18,15 +18,15 @@ Body = dict[str, Any]
 Metrics = Mapping[str, SupportsFloat | None]
 
 MAX_VALUE_BYTES: Final = 900_000  # with the overhead of a batch, it fits into Kafka's default limit of 1 MiB
-NAME: Final = 256  # characters
-UNIT_ID: Final = 1024  # characters
-REASON: Final = 1024  # characters
+MAX_NAME_LENGTH: Final = 256  # characters
+MAX_UNIT_ID_LENGTH: Final = 1024  # characters
+MAX_REASON_LENGTH: Final = 1024  # characters
 SEVERITIES: Final = ("info", "warning", "severe")
 NOT_USED: Final = "none"  # a prompt or retrieval profile that a route does not have
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
 EARLIEST: Final = datetime(2000, 1, 1, tzinfo=timezone.utc)  # earlier ones come from clocks that were never set
-AHEAD: Final = timedelta(minutes=5)  # of this machine's clock; workers accept 10 minutes ahead of theirs
+MAX_AHEAD: Final = timedelta(minutes=5)  # of this machine's clock; workers accept 10 minutes ahead of theirs
 SECOND: Final = timedelta(seconds=1)
 
 # The fields of every event; a metric cannot have these names.
@@ -35,11 +35,11 @@ FIELDS: Final = frozenset(
 )
 
 
-class Invalid(ValueError):
+class InvalidEvent(ValueError):
     """An event would break the evidence contract; the message names the field."""
 
 
-class TooLarge(Invalid):
+class TooLarge(InvalidEvent):
     """An event would be larger than `MAX_VALUE_BYTES`."""
 
 
@@ -65,7 +65,7 @@ def exposure(  # noqa: PLR0913  # the fields of an exposure
     If the call failed or was cancelled, the route may be unknown.
     """
     if isinstance(assignment, str):
-        raise Invalid("the assignment of a run should be an Assignment, not a unit ID")
+        raise InvalidEvent("the assignment of a run should be an Assignment, not a unit ID")
     body = _common_fields(assignment, event)
     body["assignmentUnit"] = _validate_text(assignment.assignment_unit, "assignmentUnit")
     body["modelRoute"] = _validate_text(
@@ -79,7 +79,7 @@ def exposure(  # noqa: PLR0913  # the fields of an exposure
     if cancelled:
         body["cancelled"] = True
     if assignment.reason is not None:
-        body["reason"] = _validate_text(assignment.reason, "reason", REASON, min_length=0)
+        body["reason"] = _validate_text(assignment.reason, "reason", MAX_REASON_LENGTH, min_length=0)
     return body
 
 
@@ -99,7 +99,7 @@ def settings(values: object) -> tuple[dict[str, str], list[str]]:
             continue
         try:
             texts[_validate_text(name, "the name of a setting")] = _format_setting(value, f"the setting {name!r}")
-        except Invalid as problem:
+        except InvalidEvent as problem:
             problems.append(str(problem))
     return texts, problems
 
@@ -109,21 +109,21 @@ def outcome(assignment: Assignment | str, event: object, values: Body) -> Body:
     return _common_fields(assignment, event) | values
 
 
-def usable(metrics: object) -> tuple[Body, list[str]]:
+def validate_metrics(metrics: object) -> tuple[Body, list[str]]:
     """Return the valid metrics, and a problem for each invalid metric. Values of None are omitted."""
     if not isinstance(metrics, Mapping):
-        raise Invalid(f"metrics should map names to booleans and numbers, not be a {_type_name(metrics)}")
+        raise InvalidEvent(f"metrics should map names to booleans and numbers, not be a {_type_name(metrics)}")
     values = {}
     problems = []
     for key, value in metrics.items():
         name = _validate_text(key, "the name of a metric")
         if name in FIELDS:
-            raise Invalid(f"a metric cannot have the name {name}, which every event has")
+            raise InvalidEvent(f"a metric cannot have the name {name}, which every event has")
         if value is None:
             continue
         try:
             values[name] = _validate_number(value, f"the metric {name!r}")
-        except Invalid as problem:
+        except InvalidEvent as problem:
             problems.append(str(problem))
     return values, problems
 
@@ -137,10 +137,10 @@ def guardrail(  # noqa: PLR0913  # the fields of a guardrail
     body["value"] = _validate_number(value, "value")
     body["severity"] = _validate_text(severity, "severity")
     if body["severity"] not in SEVERITIES:
-        raise Invalid(f"severity should be one of {', '.join(SEVERITIES)}")
+        raise InvalidEvent(f"severity should be one of {', '.join(SEVERITIES)}")
     if confirmed is not None:
         if not isinstance(confirmed, bool):
-            raise Invalid(f"confirmed should be a bool, not {_type_name(confirmed)}")
+            raise InvalidEvent(f"confirmed should be a bool, not {_type_name(confirmed)}")
         body["confirmed"] = confirmed
     return body
 
@@ -151,7 +151,7 @@ def encode(kind: Kind, body: Body, event_id: object, timestamp: str) -> Message:
     try:
         value = json.dumps(event, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
     except UnicodeEncodeError:
-        raise Invalid("a text holds half of a surrogate pair, which UTF-8 does not have") from None
+        raise InvalidEvent("a text holds half of a surrogate pair, which UTF-8 does not have") from None
     if len(value) > MAX_VALUE_BYTES:
         raise TooLarge(f"the event has {len(value)} bytes, more than the {MAX_VALUE_BYTES} that are sent")
     return Message(kind, body["unitId"].encode(), value)
@@ -163,12 +163,12 @@ def time_of(at: object, now: float) -> str:
     if at is None:
         at = clock
     if not isinstance(at, datetime) or at.tzinfo is None or at.utcoffset() is None:
-        raise Invalid("at should be a datetime with a zone, such as datetime.now(timezone.utc)")
+        raise InvalidEvent("at should be a datetime with a zone, such as datetime.now(timezone.utc)")
     since = at - EPOCH
     if since < EARLIEST - EPOCH:
-        raise Invalid("the time should be in or after the year 2000; is the clock set?")
-    if since > clock - EPOCH + AHEAD:
-        raise Invalid(f"at is {(since - (clock - EPOCH)) // SECOND} s ahead of the clock")
+        raise InvalidEvent("the time should be in or after the year 2000; is the clock set?")
+    if since > clock - EPOCH + MAX_AHEAD:
+        raise InvalidEvent(f"at is {(since - (clock - EPOCH)) // SECOND} s ahead of the clock")
     return (EPOCH + since).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
@@ -176,20 +176,20 @@ def _common_fields(assignment: Assignment | str, event: object) -> Body:
     """Return the fields that all three kinds of event have. For a bare unit ID, only `event` and `unitId`."""
     body: Body = {"event": _validate_text(event, "event")}
     if isinstance(assignment, str):
-        return {**body, "unitId": _validate_text(assignment, "unitId", UNIT_ID)}
+        return {**body, "unitId": _validate_text(assignment, "unitId", MAX_UNIT_ID_LENGTH)}
     if not isinstance(assignment, Assignment):
-        raise Invalid(f"the assignment should be an Assignment or a unit ID, not {_type_name(assignment)}")
+        raise InvalidEvent(f"the assignment should be an Assignment or a unit ID, not {_type_name(assignment)}")
     if assignment.flag_key is not None:
         body["flagKey"] = _validate_text(assignment.flag_key, "flagKey")
     if assignment.experiment_key is not None:
         body["experimentKey"] = _validate_text(assignment.experiment_key, "experimentKey")
     if len(body) == 1:
-        raise Invalid("an assignment should have a flag_key or an experiment_key")
-    body["unitId"] = _validate_text(assignment.unit_id, "unitId", UNIT_ID)
+        raise InvalidEvent("an assignment should have a flag_key or an experiment_key")
+    body["unitId"] = _validate_text(assignment.unit_id, "unitId", MAX_UNIT_ID_LENGTH)
     body["variation"] = _validate_text(assignment.variation, "variation")
     if attributes := assignment.attributes:
         if not isinstance(attributes, Mapping):
-            raise Invalid(f"attributes should map names to texts, not be a {_type_name(attributes)}")
+            raise InvalidEvent(f"attributes should map names to texts, not be a {_type_name(attributes)}")
         body["attributes"] = {
             _validate_text(name, "the name of an attribute"): _validate_text(
                 value, f"the attribute {name!r}", MAX_VALUE_BYTES, min_length=0
@@ -198,7 +198,7 @@ def _common_fields(assignment: Assignment | str, event: object) -> Body:
         }
     if segments := assignment.segments:
         if isinstance(segments, str) or not isinstance(segments, Sequence):
-            raise Invalid(f"segments should be a list of names, not a {_type_name(segments)}")
+            raise InvalidEvent(f"segments should be a list of names, not a {_type_name(segments)}")
         body["segments"] = [_validate_text(name, "the name of a segment") for name in segments]
     return body
 
@@ -207,11 +207,11 @@ def _or_not_used(value: str | None) -> str:
     return NOT_USED if value is None else value
 
 
-def _validate_text(value: object, field: str, max_length: int = NAME, *, min_length: int = 1) -> str:
+def _validate_text(value: object, field: str, max_length: int = MAX_NAME_LENGTH, *, min_length: int = 1) -> str:
     if not isinstance(value, str):
-        raise Invalid(f"{field} should be a text, not {_type_name(value)}")
+        raise InvalidEvent(f"{field} should be a text, not {_type_name(value)}")
     if not min_length <= len(value) <= max_length:
-        raise Invalid(f"{field} should have {min_length} to {max_length} characters, not {len(value)}")
+        raise InvalidEvent(f"{field} should have {min_length} to {max_length} characters, not {len(value)}")
     return str.__str__(value)
 
 
@@ -231,9 +231,9 @@ def _validate_number(value: object, field: str) -> bool | int | float:
         except (OverflowError, TypeError, ValueError):
             finite = False
         if not finite:
-            raise Invalid(f"{field} should be a number that fits a double")
+            raise InvalidEvent(f"{field} should be a number that fits a double")
         return value if isinstance(value, int) else float(value)
-    raise Invalid(f"{field} should be a bool, an int or a float, not {_type_name(value)}")
+    raise InvalidEvent(f"{field} should be a bool, an int or a float, not {_type_name(value)}")
 
 
 def _type_name(value: object) -> str:

@@ -13,12 +13,12 @@ from typing import Any, Final, SupportsFloat
 
 from evidence_client import events, heartbeats
 from evidence_client.assignments import DAY_S, Assignment, Route
-from evidence_client.calls import Call
-from evidence_client.events import Invalid, Kind, Metrics, TooLarge
-from evidence_client.guard import guarded
+from evidence_client.calls import CallState
+from evidence_client.events import InvalidEvent, Kind, Metrics, TooLarge
+from evidence_client.guard import never_raises
 from evidence_client.prices import Prices, load_list_prices
 from evidence_client.publisher import Counts, Publisher, SkipReason
-from evidence_client.recent import Recent
+from evidence_client.recent import ExpiringCache
 from evidence_client.run import Run
 
 EXPOSURE: Final = "ai_model_route_exposure"
@@ -57,9 +57,9 @@ class Evidence:
         """
         self._publisher = publisher
         self._exposure_event = exposure_event
-        self._recent_exposures: Recent[bytes, bool] = Recent(repeat_entries, repeat_s)
-        self._failed_traces: Recent[str, bool] = Recent(repeat_entries, DAY_S)
-        self._heartbeats = heartbeats.Heartbeats()
+        self._recent_exposures: ExpiringCache[bytes, bool] = ExpiringCache(repeat_entries, repeat_s)
+        self._failed_traces: ExpiringCache[str, bool] = ExpiringCache(repeat_entries, DAY_S)
+        self._heartbeats = heartbeats.HeartbeatSchedule()
         self._new_id = new_id
         self._call_event = call_event
         self._prices = prices
@@ -75,7 +75,7 @@ class Evidence:
         """
         return Run(self, assignment, trace_id, hedged=hedged)
 
-    @guarded
+    @never_raises
     def outcome(
         self,
         assignment: Assignment | str | None,
@@ -96,12 +96,12 @@ class Evidence:
         if assignment is None:
             self._skip_unassigned()
             return
-        values, problems = events.usable(metrics)
+        values, problems = events.validate_metrics(metrics)
         self._publish("outcome", events.outcome(assignment, event, values), event_id, at)
         for problem in problems:
             self.skip("odd_value", problem)
 
-    @guarded
+    @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail
         self,
         assignment: Assignment | str | None,
@@ -138,7 +138,7 @@ class Evidence:
 
     # called by runs
 
-    def _record(self, assignment: Assignment | None, route: Route, call: Call) -> None:
+    def _record(self, assignment: Assignment | None, route: Route, call: CallState) -> None:
         """Record the exposure of a run that has ended, and its measurements. Raises InvalidEvent.
 
         The ID of the measurements names the exposure: times cannot pair them if a unit has concurrent calls.
@@ -206,7 +206,7 @@ class Evidence:
         """Count an event that could not be built, by the error."""
         if isinstance(error, TooLarge):
             self._publisher.drop("too_large", str(error))
-        elif isinstance(error, (Invalid, TypeError)):  # a TypeError: the call does not fit the method
+        elif isinstance(error, (InvalidEvent, TypeError)):  # a TypeError: the call does not fit the method
             self._publisher.drop("invalid", str(error))
         else:
             self._publisher.drop("internal", type(error).__name__)

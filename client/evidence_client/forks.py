@@ -5,30 +5,30 @@ from typing import Protocol
 from weakref import WeakSet
 
 
-class Forked(Protocol):
+class ResetsAfterFork(Protocol):
     """Something with locks or threads."""
 
     def after_fork(self) -> None:
         """Reset the object; called in the child before anything else."""
 
 
-class Starting(Protocol):
+class DelaysFork(Protocol):
     """Something whose start takes locks that a child cannot reset."""
 
     def before_fork(self) -> None:
         """Wait until a start that is under way has ended; called in the parent."""
 
 
-_reset_after_fork: "WeakSet[Forked]" = WeakSet()
-_awaited_before_fork: "WeakSet[Starting]" = WeakSet()
+_reset_after_fork: "WeakSet[ResetsAfterFork]" = WeakSet()
+_awaited_before_fork: "WeakSet[DelaysFork]" = WeakSet()
 
 
-def renew_in_children(forked: Forked) -> None:
+def renew_in_children(forked: ResetsAfterFork) -> None:
     """Reset the object in every child that this process forks."""
     _reset_after_fork.add(forked)
 
 
-def await_before_forks(starting: Starting) -> None:
+def await_before_forks(starting: DelaysFork) -> None:
     """Make every fork of this process wait for the object's start."""
     _awaited_before_fork.add(starting)
 

@@ -14,7 +14,7 @@ request, pass `on_feature_usage` too.
 
 from typing import TYPE_CHECKING, Any
 
-from evidence_client.assignments import Assignments, NamesOfVariations, Variations
+from evidence_client.assignments import Assignments, NamesOfVariations, VariationNames
 
 if TYPE_CHECKING:
     from growthbook import Experiment, FeatureResult, UserContext
@@ -33,7 +33,7 @@ class Views:
     def __init__(self, assignments: Assignments, variations: NamesOfVariations | None = None) -> None:
         """Store assignments in `assignments`; `variations` has names by GrowthBook's keys, for all flags or by flag."""
         self.assignments = assignments
-        self._variations = Variations(variations)
+        self._variations = VariationNames(variations)
         self._units: dict[str, str] = {}  # the hash attribute of each flag
 
     def viewed(

@@ -11,7 +11,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def guarded(method: Callable[P, None]) -> Callable[P, None]:
+def never_raises(method: Callable[P, None]) -> Callable[P, None]:
     """Decorate a method to pass all exceptions, even for wrong arguments, to `self._on_error`."""
 
     @functools.wraps(method)

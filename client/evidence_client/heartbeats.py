@@ -14,7 +14,7 @@ DURATION_S: Final = 3_600.0
 """For how long after its last exposure a flag gets heartbeats."""
 
 
-class Heartbeats:
+class HeartbeatSchedule:
     """Knows which flags this process has exposed lately. Threads may share it; at worst, a heartbeat is sent twice."""
 
     def __init__(self) -> None:

@@ -19,7 +19,7 @@ from confluent_kafka import Message as Record
 
 from evidence_client.events import Kind, Message
 from evidence_client.forks import await_before_forks, renew_in_children
-from evidence_client.publisher import REPORT_S, Counts, DropReason, Ledger, Loss, Publisher, SkipReason
+from evidence_client.publisher import REPORT_S, Counts, DeliveryLedger, DropReason, Loss, Publisher, SkipReason
 
 log = logging.getLogger("evidence_client")
 librdkafka_log = logging.getLogger("evidence_client.librdkafka")
@@ -27,7 +27,7 @@ librdkafka_log = logging.getLogger("evidence_client.librdkafka")
 TOPICS: Final[Mapping[Kind, str]] = {"exposure": "exposures", "outcome": "outcomes", "guardrail": "guardrails"}
 
 LOG_S: Final = 10.0  # between two log lines of librdkafka, which writes several a second while brokers are down
-LOOK_S: Final = 0.01  # between two looks at whether the queue is empty
+WAIT_INTERVAL_S: Final = 0.01  # between two looks at whether the queue is empty
 START_S: Final = 2.0  # how long after the first event a fork waits for brokers that do not answer
 END_S: Final = 1.0  # how long closing may take beyond its timeout
 
@@ -47,16 +47,16 @@ FIXED: Final[Mapping[str, Any]] = {
     "queue.buffering.max.messages": 2_147_483_647,  # the ledger has the bounds
     "queue.buffering.max.kbytes": 2_147_483_647,
 }
-PLACED: Final = "the records of a unit only meet where Java's murmur2 places them; leave it out"
+PARTITIONER_ADVICE: Final = "the records of a unit only meet where Java's murmur2 places them; leave it out"
 REFUSED: Final[Mapping[str, tuple[str, ...]]] = {
     "enable.idempotence": ("without it events are published twice, or out of order; leave it out", "true"),
-    "partitioner": (PLACED, "murmur2_random", "murmur2"),
+    "partitioner": (PARTITIONER_ADVICE, "murmur2_random", "murmur2"),
     **dict.fromkeys(
         ("max.in.flight", "max.in.flight.requests.per.connection"),
         ("with more than one, events may be lost that count as acknowledged; leave it out", "1"),
     ),
     "default.topic.config": ("give its properties beside the others",),
-    "topic.partitioner": (PLACED,),
+    "topic.partitioner": (PARTITIONER_ADVICE,),
     "transactional.id": ("the client has no transactions; leave it out",),
     "queue.buffering.max.messages": ("give max_messages to the publisher instead",),
     "queue.buffering.max.kbytes": ("give max_bytes to the publisher instead",),
@@ -72,7 +72,7 @@ BATCH: Final = 100  # events produced between two polls: 0.3 ms in which other t
 PURGE_S: Final = 0.5  # to get the reports of purged events, which takes 10 ms
 
 STOP: Final = "stop"
-Item = Message | str | None
+QueueEntry = Message | str | None
 """An entry of the queue: an event; None, which only wakes the thread; or STOP, the last one."""
 
 REASONS: Final[Mapping[int, DropReason]] = {
@@ -116,7 +116,7 @@ class KafkaPublisher(Publisher):
         if not isinstance(exit_timeout, (int, float)) or not 0 <= exit_timeout < threading.TIMEOUT_MAX:
             raise ValueError("exit_timeout should be a number of seconds, 0 or more")
         self._topics = _validate_topics(topics)
-        self._ledger = Ledger(on_loss, max_messages, max_bytes)
+        self._ledger = DeliveryLedger(on_loss, max_messages, max_bytes)
         self._exit_timeout = exit_timeout
         self._closed = False
         self._reset()
@@ -151,7 +151,7 @@ class KafkaPublisher(Publisher):
     def flush(self, timeout: float = 10.0) -> int:
         deadline = time.monotonic() + timeout
         while (queued := self.counts().queued) and time.monotonic() < deadline:
-            time.sleep(LOOK_S)
+            time.sleep(WAIT_INTERVAL_S)
         return queued
 
     def close(self, timeout: float = 10.0) -> int:
@@ -183,7 +183,7 @@ class KafkaPublisher(Publisher):
         one of these locked can never send.
         """
         while self._first_at and not self.counts().acknowledged and time.monotonic() < self._first_at + START_S:
-            time.sleep(LOOK_S)
+            time.sleep(WAIT_INTERVAL_S)
 
     def after_fork(self) -> None:
         """Start with an empty queue in a forked child; the parent sends its own events."""
@@ -192,7 +192,7 @@ class KafkaPublisher(Publisher):
 
     def _reset(self) -> None:
         self._lock = threading.RLock()  # re-entrant: a signal handler or a finaliser may publish
-        self._queue: SimpleQueue[Item] = SimpleQueue()
+        self._queue: SimpleQueue[QueueEntry] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._first_at = None
 
@@ -208,7 +208,7 @@ class KafkaPublisher(Publisher):
     def _start(self) -> None:
         if self._thread is not None:
             return
-        sender = Sender(
+        sender = SenderLoop(
             self._queue, self._topics, self._ledger, lambda: Producer(self._configuration, logger=librdkafka_log)
         )
         thread = threading.Thread(target=sender.run, name="evidence-client", daemon=True)
@@ -229,7 +229,7 @@ class KafkaPublisher(Publisher):
         self._ledger.report(at_once=True)
 
 
-class Sender:
+class SenderLoop:
     """The thread that sends queued events, and counts in the ledger whether each was acknowledged or dropped.
 
     Only this thread refers to the producer. A forked child does not have the thread, so it can neither use its parent's
@@ -238,9 +238,9 @@ class Sender:
 
     def __init__(
         self,
-        queue: "SimpleQueue[Item]",
+        queue: "SimpleQueue[QueueEntry]",
         topics: Mapping[Kind, str],
-        ledger: Ledger,
+        ledger: DeliveryLedger,
         make_producer: Callable[[], Producer],
     ) -> None:
         """Store the arguments; `run` calls `make_producer` for the first event."""

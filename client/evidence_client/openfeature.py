@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 from openfeature.hook import Hook, HookContext, HookHints
 from openfeature.provider import FeatureProvider
 
-from evidence_client.assignments import Assignments, NamesOfVariations, Variations
+from evidence_client.assignments import Assignments, NamesOfVariations, VariationNames
 from evidence_client.evidence import Evidence
-from evidence_client.guard import guarded
+from evidence_client.guard import never_raises
 
 if TYPE_CHECKING:
     from openfeature.evaluation_context import EvaluationContext
@@ -54,7 +54,7 @@ class EvidenceHook(Hook):
     def __init__(self, assignments: Assignments, variations: NamesOfVariations | None = None) -> None:
         """Store assignments in `assignments`; `variations` has names by the provider's variants."""
         self._assignments = assignments
-        self._variations = Variations(variations)
+        self._variations = VariationNames(variations)
 
     def finally_after(
         self,
@@ -130,7 +130,7 @@ class EvidenceProvider:
         self._record(tracking_event_name, evaluation_context, tracking_event_details)
         self._provider.track(tracking_event_name, evaluation_context, tracking_event_details)
 
-    @guarded
+    @never_raises
     def _record(self, event: str, context: "EvaluationContext | None", details: "TrackingEventDetails | None") -> None:
         unit_id = context.targeting_key if context is not None else None
         metrics = _metrics(details)

@@ -12,7 +12,7 @@ test also get a variation, usually control.
 from collections.abc import Collection
 from typing import Any
 
-from evidence_client.assignments import Assignment, Assignments, NamesOfVariations, Variations
+from evidence_client.assignments import Assignment, Assignments, NamesOfVariations, VariationNames
 from evidence_client.guard import none_on_error
 
 __all__ = ["Decisions"]
@@ -35,7 +35,7 @@ class Decisions:
         """
         self.assignments = assignments
         self._optimizely = optimizely
-        self._variations = Variations(variations)
+        self._variations = VariationNames(variations)
         self._deliveries = frozenset(deliveries)
 
     @none_on_error

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any, Final, SupportsFloat
 
-from evidence_client.responses import Api, Bill, Reply, Usage
+from evidence_client.responses import Api, BillingDetails, ModelReply, Usage
 
 Prices = Callable[[Usage], SupportsFloat | None]
 """Returns the cost of a call whose model and tokens are known; None if its price is unknown."""
@@ -23,7 +23,7 @@ _EXTRACTORS: Final[dict[Api, tuple[str, str]]] = {
 _BEDROCK_ID: Final = re.compile(r"(?:[a-z-]+\.)+[a-z]|.+-v[0-9]+:[0-9]")
 
 
-def cost_of(reply: Reply, own_prices: Prices | None, route: str | None = None) -> float | None:
+def cost_of(reply: ModelReply, own_prices: Prices | None, route: str | None = None) -> float | None:
     """Return the cost from the first source that knows it: the caller, `own_prices`, the response, the price list.
 
     `route` is the exposure's model, which is used if the response names no model.
@@ -54,7 +54,7 @@ def load_list_prices() -> Any:  # noqa: ANN401 - the module
     return genai_prices
 
 
-def _list_price(usage: Usage, bill: Bill) -> float | None:
+def _list_price(usage: Usage, bill: BillingDetails) -> float | None:
     """Return the price in US dollars; None unless the list has a rate for everything that was billed."""
     library = load_list_prices()
     if library is None or not bill.is_complete or not (bill.report or bill.counts):
@@ -80,7 +80,7 @@ def _list_price(usage: Usage, bill: Bill) -> float | None:
     return float(price.total_price) or None
 
 
-def _extract(api: Api, bill: Bill, provider: Any) -> object:  # noqa: ANN401
+def _extract(api: Api, bill: BillingDetails, provider: Any) -> object:  # noqa: ANN401
     """Let genai-prices read the usage. Providers that imitate one of OpenAI's APIs may count in their own way."""
     provider_id, flavor = _EXTRACTORS[api]
     if provider_id == "openai" and any(extractor.api_flavor == flavor for extractor in provider.extractors or ()):

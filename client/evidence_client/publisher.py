@@ -38,7 +38,9 @@ SkipReason = Literal[
     "odd_value",  # a value was left out of an outcome, which was still published
 ]
 
-USUAL: Final[frozenset[SkipReason]] = frozenset({"no_assignment"})  # for example if a flag assigns one unit in ten
+EXPECTED_SKIPS: Final[frozenset[SkipReason]] = frozenset(
+    {"no_assignment"}
+)  # for example if a flag assigns one unit in ten
 REPORT_S: Final = 1.0  # between two reports of losses
 UNBOUNDED = 1 << 62
 
@@ -65,7 +67,7 @@ class Counts:
     skipped: Mapping[SkipReason, int]
 
 
-class Ledger:
+class DeliveryLedger:
     """Counts of one publisher. Safe to use from threads, signal handlers and finalisers: its lock is re-entrant."""
 
     def __init__(self, on_loss: Callable[[Loss], object] | None, max_messages: int, max_bytes: int) -> None:
@@ -153,7 +155,7 @@ class Ledger:
             losses = [Loss(reason, *unreported[reason]) for reason in self._dropped if reason in unreported]
             skipped = [(reason, *unreported[reason]) for reason in self._skipped if reason in unreported]
         for reason, count, why in skipped:
-            level = logging.INFO if reason in USUAL else logging.WARNING
+            level = logging.INFO if reason in EXPECTED_SKIPS else logging.WARNING
             log.log(level, "no evidence of %d: %s (%s)", count, reason, why)
         for loss in losses:
             log.error("%d events lost: %s (%s)", loss.count, loss.reason, loss.why)
@@ -204,7 +206,7 @@ class MemoryPublisher(Publisher):
         """After `max_messages` events, further ones are dropped as `queue_full`, as in an outage."""
         self.messages: list[Message] = []
         self._lock = threading.RLock()
-        self._ledger = Ledger(on_loss, UNBOUNDED, UNBOUNDED)
+        self._ledger = DeliveryLedger(on_loss, UNBOUNDED, UNBOUNDED)
         self._max_messages = max_messages
         self._closed = False
 

@@ -10,17 +10,17 @@ from typing import Any, Final
 
 from evidence_client.fields import count, get, text
 from evidence_client.protocols import ModelProtocol, chat, pydantic_ai, recognise
-from evidence_client.responses import Reply
+from evidence_client.responses import ModelReply
 
 _SNAPSHOTS: Final = ("current_message_snapshot", "current_completion_snapshot")
 _FIRST_ERROR_STATUS: Final = 400
 
 
-class Reader:
+class ReplyReader:
     """Keeps the protocol and the stream of one reply."""
 
     def __init__(self) -> None:
-        self.reply = Reply()
+        self.reply = ModelReply()
         self.protocol: ModelProtocol | None = None
         self.stream: Any = None
         self._last_chunk: object = None
@@ -149,7 +149,7 @@ def http_status(payload: object) -> int | None:
     return count(payload, "status_code", "status")
 
 
-def _read_unknown(payload: object, reply: Reply) -> None:
+def _read_unknown(payload: object, reply: ModelReply) -> None:
     """Read only what means the same everywhere: a model's name, token counts, and an error in place of an answer."""
     if isinstance(payload, (str, bytes)):
         return

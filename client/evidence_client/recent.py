@@ -12,15 +12,15 @@ K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 
-class Recent(Generic[K, V]):
+class ExpiringCache(Generic[K, V]):
     """An LRU cache of at most `max_size` values, each of which expires after `ttl_s` seconds.
 
     Safe to use from several threads.
     """
 
-    def __init__(self, most: int, ttl_s: float, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, max_size: int, ttl_s: float, clock: Callable[[], float] = time.monotonic) -> None:
         """`clock` returns seconds."""
-        self._max_size = most
+        self._max_size = max_size
         self._ttl = ttl_s
         self._clock = clock
         self._lock = threading.RLock()

@@ -7,7 +7,7 @@ from evidence_client.fields import Json, text
 
 Api = Literal["chat", "responses", "messages", "gemini", "converse"]
 Ending = Literal["finished", "refused", "filtered", "truncated", "failed"]
-Part = Literal["response", "first_chunk", "chunk"]
+PayloadKind = Literal["response", "first_chunk", "chunk"]
 
 _REASONS: Final[dict[Ending, str]] = {
     "finished": "stop end_turn stop_sequence eos completed",
@@ -36,7 +36,7 @@ class Usage:
 
 
 @dataclass
-class Bill:
+class BillingDetails:
     """What a list price depends on, besides the model."""
 
     api: Api | None = None
@@ -58,11 +58,11 @@ class Bill:
 
 
 @dataclass
-class Reply:
+class ModelReply:
     """What is known of one response so far. Times are seconds on a monotonic clock."""
 
     usage: Usage = field(default_factory=Usage)
-    bill: Bill = field(default_factory=Bill)
+    bill: BillingDetails = field(default_factory=BillingDetails)
     id: object = None
     cost: SupportsFloat | None = None
     """The cost that the caller passed."""

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final, SupportsFloat, TypeVar, cast, final
 
 from evidence_client import events
 from evidence_client.assignments import Assignment, Route
-from evidence_client.calls import Call
+from evidence_client.calls import CallState
 from evidence_client.events import Metrics
-from evidence_client.guard import guarded
-from evidence_client.responses import Reply
+from evidence_client.guard import never_raises
+from evidence_client.responses import ModelReply
 from evidence_client.streams import observe
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class Run:
         self._lock = threading.RLock()
         self._entered = 0  # blocks that are open now
         self._overlapping = False
-        self._call = Call(0.0, None)
+        self._call = CallState(0.0, None)
 
     @property
     def promised(self) -> Route:
@@ -83,7 +83,7 @@ class Run:
         """Add the tokens and cost of a helper call, such as a classifier, without changing the route."""
         return self._measure(response, cost, None)
 
-    @guarded
+    @never_raises
     def cached(self) -> None:
         """Report that a cache answered. The run has its latency, and costs only what its helper calls cost.
 
@@ -92,7 +92,7 @@ class Run:
         if self._is_open():
             self._call.add_cache_hit(self.promised)
 
-    @guarded
+    @never_raises
     def configured(self, settings: Mapping[str, str | SupportsFloat | None]) -> None:
         """Report settings that ran, such as `{"reasoningEffort": "high"}`; further calls add to them."""
         if self._is_open():
@@ -101,7 +101,7 @@ class Run:
             for problem in problems:
                 self._evidence.skip("odd_value", problem)
 
-    @guarded
+    @never_raises
     def executed(
         self, *, model_route: str, prompt_version: str | None = None, retrieval_profile: str | None = None
     ) -> None:
@@ -112,7 +112,7 @@ class Run:
         if self._is_open():
             self._call.report(Route(model_route, prompt_version, retrieval_profile))
 
-    @guarded
+    @never_raises
     def fell_back(
         self, *, model_route: str, prompt_version: str | None = None, retrieval_profile: str | None = None
     ) -> None:
@@ -124,7 +124,7 @@ class Run:
     def output_began(self) -> None:
         """Do nothing: a run that fails is recorded whether or not output began. Earlier versions needed the call."""
 
-    @guarded
+    @never_raises
     def outcome(
         self,
         event: str,
@@ -136,7 +136,7 @@ class Run:
         """Record an outcome, now or later; see `Evidence.outcome`."""
         self._evidence.outcome(self.assignment, event, metrics, at=at, event_id=event_id)
 
-    @guarded
+    @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail
         self,
         name: str,
@@ -158,7 +158,7 @@ class Run:
         self._begin()
         return self
 
-    @guarded
+    @never_raises
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -195,14 +195,14 @@ class Run:
         """Record the exposure, if there is one; does not suppress exceptions."""
         self.__exit__(kind, error, trace)
 
-    @guarded
+    @never_raises
     def _begin(self) -> None:
         with self._lock:
             self._entered += 1
             if self._entered > 1:
                 self._overlapping = True
                 return
-            self._call = Call(self._evidence.now(), self._given_trace or _current_trace())
+            self._call = CallState(self._evidence.now(), self._given_trace or _current_trace())
 
     def _measure(self, response: Response, cost: SupportsFloat | None, route: Route | None) -> Response:
         """Read a response, stream or coroutine; `route` is None for a helper call."""
@@ -232,12 +232,12 @@ class Run:
     ) -> object:
         return self._measure(await pending, cost, route)
 
-    def _on_stream_end(self, call: Call, reply: Reply) -> None:
+    def _on_stream_end(self, call: CallState, reply: ModelReply) -> None:
         if call.has_exited and reply is call.answer:
             self._record(call)
 
-    @guarded
-    def _record(self, call: Call) -> None:
+    @never_raises
+    def _record(self, call: CallState) -> None:
         with self._lock:
             if call.is_recorded:
                 return

@@ -12,7 +12,7 @@ a group name, and so does everyone once the experiment is decided.
 from collections.abc import Mapping
 from typing import Any
 
-from evidence_client.assignments import Assignment, Assignments, NamesOfVariations, Variations
+from evidence_client.assignments import Assignment, Assignments, NamesOfVariations, VariationNames
 from evidence_client.guard import none_on_error
 
 __all__ = ["Experiments"]
@@ -25,7 +25,7 @@ class Experiments:
         """Ask `statsig` for groups. `variations` has names by group, for all flags or by flag; Control is `control`."""
         self.assignments = assignments
         self._statsig = statsig
-        self._variations = Variations(variations)
+        self._variations = VariationNames(variations)
 
     @none_on_error
     def assignment(self, user: Any, experiment: Any) -> Assignment | None:

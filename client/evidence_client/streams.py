@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
 from evidence_client.protocols.pydantic_ai import is_streaming
-from evidence_client.reading import Reader, http_status
+from evidence_client.reading import ReplyReader, http_status
 
 
-def observe(response: object, reader: Reader, on_end: Callable[[], None]) -> object | None:
+def observe(response: object, reader: ReplyReader, on_end: Callable[[], None]) -> object | None:
     """Return a stand-in for a stream, or for a context manager that opens one; None for any other response.
 
     It iterates as the stream does, because frameworks test whether it is asynchronous.
@@ -45,7 +45,7 @@ def _is_read_as_a_whole(response: object) -> bool:
 class ObservedStream:
     """Passes chunks, errors and attributes through unchanged."""
 
-    def __init__(self, stream: Any, reader: Reader, on_end: Callable[[], None]) -> None:  # noqa: ANN401 - of any SDK
+    def __init__(self, stream: Any, reader: ReplyReader, on_end: Callable[[], None]) -> None:  # noqa: ANN401 - of any SDK
         self._manager = stream
         self._chunks: Any = None
         self._reader = reader

@@ -4,6 +4,7 @@ Records are read again with the worker's decoder. From there on the audit shares
 unit at a time in plain Python, and compares the result with the rows of the files that the manifests name. It does not
 check refusals that depend on a worker's clock, settings or flag files at that time.
 
-`audit` takes one partition after the other. `lake_files` and `topics` store in `scratch` what the lake and Kafka hold.
-`offsets` compares it in SQL, and `units` unit by unit with the answers of `join`. `report` has what was found.
+Start at `audit`, which checks one partition at a time. `lake_files` and `topics` copy the rows of the lake and the
+records of Kafka into the temporary tables of `scratch`. `offsets` compares these tables in SQL. `units` compares each
+unit's rows with the result of `join`. `report` collects the findings.
 """

@@ -19,66 +19,70 @@ from contracts.flags import Contract, load_contract
 from operations.audit.generations import audit_earlier_generations, restrict_to_current, units_of_partition
 from operations.audit.lake_files import FilesMoved, find_foreign_files, store_files
 from operations.audit.offsets import SCHEMAS, VIEWS, ReroutedRecords, compare_offsets, compare_totals
-from operations.audit.report import CHECKS_OF_TOPICS, CHECKS_OF_UNITS, Report
-from operations.audit.scratch import Scratch
-from operations.audit.topics import Topics
+from operations.audit.report import TOPIC_CHECKS, UNIT_CHECKS, AuditReport
+from operations.audit.scratch import ScratchTables
+from operations.audit.topics import AuditedTopics
 from operations.audit.units import PastCloses, compare_units
-from operations.memory import without_collector
-from sinks.committing.archives import WITHOUT_ROWS, closes, ranges, table_files
-from sinks.committing.lineage import Lineage, lineages, read_lake
+from operations.memory import gc_disabled
+from sinks.committing.archives import FATES_WITHOUT_ROWS, read_closes, read_ranges, table_files
+from sinks.committing.lineage import Lineage, lineages, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
 
-_CHECKS: Final = ("contracts", "files", "account", "totals", *CHECKS_OF_TOPICS)  # of each partition
-_TRIES: Final = 5  # to read a partition while workers replace its files
+_PARTITION_CHECKS: Final = ("contracts", "files", "account", "totals", *TOPIC_CHECKS)  # of each partition
+_MAX_ATTEMPTS: Final = 5  # to read a partition while workers replace its files
 
 
 def audit(
     storage: Storage,
-    topics: Topics | None,
+    topics: AuditedTopics | None,
     *,
     partitions: Collection[int] | None = None,
     progress: Callable[[int, int], None] = lambda _done, _all: None,
     scratch: Path | None = None,
-) -> Report:
-    """Audit the lake, or some partitions of it; without topics, only what its files say.
+) -> AuditReport:
+    """Audit the lake, or some of its partitions. Without `topics`, check only that its files are consistent.
 
     If a topic does not hold all records any more, units with earlier records are left out, and the report says so.
-    `progress` gets the number of offsets that were read, and of all in the partitions so far. The temporary tables are
-    in the directory `scratch`, by default the system's for temporary files.
+    `progress` gets two counts of offsets: those read so far, and the total of the partitions begun so far. The
+    temporary tables are in the directory `scratch`, by default the system's temporary directory.
 
     Raises LakeError if there is no lake, SettingsError if it lacks one of the partitions, KafkaUnavailable and
     StorageUnavailable.
     """
-    report = Report(read_lake(storage))
+    report = AuditReport(read_lake_id(storage))
     tables = storage.list("tables")
-    chains = {lineage.partition: lineage for lineage in lineages(storage)}
-    report.partitions = sorted(chains if partitions is None else set(partitions))
-    if unknown := [number for number in report.partitions if number not in chains]:
-        raise SettingsError(f"the lake has no partition {unknown[0]}; it has: {', '.join(map(str, chains)) or 'none'}")
-    with without_collector(), closing(Scratch(ReroutedRecords.SCHEMAS, scratch)) as rows:
+    lineage_by_partition = {lineage.partition: lineage for lineage in lineages(storage)}
+    report.partitions = sorted(lineage_by_partition if partitions is None else set(partitions))
+    if unknown := [number for number in report.partitions if number not in lineage_by_partition]:
+        raise SettingsError(
+            f"the lake has no partition {unknown[0]}; it has: {', '.join(map(str, lineage_by_partition)) or 'none'}"
+        )
+    with gc_disabled(), closing(ScratchTables(ReroutedRecords.SCHEMAS, scratch)) as rows:
         copies = ReroutedRecords(rows)
         earlier_units = audit_earlier_generations(storage, report, scratch)
-        one = _Audit(storage, topics, copies, progress, scratch, earlier_units, _named_fields(storage))
+        auditor = _PartitionAuditor(storage, topics, copies, progress, scratch, earlier_units, _named_fields(storage))
         for partition in report.partitions:
-            report = one.with_partition(chains[partition], report)
+            report = auditor.audit_partition(lineage_by_partition[partition], report)
         if partitions is None:
-            find_foreign_files(storage, tables, one.files, chains.keys() - one.files.keys(), report)
+            find_foreign_files(
+                storage, tables, auditor.files, lineage_by_partition.keys() - auditor.files.keys(), report
+            )
             if topics is not None:
                 copies.compare(topics.reader, report)
         else:
-            report.undone("only some partitions were audited", "foreign files", "copies")
+            report.mark_incomplete("only some partitions were audited", "foreign files", "copies")
     if topics is None:
-        report.undone("the topics were not read", *CHECKS_OF_TOPICS)
+        report.mark_incomplete("the topics were not read", *TOPIC_CHECKS)
     return report
 
 
 @dataclass(slots=True)
-class _Audit:
-    """What the audits of partitions share."""
+class _PartitionAuditor:
+    """Audits partitions, and keeps the state that spans them."""
 
     storage: Storage
-    topics: Topics | None
+    topics: AuditedTopics | None
     copies: ReroutedRecords
     progress: Callable[[int, int], None]
     scratch: Path | None
@@ -87,28 +91,30 @@ class _Audit:
     named_fields: set[str]
     files: dict[int, tuple[int, set[str]]] = field(default_factory=dict)
     """By partition: the number of the manifest that was audited, and the table files that it names."""
-    done: int = 0
-    total: int = 0
+    offsets_read: int = 0
+    offsets_to_read: int = 0
 
-    def with_partition(self, lineage: Lineage, report: Report) -> Report:
+    def audit_partition(self, lineage: Lineage, report: AuditReport) -> AuditReport:
         """Do all checks of a partition that can be done, and return the report with their results."""
-        for _ in range(_TRIES):
-            found = deepcopy(report)
+        for _ in range(_MAX_ATTEMPTS):
+            extended_report = deepcopy(report)
             try:
-                self._check(lineage, found)
+                self._check(lineage, extended_report)
             except FilesMoved:
                 continue
-            return found
-        why = f"workers replaced files of partition {lineage.partition} {_TRIES} times while they were read"
-        report.undone(why, *_CHECKS)
+            return extended_report
+        reason = f"workers replaced files of partition {lineage.partition} {_MAX_ATTEMPTS} times while they were read"
+        report.mark_incomplete(reason, *_PARTITION_CHECKS)
         return report
 
-    def _check(self, lineage: Lineage, report: Report) -> None:
+    def _check(self, lineage: Lineage, report: AuditReport) -> None:
         try:
             manifest = lineage.newest()
         except LakeError as error:
-            report.wrong("manifests", "damaged", str(error))
-            report.undone(f"the newest manifest of partition {lineage.partition} is damaged", *_CHECKS)
+            report.add_fault("manifests", "damaged", str(error))
+            report.mark_incomplete(
+                f"the newest manifest of partition {lineage.partition} is damaged", *_PARTITION_CHECKS
+            )
             return
         if manifest is None:
             return
@@ -117,58 +123,65 @@ class _Audit:
             return
         report.count("manifests", "manifests")
         if manifest.lake_id != report.lake_id:
-            report.wrong("manifests", "of another lake", f"{lineage.name(manifest.seq)} is of {manifest.lake_id}")
-        with closing(Scratch(SCHEMAS, self.scratch)) as rows:
+            report.add_fault("manifests", "of another lake", f"{lineage.name(manifest.seq)} is of {manifest.lake_id}")
+        with closing(ScratchTables(SCHEMAS, self.scratch)) as rows:
             self._compare(manifest, rows, report)
 
-    def _compare(self, manifest: Manifest, rows: Scratch, report: Report) -> None:
-        partition, topics = manifest.partition, [*manifest.topics.values()]
+    def _compare(self, manifest: Manifest, rows: ScratchTables, report: AuditReport) -> None:
+        partition = manifest.partition
+        topics = [*manifest.topics.values()]
         try:
             files = [*table_files(self.storage, manifest)]
-            past = [*closes(self.storage, manifest)]
-            for holds in WITHOUT_ROWS:
-                rows.add_table(holds, ranges(self.storage, manifest, holds))
+            past_closes = [*read_closes(self.storage, manifest)]
+            for fate in FATES_WITHOUT_ROWS:
+                rows.add_table(fate, read_ranges(self.storage, manifest, fate))
         except (LakeError, FileNotFoundError) as error:
-            report.wrong("files", "damaged", str(error))
-            report.undone(f"an archive of partition {partition} is damaged", *_CHECKS)
+            report.add_fault("files", "damaged", str(error))
+            report.mark_incomplete(f"an archive of partition {partition} is damaged", *_PARTITION_CHECKS)
             return
+
         self.files[partition] = manifest.seq, {*manifest.replaced, *(file.name for file in files)}
-        rows.add("topics", [(each.name, each.first_offset, each.next_offset, each.closed_offset) for each in topics])
+        rows.add(
+            "topics", [(topic.name, topic.first_offset, topic.next_offset, topic.closed_offset) for topic in topics]
+        )
         if self.earlier_units is not None:
             rows.add_table("earlier_units", units_of_partition(self.earlier_units, manifest))
         report.gaps += manifest.gaps
         for flag, horizon in manifest.horizons.items():
             rows.add("horizons", [(flag, horizon.decided_through, horizon.events_since, horizon.longest_window)])
-            report.kept("events", horizon.events_since)
-            report.kept("facts", horizon.facts_since)
+            report.record_retention("events", horizon.events_since)
+            report.record_retention("facts", horizon.facts_since)
         store_files(self.storage, manifest, files, rows, report)
-        contracts = self._contracts(manifest, report)
+        contracts = self._load_contracts(manifest, report)
         rows.add("named_fields", [(name,) for name in self.named_fields])
+
         starts = None
         if self.topics is not None:
-            self.total += sum(topic.next_offset - topic.first_offset for topic in topics)
+            self.offsets_to_read += sum(topic.next_offset - topic.first_offset for topic in topics)
             starts = self.topics.store(manifest, contracts, rows, self.copies, self._advance, report)
+
         rows.define(VIEWS)
         compare_totals(rows, manifest, report)
         restrict_to_current(rows, manifest)
         compare_offsets("account", rows, partition, report)
         if starts is None:
             return
+
         for check in ("input", "refused", "unit events", "dead letters"):
             compare_offsets(check, rows, partition, report)
         self.copies.expect(manifest, rows)
         if self.earlier_units is None:
-            report.undone("files of earlier generations cannot be read", *CHECKS_OF_UNITS)
+            report.mark_incomplete("files of earlier generations cannot be read", *UNIT_CHECKS)
         elif len(contracts) == len(manifest.contracts):
-            compare_units(rows, partition, PastCloses(manifest, past, contracts), starts, report)
+            compare_units(rows, partition, PastCloses(manifest, past_closes, contracts), starts, report)
         else:
-            report.undone(f"contracts of partition {partition} are missing", *CHECKS_OF_UNITS)
+            report.mark_incomplete(f"contracts of partition {partition} are missing", *UNIT_CHECKS)
 
     def _advance(self, offsets: int) -> None:
-        self.done += offsets
-        self.progress(self.done, self.total)
+        self.offsets_read += offsets
+        self.progress(self.offsets_read, self.offsets_to_read)
 
-    def _contracts(self, manifest: Manifest, report: Report) -> dict[str, Contract]:
+    def _load_contracts(self, manifest: Manifest, report: AuditReport) -> dict[str, Contract]:
         """Return the contracts in use by version, as far as they are readable."""
         contracts = {}
         for version in manifest.contracts:
@@ -181,7 +194,7 @@ class _Audit:
             if contract is not None and contract.version == version:
                 contracts[version] = contract
             else:
-                report.wrong("contracts", "missing or changed", name)
+                report.add_fault("contracts", "missing or changed", name)
         return contracts
 
 

@@ -1,4 +1,4 @@
-"""What earlier releases computed differently: where the lake has their result, the audit expects it too."""
+"""Accepts results that earlier releases computed differently: if the lake has such a result, the audit expects it."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
@@ -32,27 +32,31 @@ def allow_order(
     """Expect the `first` or `last` value of releases before 0.3.0, which ordered outcomes of one time by bytes."""
     stored_metrics = {fact_key(row): row["metrics"] for row in stored}
     for fact in facts:
-        found = stored_metrics.get(fact_key(fact))
-        if found is None or found == fact["metrics"]:
+        stored_values = stored_metrics.get(fact_key(fact))
+        if stored_values is None or stored_values == fact["metrics"]:
             continue
         for metric in contracts[fact["contract_version"]].fact_metrics:
-            if metric.aggregate not in {"first", "last"} or found.get(metric.name) == fact["metrics"].get(metric.name):
+            if metric.aggregate not in {"first", "last"} or stored_values.get(metric.name) == fact["metrics"].get(
+                metric.name
+            ):
                 continue
             values = [row["values"][metric.field] for row in _outcomes(metric, fact, events)]
             if values:
-                former = values[0] if metric.aggregate == "first" else values[-1]
-                if found.get(metric.name) == (min(max(former, 0), 1) if metric.kind == "proportion" else former):
-                    fact["metrics"][metric.name] = found[metric.name]
+                legacy_value = values[0] if metric.aggregate == "first" else values[-1]
+                if stored_values.get(metric.name) == (
+                    min(max(legacy_value, 0), 1) if metric.kind == "proportion" else legacy_value
+                ):
+                    fact["metrics"][metric.name] = stored_values[metric.name]
 
 
-def allow_numbers(found: Mapping[str, Any]) -> None:
-    """Expect only the number of a text such as "1.10" where a release before 0.4.0 has not kept its spelling."""
+def allow_numbers(unit_rows: Mapping[str, Any]) -> None:
+    """Accept a missing attribute for a numeric text such as "1.10": before 0.4.0, only its number was stored."""
     spelled = {
         (event.topic, event.offset): event
-        for event in found["records"]
+        for event in unit_rows["records"]
         if event.attributes and not event.attributes.keys().isdisjoint(event.values)
     }
-    for row in chain(found["events"], found["unjoined"]) if spelled else ():
+    for row in chain(unit_rows["events"], unit_rows["unjoined"]) if spelled else ():
         if event := spelled.get(position(row)):
             lost = event.values.keys() - (row["attributes"] or {}).keys()
             event.attributes = {name: text for name, text in event.attributes.items() if name not in lost}
@@ -61,17 +65,17 @@ def allow_numbers(found: Mapping[str, Any]) -> None:
 def allow_shares(
     facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:
-    """Expect the proportion of calls of releases before 0.4.0, in which a -1 cancelled a yes."""
+    """Accept a per-call proportion as releases before 0.4.0 computed it, where a value of -1 cancelled a 1."""
     stored_metrics = {fact_key(row): row["metrics"] for row in stored}
     for fact in facts:
-        found = stored_metrics.get(fact_key(fact)) or {}
-        for metric in contracts[fact["contract_version"]].fact_metrics if found != fact["metrics"] else ():
-            if not (metric.per_call and metric.kind == "proportion" and metric.name in found):
+        stored_values = stored_metrics.get(fact_key(fact)) or {}
+        for metric in contracts[fact["contract_version"]].fact_metrics if stored_values != fact["metrics"] else ():
+            if not (metric.per_call and metric.kind == "proportion" and metric.name in stored_values):
                 continue
             outcomes = _outcomes(metric, fact, events)
-            values = [row["values"][metric.field] for row in outcomes if _counts(metric, row)]
-            if values and abs(found[metric.name] - min(max(sum(values) / len(values), 0), 1)) < ROUNDING:
-                fact["metrics"][metric.name] = found[metric.name]
+            values = [row["values"][metric.field] for row in outcomes if _is_counted(metric, row)]
+            if values and abs(stored_values[metric.name] - min(max(sum(values) / len(values), 0), 1)) < ROUNDING:
+                fact["metrics"][metric.name] = stored_values[metric.name]
 
 
 def _outcomes(metric: Metric, fact: TableRow, events: RowList) -> Iterator[TableRow]:
@@ -84,7 +88,9 @@ def _outcomes(metric: Metric, fact: TableRow, events: RowList) -> Iterator[Table
             yield row
 
 
-def _counts(metric: Metric, outcome: TableRow) -> bool:
+def _is_counted(metric: Metric, outcome: TableRow) -> bool:
     """Return whether an outcome meets the metric's `after` and `where`."""
-    is_old_enough = outcome["event_time"] - outcome["window_start"] >= metric.least_age
-    return is_old_enough and all(each.holds(outcome["attributes"], outcome["values"]) for each in metric.where)
+    is_old_enough = outcome["event_time"] - outcome["window_start"] >= metric.min_event_age
+    return is_old_enough and all(
+        condition.holds(outcome["attributes"], outcome["values"]) for condition in metric.where
+    )

@@ -19,17 +19,17 @@ from contracts.durations import DAY
 from contracts.errors import LakeError
 from contracts.placement import murmur2_partition
 from operations.audit.offsets import SCHEMAS, VIEWS
-from operations.audit.report import CHECKS_OF_TOPICS, EARLIER_GENERATIONS, Report
-from operations.audit.scratch import Scratch
-from sinks.committing.archives import WITHOUT_ROWS, ranges, ranges_by_log, table_files
+from operations.audit.report import EARLIER_GENERATIONS, TOPIC_CHECKS, AuditReport
+from operations.audit.scratch import ScratchTables
+from sinks.committing.archives import FATES_WITHOUT_ROWS, ranges_by_log, read_ranges, table_files
 from sinks.committing.lineage import Lineage, newest_manifests
-from sinks.committing.manifest import Log, Manifest, Range
-from sinks.formats.positions import POSITION, as_ranges, offsets_by_log
+from sinks.committing.manifest import Manifest, PartitionLog, Range
+from sinks.formats.positions import POSITION_COLUMNS, as_ranges, offsets_by_log
 from sinks.formats.tables import FACTS, day_of, read_table_file
 from sinks.maintenance.open_state import decided_offsets, undecided_events
 from sinks.storage import Storage
 
-_TRIES: Final = 5  # to read a partition while workers replace its files
+_MAX_ATTEMPTS: Final = 5  # to read a partition while workers replace its files
 _UNITS: Final = SCHEMAS["earlier_units"]
 _WINDOWS: Final = pa.schema(map(FACTS.field, ("flag_key", "unit_id", "variation", "window_start", "window_end")))
 _TABLES: Final = {**SCHEMAS, "windows": _WINDOWS, "spans": SCHEMAS["lost"], "covered": SCHEMAS["lost"]}
@@ -44,10 +44,10 @@ _REOPENED: Final = """
 
 
 @dataclass(slots=True)
-class _Share:
-    """What one partition has of earlier generations."""
+class _EarlierRows:
+    """The offsets, units and windows that one partition holds from earlier generations."""
 
-    offsets: dict[Log, list[Range]] = field(default_factory=lambda: defaultdict(list))
+    offsets: dict[PartitionLog, list[Range]] = field(default_factory=lambda: defaultdict(list))
     units: list[pa.Table] = field(default_factory=list)
     windows: list[pa.Table] = field(default_factory=list)
 
@@ -59,7 +59,7 @@ class _Share:
         self.units.append(rows.select(_UNITS.names).cast(_UNITS).group_by(_UNITS.names).aggregate([]))
 
 
-def audit_earlier_generations(storage: Storage, report: Report, scratch: Path | None) -> pa.Table | None:
+def audit_earlier_generations(storage: Storage, report: AuditReport, scratch: Path | None) -> pa.Table | None:
     """Run the checks, and return the units whose rows in the current generation may depend on earlier ones.
 
     Returns None if files cannot be read; the audits of their partitions name them.
@@ -67,25 +67,25 @@ def audit_earlier_generations(storage: Storage, report: Report, scratch: Path | 
     units = [_UNITS.empty_table()]
     if not storage.list("generations"):
         return units[0]
-    report.undone(EARLIER_GENERATIONS, *CHECKS_OF_TOPICS)
+    report.mark_incomplete(EARLIER_GENERATIONS, *TOPIC_CHECKS)
 
-    with closing(Scratch(_TABLES, scratch)) as rows:
+    with closing(ScratchTables(_TABLES, scratch)) as rows:
         try:
             manifests = newest_manifests(storage)
             for manifest in manifests:
-                share = _read_share(storage, manifest, _reach_back(manifests))
-                units += share.units
-                _store_share(share, manifest, rows, report)
+                earlier_rows = _read_with_retries(storage, manifest, _oldest_relevant_start(manifests))
+                units += earlier_rows.units
+                _store_earlier_rows(earlier_rows, manifest, rows, report)
         except (LakeError, FileNotFoundError) as error:
-            report.wrong("account", "unreadable", str(error))
+            report.add_fault("account", "unreadable", str(error))
             return None
 
         rows.define(VIEWS)
-        for log, is_missing, count, first in rows.rows(_MISCOUNTED):
+        for log, is_missing, count, first in rows.query(_MISCOUNTED):
             fault = "without a fate" if is_missing else "with two fates"
-            report.wrong("account", fault, f"{log} offset {first}", int(count))
-        for flag, unit in rows.rows(_REOPENED):
-            report.wrong("facts", "doubled", f"{flag}, unit {unit!r} has overlapping windows of one variation")
+            report.add_fault("account", fault, f"{log} offset {first}", int(count))
+        for flag, unit in rows.query(_REOPENED):
+            report.add_fault("facts", "doubled", f"{flag}, unit {unit!r} has overlapping windows of one variation")
     return pa.concat_tables(units)
 
 
@@ -97,24 +97,25 @@ def units_of_partition(units: pa.Table, manifest: Manifest) -> pa.Table:
     return units.filter(pa.array(partitions == manifest.partition))
 
 
-def restrict_to_current(rows: Scratch, manifest: Manifest) -> None:
+def restrict_to_current(rows: ScratchTables, manifest: Manifest) -> None:
     """Hide a partition's rows of earlier generations from the remaining checks."""
     if manifest.inherited is None:
         return
-    for table in ("events", "unjoined", "refused", "unit_events", *WITHOUT_ROWS):
+    for table in ("events", "unjoined", "refused", "unit_events", *FATES_WITHOUT_ROWS):
         rows.restrict(table, f"generation = {manifest.generation}")
     rows.restrict("segments", "origin_generation IS NULL")
     rows.restrict("facts", f'"partition" = {manifest.partition} AND checkpoint > {manifest.inherited.seq}')
 
 
-def _reach_back(manifests: Iterable[Manifest]) -> int:
+def _oldest_relevant_start(manifests: Iterable[Manifest]) -> int:
     """Return the start of the oldest window that can affect an event of the current generation."""
-    horizons = [horizon for each in manifests if each.inherited for horizon in each.inherited.horizons.values()]
+    inheritances = [manifest.inherited for manifest in manifests if manifest.inherited]
+    horizons = [horizon for inheritance in inheritances for horizon in inheritance.horizons.values()]
     return min((horizon.decided_through - 2 * horizon.longest_window for horizon in horizons), default=0)
 
 
-def _read_share(storage: Storage, manifest: Manifest, since: int) -> _Share:
-    for _ in range(_TRIES - 1):
+def _read_with_retries(storage: Storage, manifest: Manifest, since: int) -> _EarlierRows:
+    for _ in range(_MAX_ATTEMPTS - 1):
         try:
             return _read_files(storage, manifest, since)
         except FileNotFoundError:
@@ -122,43 +123,45 @@ def _read_share(storage: Storage, manifest: Manifest, since: int) -> _Share:
     return _read_files(storage, manifest, since)
 
 
-def _read_files(storage: Storage, manifest: Manifest, since: int) -> _Share:
-    share = _Share()
+def _read_files(storage: Storage, manifest: Manifest, since: int) -> _EarlierRows:
+    earlier_rows = _EarlierRows()
     first_seq = manifest.inherited.seq if manifest.inherited else 0
     is_earlier_record = pc.field("generation") < manifest.generation
     is_current_fact = (pc.field("partition") == manifest.partition) & (pc.field("checkpoint") > first_seq)
 
-    for holds in WITHOUT_ROWS:
-        for log, offsets in ranges_by_log(ranges(storage, manifest, holds).filter(is_earlier_record)).items():
-            share.offsets[log] += offsets
+    for fate in FATES_WITHOUT_ROWS:
+        for log, offsets in ranges_by_log(read_ranges(storage, manifest, fate).filter(is_earlier_record)).items():
+            earlier_rows.offsets[log] += offsets
 
     for file in table_files(storage, manifest):
         is_recent = day_of(file) + DAY > since
-        for rows in read_table_file(storage, file, [*POSITION, *_WINDOWS.names, "checkpoint"]):
+        for rows in read_table_file(storage, file, [*POSITION_COLUMNS, *_WINDOWS.names, "checkpoint"]):
             if file.table != "facts":
-                share.add_offsets(rows.filter(is_earlier_record))
+                earlier_rows.add_offsets(rows.filter(is_earlier_record))
             if is_recent and file.table in {"events", "unjoined"}:
-                share.add_units(rows.filter(is_earlier_record))
+                earlier_rows.add_units(rows.filter(is_earlier_record))
             if is_recent and file.table == "facts":
-                share.add_units(rows.filter(~is_current_fact | pc.field("checkpoint").is_null()))
-                share.windows.append(rows)
+                earlier_rows.add_units(rows.filter(~is_current_fact | pc.field("checkpoint").is_null()))
+                earlier_rows.windows.append(rows)
 
     carried = [segment for segment in manifest.segments if segment.has_carried]
     for events in undecided_events(storage, manifest, carried, decided_offsets(storage, manifest)):
-        share.add_offsets(events.filter(is_earlier_record))
-        share.add_units(events.filter(is_earlier_record))
-    return share
+        earlier_rows.add_offsets(events.filter(is_earlier_record))
+        earlier_rows.add_units(events.filter(is_earlier_record))
+    return earlier_rows
 
 
-def _store_share(share: _Share, manifest: Manifest, rows: Scratch, report: Report) -> None:
+def _store_earlier_rows(
+    earlier_rows: _EarlierRows, manifest: Manifest, rows: ScratchTables, report: AuditReport
+) -> None:
     for span in manifest.earlier_logs:
-        rows.add("spans", [(_name(span.log), span.first_offset, span.next_offset, span.generation)])
+        rows.add("spans", [(_describe_log(span.log), span.first_offset, span.next_offset, span.generation)])
         report.count("account", "compared", span.next_offset - span.first_offset)
-    for log, offsets in share.offsets.items():
-        rows.add("covered", [(_name(log), first, following, log.generation) for first, following in offsets])
-    for windows in share.windows:
+    for log, offsets in earlier_rows.offsets.items():
+        rows.add("covered", [(_describe_log(log), first, following, log.generation) for first, following in offsets])
+    for windows in earlier_rows.windows:
         rows.add_table("windows", windows)
 
 
-def _name(log: Log) -> str:
+def _describe_log(log: PartitionLog) -> str:
     return f"{log.topic} [{log.partition}] of generation {log.generation}"

@@ -1,6 +1,6 @@
 """The join in plain Python: one unit of one flag at a time, by the rules of docs/joining.md.
 
-The audit compares a lake with its answers, and the property tests the worker's close; it shares no code with either.
+It is the reference for the audit and for the property tests, and shares no code with the worker's join.
 Times are µs since the epoch, durations µs, intervals half-open.
 """
 
@@ -20,32 +20,31 @@ _NEVER: Final = 2**62
 
 
 class FlagClose(NamedTuple):
-    """One close of a partition, as it concerns one flag."""
+    """One close of a partition, with the time limits that it had for one flag."""
 
     checkpoint: int
-    passed: int
-    """The watermark less the allowed lateness: a window that ends by then closes."""
-    highest: int
-    """The greatest `passed` of this close and those before."""
+    cutoff: int
+    """The watermark minus the allowed lateness: a window that ends by then closes."""
+    max_cutoff: int
+    """The greatest `cutoff` of this close and all earlier closes."""
     everything: bool
     """Whether all other windows close too, and all events are decided."""
-    next_of_everything: int
-    """The number of the next close of everything: this one, or the first after it."""
-    reach: int
+    next_full_close: int
+    """The index of the next close that closes all windows, which may be this close."""
+    longest_window: int
     """The longest metric window of any contract version in use; 0 if there is none yet."""
     earliness: int
     """How long before the start of a window its outcomes and guardrails may be."""
     strict_through: int
-    """A window must end later to take such events: earlier closes, which knew none, had decided the others."""
+    """Only windows that end after this time accept early events. Closes up to then allowed no earliness."""
     late_through: int
-    """An outcome or guardrail up to this time is late if this close is the first to see it, an exposure `earliness`
-    later."""
+    """A new outcome or guardrail up to this time is late. For a new exposure, the limit is `earliness` later."""
     decided_through: int
     """Every event up to this time has its fate after this close."""
 
 
 @dataclass(slots=True)
-class Rows:
+class DecidedRows:
     """Rows of the tables facts, events and unjoined, in no order."""
 
     facts: list[TableRow] = field(default_factory=list)
@@ -63,56 +62,56 @@ class MetricWindow:
     is_closed: bool = False
 
 
-class Start(NamedTuple):
-    """How far earlier generations had come with a flag."""
+class InheritedProgress(NamedTuple):
+    """The event times up to which earlier generations had processed a flag."""
 
     closed_through: int
     decided_through: int
     strict_through: int
 
 
-_FIRST_GENERATION: Final = Start(_LONG_AGO, _LONG_AGO, 0)
+_FIRST_GENERATION: Final = InheritedProgress(_LONG_AGO, _LONG_AGO, 0)
 
 
 def closes_of(
-    closes: Sequence[manifest.Close], windows: Sequence[tuple[int, int]], start: Start = _FIRST_GENERATION
+    closes: Sequence[manifest.Close], windows: Sequence[tuple[int, int]], start: InheritedProgress = _FIRST_GENERATION
 ) -> list[FlagClose]:
-    """Return the closes of a partition as they concern one flag.
+    """Return the closes of a partition, with their time limits for one flag.
 
-    `windows` has, for each contract version of the flag, which close was the first to see an event of it, and its
-    longest metric window.
+    `windows` has a pair for each contract version of the flag: the index of the first close that saw an event of that
+    version, and the version's longest metric window.
     """
-    found = []
+    flag_closes = []
     watermark, decided_through, strict_through = start
-    highest = _LONG_AGO
-    finals = [number for number, close in enumerate(closes) if close.everything]
+    max_cutoff = _LONG_AGO
+    full_closes = [number for number, close in enumerate(closes) if close.everything]
     for number, close in enumerate(closes):
-        reach = max((longest for first, longest in windows if first <= number), default=0)
+        longest_window = max((longest for first, longest in windows if first <= number), default=0)
         earliness = close.allowed_earliness
-        late_through = max(decided_through, watermark - close.allowed_lateness - reach - earliness)
+        late_through = max(decided_through, watermark - close.allowed_lateness - longest_window - earliness)
         watermark = close.closed_through
-        passed = watermark - close.allowed_lateness
-        highest = max(highest, passed)
-        if reach:
-            decided_through = max(decided_through, passed - reach - earliness)
+        cutoff = watermark - close.allowed_lateness
+        max_cutoff = max(max_cutoff, cutoff)
+        if longest_window:
+            decided_through = max(decided_through, cutoff - longest_window - earliness)
         if not earliness:
             strict_through = max(strict_through, watermark)
-        place = bisect_left(finals, number)
-        found.append(
+        index = bisect_left(full_closes, number)
+        flag_closes.append(
             FlagClose(
                 checkpoint=close.seq,
-                passed=passed,
-                highest=highest,
+                cutoff=cutoff,
+                max_cutoff=max_cutoff,
                 everything=close.everything,
-                next_of_everything=finals[place] if place < len(finals) else len(closes),
-                reach=reach,
+                next_full_close=full_closes[index] if index < len(full_closes) else len(closes),
+                longest_window=longest_window,
                 earliness=earliness,
                 strict_through=strict_through,
                 late_through=late_through,
                 decided_through=decided_through,
             )
         )
-    return found
+    return flag_closes
 
 
 def join(
@@ -120,13 +119,14 @@ def join(
     closes: Sequence[FlagClose],
     contracts: Mapping[str, Contract],
     partition: int,
-) -> tuple[Rows, list[AuditedEvent]]:
-    """Return what the closes decided of one unit, and the events that are still open.
+) -> tuple[DecidedRows, list[AuditedEvent]]:
+    """Return the rows that the closes produce for one unit, and the events that are still open.
 
     `arrivals` has the unit's events by the number of the first close that had read them. Closes at which no event
     arrives and no window ends are skipped.
     """
-    unit, number = Unit(contracts, partition), 0
+    unit = UnitJoin(contracts, partition)
+    number = 0
     for arrival in [*sorted(arrivals), len(closes)]:
         while number < arrival and (ending := unit.next_close(closes, number)) < arrival:
             unit.close(closes[ending])
@@ -139,30 +139,30 @@ def join(
     return unit.rows, [*unit.waiting, *arrivals.get(len(closes), ())]
 
 
-class Unit:
+class UnitJoin:
     """One unit of one flag: the events that wait for their fate, and every window that it ever had."""
 
     def __init__(self, contracts: Mapping[str, Contract], partition: int) -> None:
-        """Begin without events; `contracts` by version."""
-        self.rows = Rows([], PackedRows(), PackedRows())  # what was decided so far
+        """Start without events. `contracts` maps each version to its contract."""
+        self.rows = DecidedRows([], PackedRows(), PackedRows())  # what was decided so far
         self.waiting: list[AuditedEvent] = []
-        self.next_end = _NEVER  # no open window ends before
+        self.next_end = _NEVER  # the earliest time at which an open window can end
         self._contracts = contracts
         self._partition = partition
-        self._windows: dict[
-            str, list[MetricWindow]
-        ] = {}  # by variation, in order; they do not overlap, closed ones first
+        # The windows of each variation in order of time. They do not overlap, so the closed windows come first.
+        self._windows: dict[str, list[MetricWindow]] = {}
         self._closed_until = _LONG_AGO  # the end of the last closed window
-        self._is_current = True  # whether the open windows are those of the exposures that wait
+        self._is_current = True  # whether the open windows reflect all waiting exposures
 
     def next_close(self, closes: Sequence[FlagClose], number: int) -> int:
         """Return the number of the first close, from `number` on, at which a window ends or everything is decided."""
-        ending = bisect_left(closes, self.next_end, number, key=attrgetter("highest"))
-        return min(ending, closes[number].next_of_everything) if self.waiting else ending
+        ending = bisect_left(closes, self.next_end, number, key=attrgetter("max_cutoff"))
+        return min(ending, closes[number].next_full_close) if self.waiting else ending
 
     def arrive(self, events: Sequence[AuditedEvent], close: FlagClose) -> None:
-        """Take in the events that the close is the first to see, except late ones."""
-        for event in sorted(events, key=lambda event: event.kind != "exposure"):  # others fall to windows of these
+        """Add the events that arrived since the previous close. Late events become unjoined rows."""
+        # Exposures come first, because the other events may belong to their windows.
+        for event in sorted(events, key=lambda event: event.kind != "exposure"):
             if self._is_late(event, close):
                 self._unjoin("late", event)
                 continue
@@ -173,23 +173,23 @@ class Unit:
 
     def close(self, close: FlagClose) -> None:
         """Decide the windows that have ended, and the events that no window can take any more."""
-        self.waiting.sort(key=_in_order)
+        self.waiting.sort(key=_sort_key)
         self._open_windows()
-        held: dict[MetricWindow, list[AuditedEvent]] = {}
+        events_by_window: dict[MetricWindow, list[AuditedEvent]] = {}
         waiting = []
         for event in self.waiting:
             window = self._window_of(event, close)
             if window is not None and not window.is_closed:
-                held.setdefault(window, []).append(event)
+                events_by_window.setdefault(window, []).append(event)
             elif event.event_time > close.decided_through and not close.everything:
                 waiting.append(event)
-            elif any(self._around(event.event_time - close.reach, event.event_time)):
+            elif any(self._overlapping_windows(event.event_time - close.longest_window, event.event_time)):
                 self._unjoin("outside_window", event)
             else:
                 self._unjoin("no_exposure", event)
         self.next_end = _NEVER
-        for window, events in held.items():
-            if window.end <= close.passed or close.everything:
+        for window, events in events_by_window.items():
+            if window.end <= close.cutoff or close.everything:
                 window.is_closed = True
                 self._closed_until = max(self._closed_until, window.end)
                 self._publish(window, events, close)
@@ -205,56 +205,56 @@ class Unit:
             return time < self._closed_until or time <= close.late_through + close.earliness
         if time <= close.late_through:
             return True
-        if not any(window.is_closed for window in self._around(time, time + close.earliness + 1)):
+        if not any(window.is_closed for window in self._overlapping_windows(time, time + close.earliness + 1)):
             return False
-        self._open_windows()  # one of its own variation may hold it
+        self._open_windows()  # an open window of the event's own variation takes precedence
         window = self._window_of(event, close)
         return window is not None and window.is_closed
 
     def _open_windows(self) -> None:
-        """Open the windows of the exposures that wait; again, if more have arrived.
+        """Recompute the open windows if new exposures have arrived.
 
-        The first exposure to a variation opens one, as long as the contract version of that exposure says. The first at
-        or after its end opens the next.
+        The first exposure to a variation opens a window, with the length that its contract version sets. The first
+        exposure at or after the window's end opens the next window.
         """
         if self._is_current:
             return
         for windows in self._windows.values():
             while windows and not windows[-1].is_closed:
                 windows.pop()
-        for event in sorted(self.waiting, key=_in_order):
+        for event in sorted(self.waiting, key=_sort_key):
             windows = self._windows.setdefault(event.variation, [])
             if event.kind == "exposure" and (not windows or event.event_time >= windows[-1].end):
                 windows.append(MetricWindow(event.variation, event.event_time, self._end_of(event)))
         self._is_current = True
 
-    def _around(self, start: int, end: int) -> Iterator[MetricWindow]:
+    def _overlapping_windows(self, start: int, end: int) -> Iterator[MetricWindow]:
         """Yield the windows that share an instant with `[start, end)`, in order for each variation."""
         for windows in self._windows.values():
-            place = bisect_right(windows, start, key=attrgetter("end"))
-            while place < len(windows) and windows[place].start < end:
-                yield windows[place]
-                place += 1
+            index = bisect_right(windows, start, key=attrgetter("end"))
+            while index < len(windows) and windows[index].start < end:
+                yield windows[index]
+                index += 1
 
     def _window_of(self, event: AuditedEvent, close: FlagClose) -> MetricWindow | None:
         """Return the window that an event belongs to.
 
-        It is the one of its own variation that holds its time; failing that, for an outcome or guardrail, the earliest
-        of another variation that does (ties by variation). If no window does, one that starts a little later may take
-        an outcome or guardrail: again its own variation first, then the earliest.
+        An exposure belongs to the window of its own variation that contains its time. An outcome or guardrail may also
+        belong to a window of another variation or, if no window contains its time, to a window that starts a little
+        later. Among several windows, the event's own variation wins, then the earliest start, then the first name.
         """
         time = event.event_time
-        found = [*self._around(time, time + 1)]
+        windows = [*self._overlapping_windows(time, time + 1)]
         if event.kind == "exposure":
-            return next((window for window in found if window.variation == event.variation), None)
-        if not found:
-            found = [
+            return next((window for window in windows if window.variation == event.variation), None)
+        if not windows:
+            windows = [
                 window
-                for window in self._around(time, time + close.earliness + 1)
+                for window in self._overlapping_windows(time, time + close.earliness + 1)
                 if window.end - window.start >= close.earliness and window.end > close.strict_through
             ]
         return min(
-            found,
+            windows,
             key=lambda window: (window.variation != event.variation, window.start, window.variation),
             default=None,
         )
@@ -262,7 +262,7 @@ class Unit:
     def _publish(self, window: MetricWindow, events: Sequence[AuditedEvent], close: FlagClose) -> None:
         """Make the fact of a window.
 
-        Of events with one ID the first counts, and so it does of those without an ID whose bytes and time are equal.
+        Only the first of several duplicates counts. Duplicates have the same ID or, without IDs, equal bytes and times.
         """
         seen: set[tuple[object, ...]] = set()
         counted = []
@@ -273,7 +273,7 @@ class Unit:
             else:
                 seen.add(identity)
                 counted.append(event)
-        crosses = any(other is not window for other in self._around(window.start, window.end))
+        crosses = any(other is not window for other in self._overlapping_windows(window.start, window.end))
         opener = next(event for event in counted if event.kind == "exposure")
         fact = fact_row(counted, self._contracts[opener.contract_version], crosses=crosses)
         self.rows.facts.append(fact | {"partition": self._partition, "checkpoint": close.checkpoint})
@@ -288,6 +288,6 @@ class Unit:
         return exposure.event_time + self._contracts[exposure.contract_version].window_us
 
 
-def _in_order(event: AuditedEvent) -> tuple[int, bytes, str, int]:
+def _sort_key(event: AuditedEvent) -> tuple[int, bytes, str, int]:
     """Return the event's place in event time; ties go by the bytes of the value, then topic, then offset."""
     return event.event_time, event.value, event.topic, event.offset

@@ -10,12 +10,12 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.columns import EVENT, utf8
-from operations.audit.report import Report
-from operations.audit.scratch import Scratch
+from contracts.columns import EVENT, plain_schema
+from operations.audit.report import AuditReport
+from operations.audit.scratch import ScratchTables
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import FileRef, Manifest
-from sinks.formats.segments import RESIDUE, SEGMENT, stored
+from sinks.formats.segments import RESIDUE, SEGMENT, open_segment
 from sinks.formats.tables import TABLES
 from sinks.storage import Storage, StoredFile
 
@@ -26,7 +26,9 @@ class FilesMoved(Exception):
     """Workers have replaced a file since the manifest was read: read the partition again."""
 
 
-def store_files(storage: Storage, manifest: Manifest, files: Iterable[FileRef], rows: Scratch, report: Report) -> None:
+def store_files(
+    storage: Storage, manifest: Manifest, files: Iterable[FileRef], rows: ScratchTables, report: AuditReport
+) -> None:
     """Store the rows of the table files, and those of segments in the table `segments`."""
     schemas = {**TABLES, "segments": SEGMENT, "residue": RESIDUE}
     named: list[tuple[str, StoredFile]] = [(file.table, file) for file in files]
@@ -35,23 +37,23 @@ def store_files(storage: Storage, manifest: Manifest, files: Iterable[FileRef], 
         report.count("files", "files")
         data = _read(storage, manifest, file)
         if data is None:
-            report.wrong("files", "missing", file.name)
+            report.add_fault("files", "missing", file.name)
         elif (len(data), zlib.crc32(data)) != (file.size, file.crc32):
-            report.wrong("files", "changed", f"{file.name} ({len(data)} bytes, {file.size} when written)")
+            report.add_fault("files", "changed", f"{file.name} ({len(data)} bytes, {file.size} when written)")
         elif not _has_columns(file, data, schemas[table]):
-            report.wrong("files", "with other columns", file.name)
+            report.add_fault("files", "with other columns", file.name)
         elif table in TABLES:
             rows.add_file(table, file.name.rpartition("/")[2], data)
         elif table == "segments":
-            for events in stored(file, pa.BufferReader(data)).tables(EVENT.names):
+            for events in open_segment(file, pa.BufferReader(data)).tables(EVENT.names):
                 rows.add_table(table, events)
 
 
 def _has_columns(file: StoredFile, data: bytes, schema: pa.Schema) -> bool:
-    """Return whether a file has columns of the schema, of which files of earlier versions lack some."""
-    found = pa.ipc.open_file(data).schema if file.name.endswith(".arrow") else pq.read_schema(BytesIO(data))
-    own = pa.schema([field for field in schema if field.name in found.names])
-    return utf8(found).equals(utf8(own))  # type: ignore[no-any-return]
+    """Return whether all columns of a file are in the schema. Files of earlier versions may lack some columns."""
+    actual = pa.ipc.open_file(data).schema if file.name.endswith(".arrow") else pq.read_schema(BytesIO(data))
+    expected = pa.schema([field for field in schema if field.name in actual.names])
+    return plain_schema(actual).equals(plain_schema(expected))  # type: ignore[no-any-return]
 
 
 def _read(storage: Storage, manifest: Manifest, file: StoredFile) -> bytes | None:
@@ -71,13 +73,13 @@ def find_foreign_files(
     storage: Storage,
     tables: Iterable[str],
     manifests: Mapping[int, tuple[int, AbstractSet[str]]],
-    others: AbstractSet[int],
-    report: Report,
+    skipped_partitions: AbstractSet[int],
+    report: AuditReport,
 ) -> None:
     """Look for files in the tables that no manifest names, but queries read.
 
     `tables` were listed before the manifests were read. `manifests` has the number of each partition's manifest and the
-    files that it names; later files are not judged, nor are those of the partitions `others`.
+    files that it names. Files from later checkpoints and files of `skipped_partitions` are ignored.
     """
     named = {name for _, files in manifests.values() for name in files}  # a partition may inherit another's files
     for name in tables:
@@ -87,5 +89,5 @@ def find_foreign_files(
         match = _TABLE_FILE.fullmatch(name)
         partition, seq = (int(match[1]), int(match[2])) if match else (-1, 0)
         newest, _ = manifests.get(partition, (seq, frozenset()))
-        if partition not in others and seq <= newest and name not in named and storage.exists(name):
-            report.wrong("foreign files", "in a table", name)
+        if partition not in skipped_partitions and seq <= newest and name not in named and storage.exists(name):
+            report.add_fault("foreign files", "in a table", name)

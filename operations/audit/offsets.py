@@ -7,12 +7,12 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.columns import EVENT, utf8
+from contracts.columns import EVENT, plain_schema
 from contracts.dead_letters import ORIGIN_HEADER
 from contracts.records import Record
-from operations.audit.report import Report
+from operations.audit.report import AuditReport
 from operations.audit.rows import AuditedEvent
-from operations.audit.scratch import Scratch
+from operations.audit.scratch import ScratchTables
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.manifest import Manifest
 from sinks.formats.tables import TABLES, UNIT_EVENTS
@@ -20,13 +20,14 @@ from sinks.formats.tables import TABLES, UNIT_EVENTS
 VIEWS: Final = (files("operations.audit") / "offsets.sql").read_text(encoding="utf-8")
 """The views that the checks read, in SQL."""
 
-_TEXT, _NUMBER = pa.string(), pa.int64()
+_TEXT: Final = pa.string()
+_NUMBER: Final = pa.int64()
 _RANGES: Final = pa.schema({"topic": _TEXT, "first_offset": _NUMBER, "next_offset": _NUMBER, "generation": _NUMBER})
 _RECORD: Final = {"topic": _TEXT, "offset": _NUMBER, "reason": _TEXT, "digest": _NUMBER}
 
 SCHEMAS: Final = {
     **TABLES,
-    "segments": utf8(EVENT),
+    "segments": plain_schema(EVENT),
     "topics": pa.schema({"topic": _TEXT} | dict.fromkeys(("first_offset", "next_offset", "closed_offset"), _NUMBER)),
     "starts": pa.schema({"topic": _TEXT, "start_offset": _NUMBER, "has_letters": pa.bool_()}),
     "undelivered": _RANGES,
@@ -36,8 +37,8 @@ SCHEMAS: Final = {
     "horizons": pa.schema(
         {"flag_key": _TEXT} | dict.fromkeys(("decided_through", "events_since", "longest_window"), _NUMBER)
     ),
-    "records": pa.schema([utf8(EVENT).field(each.name) for each in fields(AuditedEvent)]),
-    "unit_records": pa.schema([utf8(EVENT).field(name) for name in UNIT_EVENTS.names if name in EVENT.names]),
+    "records": pa.schema([plain_schema(EVENT).field(field.name) for field in fields(AuditedEvent)]),
+    "unit_records": pa.schema([plain_schema(EVENT).field(name) for name in UNIT_EVENTS.names if name in EVENT.names]),
     "named_fields": pa.schema({"name": _TEXT}),
     "read": pa.schema(_RECORD | {"has_other_form": pa.bool_()}),
     "letters": pa.schema(_RECORD),
@@ -45,61 +46,62 @@ SCHEMAS: Final = {
 """The tables that the audit of a partition stores."""
 
 
-def compare_offsets(check: str, rows: Scratch, partition: int, report: Report) -> None:
-    """Do a check that compares offsets: there is a view for each."""
+def compare_offsets(check: str, rows: ScratchTables, partition: int, report: AuditReport) -> None:
+    """Run a check that compares offsets. Each such check has a view in offsets.sql."""
     view = f"check_{check.replace(' ', '_')}"
     query = f'SELECT topic, fault, sum(offsets), min("offset") FROM {view} GROUP BY ALL ORDER BY ALL'  # noqa: S608 - a name of ours
-    for topic, fault, count, first in rows.rows(query):
+    for topic, fault, count, first in rows.query(query):
         if fault is None:
             report.count(check, "compared", int(count))
         else:
-            report.wrong(check, fault, f"{topic} [{partition}] offset {first}", int(count))
+            report.add_fault(check, fault, f"{topic} [{partition}] offset {first}", int(count))
 
 
-def compare_totals(rows: Scratch, manifest: Manifest, report: Report) -> None:
+def compare_totals(rows: ScratchTables, manifest: Manifest, report: AuditReport) -> None:
     """Compare the running totals of the manifest with the rows of the tables."""
-    counted = dict(rows.rows("FROM totals"))
+    counted = dict(rows.query("FROM totals"))
     for fate in sorted({*counted, *manifest.totals}):
-        total, found = manifest.totals.get(fate, 0), int(counted.get(fate, 0))
+        total = manifest.totals.get(fate, 0)
+        in_tables = int(counted.get(fate, 0))
         report.count("totals", "totals")
-        if total != found:
-            example = f"partition {manifest.partition}: {fate} is {total:,}, the tables have {found:,}"
-            report.wrong("totals", "different", example)
+        if total != in_tables:
+            example = f"partition {manifest.partition}: {fate} is {total:,}, the tables have {in_tables:,}"
+            report.add_fault("totals", "different", example)
 
 
 class ReroutedRecords:
     """The rerouted records of all partitions, and the copies in the partitions of their units."""
 
     SCHEMAS: Final = dict.fromkeys(("rerouted", "copied"), pa.schema({"origin": _TEXT}))
-    """The tables that it needs. An origin is the place of a rerouted record: `topic/partition/offset`."""
+    """The temporary tables of this check. An origin is the position of a rerouted record: `topic/partition/offset`."""
 
-    def __init__(self, rows: Scratch) -> None:
-        """Start with none; `rows` has the tables of `SCHEMAS`."""
+    def __init__(self, rows: ScratchTables) -> None:
+        """Store the records in `rows`, which must have the tables of `SCHEMAS`."""
         self._rows = rows
         self._ends: dict[tuple[str, int], int] = {}  # by topic and partition: the first offset that was not read
-        self._cut: set[str] = set()  # topics whose earliest records were not read
+        self._truncated_topics: set[str] = set()  # topics whose earliest records were not read
 
     def find(self, records: Sequence[Record]) -> None:
         """Look for copies among records."""
         if origins := [(origin,) for origin in _origins(records)]:
             self._rows.add("copied", origins)
 
-    def expect(self, manifest: Manifest, rows: Scratch) -> None:
+    def expect(self, manifest: Manifest, rows: ScratchTables) -> None:
         """Expect copies of the records that a partition has rerouted; `rows` are its tables."""
         self._ends |= {(topic.name, manifest.partition): topic.next_offset for topic in manifest.topics.values()}
-        rerouted = rows.rows(
+        rerouted = rows.query(
             f"SELECT concat_ws('/', topic, {manifest.partition}, \"offset\") FROM refused JOIN starts USING (topic) "  # noqa: S608 - a number
             "WHERE reason = 'rerouted' AND \"offset\" >= start_offset"
         )
-        cut = "SELECT topic FROM topics JOIN starts USING (topic) WHERE start_offset > first_offset"
-        self._cut |= {topic for (topic,) in rows.rows(cut)}
+        truncated = "SELECT topic FROM topics JOIN starts USING (topic) WHERE start_offset > first_offset"
+        self._truncated_topics |= {topic for (topic,) in rows.query(truncated)}
         self._rows.add("rerouted", rerouted)
 
-    def compare(self, reader: TopicReader, report: Report) -> None:
+    def compare(self, reader: TopicReader, report: AuditReport) -> None:
         """Look for rerouted records without a copy, once all partitions are read."""
         self._rows.define()
-        report.count("copies", "compared", self._rows.rows("SELECT count(*) FROM rerouted")[0][0])
-        missing = {origin for (origin,) in self._rows.rows("FROM rerouted ANTI JOIN copied USING (origin)")}
+        report.count("copies", "compared", self._rows.query("SELECT count(*) FROM rerouted")[0][0])
+        missing = {origin for (origin,) in self._rows.query("FROM rerouted ANTI JOIN copied USING (origin)")}
         if missing:  # a copy may be newer than what its partition had read
             spans = {
                 (topic, partition): OffsetSpan(first, reader.spans(topic)[partition].end)
@@ -108,8 +110,8 @@ class ReroutedRecords:
             for _, _, records in reader.read(spans):
                 missing.difference_update(_origins(records))
         for topic, partition, offset in (origin.rsplit("/", 2) for origin in sorted(missing)):
-            if topic not in self._cut:
-                report.wrong("copies", "missing", f"{topic} [{partition}] offset {offset}")
+            if topic not in self._truncated_topics:
+                report.add_fault("copies", "missing", f"{topic} [{partition}] offset {offset}")
 
 
 def _origins(records: Sequence[Record]) -> Iterator[str]:

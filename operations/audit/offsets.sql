@@ -1,9 +1,10 @@
--- Checks that compare offsets: a view check_… for each.
+-- Checks that compare offsets. Each check is a view named check_….
 --
--- A row of them is an offset (or so many `offsets` from `offset` on) with its `fault`, NULL if it is right. The tables
--- events, unjoined, refused, unit_events and segments come from the lake; topics, undelivered, removed and horizons from
--- the manifest; read has every record of the topics, with the reason to refuse it, unit_records those that name their
--- unit alone, and letters the dead letters.
+-- A row of such a view is a range of `offsets` offsets that starts at `offset`. Its `fault` is NULL if it is correct.
+-- The input tables:
+--   from the lake's files: events, unjoined, refused, unit_events, segments
+--   from the manifest: topics, undelivered, removed, lost, horizons
+--   from Kafka: read (every record, with the reason to refuse it), unit_records (events without a flag), letters
 
 -- A row is a range of offsets whose rows were removed on purpose, or are a recorded loss.
 CREATE VIEW gone AS FROM removed UNION ALL FROM lost;
@@ -41,7 +42,7 @@ UNION
 -- Retention has deleted the events of these facts, and the topics may not have them either.
 SELECT flag_key, unit_id FROM facts JOIN horizons USING (flag_key) WHERE epoch_us(window_start) < events_since
 UNION
--- The reason of these may depend on a window of which nothing is left.
+-- The reason of these unjoined events may depend on a window that retention has deleted.
 SELECT flag_key, unit_id FROM unjoined JOIN horizons USING (flag_key)
 WHERE events_since > 0 AND reason <> 'duplicate' AND epoch_us(event_time) < events_since + 2 * longest_window
 UNION
@@ -73,7 +74,7 @@ CREATE VIEW delivered AS
 SELECT topic, "offset" AS first_offset, "offset" + 1 AS next_offset FROM read
 UNION ALL SELECT topic, first_offset, next_offset FROM undelivered;
 
--- The offsets that the audit has read: from starts on.
+-- A row is the range of a topic's offsets that the audit has read.
 CREATE VIEW audited AS SELECT topic, start_offset AS first_offset, next_offset FROM topics JOIN starts USING (topic);
 
 -- A row is a range of offsets within `bounds` that none of the `ranges` covers, or more than one.
@@ -177,7 +178,7 @@ SELECT
 FROM sent FULL JOIN kept USING (topic, "offset") JOIN starts USING (topic)
 WHERE "offset" >= start_offset;
 
--- A row is a record that must have a dead letter. The same one may be sent more than once.
+-- A row is a record that must have a dead letter. A dead letter may be sent more than once.
 CREATE VIEW check_dead_letters AS
 WITH owed AS (
     SELECT topic, "offset", reason FROM refused WHERE reason <> 'rerouted'

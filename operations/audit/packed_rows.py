@@ -12,7 +12,7 @@ _decode: Final = msgpack.Decoder().decode
 
 
 class PackedRows:
-    """A list of rows with the same columns. Each is kept as bytes, and a new dictionary when it is read."""
+    """A list of rows with the same columns. Stores each row as bytes, and decodes it whenever it is read."""
 
     def __init__(self) -> None:
         self._columns: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""What an audit found: one line a check, with counts, examples, and what to do about it."""
+"""The findings of an audit: one line per check, with counts, examples and the fix."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -7,14 +7,14 @@ from typing import Any, Final, Literal
 
 from contracts.times import format_time
 from sinks.committing.manifest import Gap
-from sinks.storage import WAY_OUT
+from sinks.storage import DAMAGED_FILE_FIX
 
 _DEFECT: Final = "report this output as a defect; a new lake that reads the topics again has the right rows"
-_LOST_FILE: Final = f"{WAY_OUT}; for a file in segments/, evidence topics adopt records the loss and continues"
+_LOST_FILE: Final = f"{DAMAGED_FILE_FIX}; for a file in segments/, evidence topics adopt records the loss and continues"
 
 CHECKS: Final = {
-    "manifests": ("Every manifest can be read and belongs to this lake.", WAY_OUT),
-    "contracts": ("The lake has the text of every contract version in use.", WAY_OUT),
+    "manifests": ("Every manifest can be read and belongs to this lake.", DAMAGED_FILE_FIX),
+    "contracts": ("The lake has the text of every contract version in use.", DAMAGED_FILE_FIX),
     "files": ("Every file that a manifest names is there, as it was written.", _LOST_FILE),
     "foreign files": ("The tables hold no file that no manifest names.", "move it elsewhere: queries read it"),
     "account": ("Every offset that was read has one fate, or waits for it in a segment.", _DEFECT),
@@ -31,25 +31,25 @@ CHECKS: Final = {
 }
 """What each check proves, and what to do if it fails, in the order in which they are printed."""
 
-CHECKS_OF_UNITS: Final = ("facts", "events", "unjoined", "open")  # the checks that need all units joined
-CHECKS_OF_TOPICS: Final = ("input", "refused", *CHECKS_OF_UNITS, "unit events", "dead letters", "copies")
+UNIT_CHECKS: Final = ("facts", "events", "unjoined", "open")  # the checks that need all units joined
+TOPIC_CHECKS: Final = ("input", "refused", *UNIT_CHECKS, "unit events", "dead letters", "copies")
 """The checks that need the topics."""
 
 EARLIER_GENERATIONS: Final = "records of earlier generations, and their units, are not compared with topics"
 """Why checks are incomplete after a change of topics. It holds for ever and needs no action, unlike other reasons."""
 
-_EXAMPLES: Final = 5  # printed of each check
+_MAX_EXAMPLES: Final = 5  # printed of each check
 
 
 @dataclass(slots=True)
-class Check:
-    """One check: how much it looked at, what is wrong by kind, some examples, and why it could not look at all."""
+class AuditCheck:
+    """The result of one check: how much it examined, its faults by kind with examples, and why it is incomplete."""
 
     name: str
     counts: Counter[str] = field(default_factory=Counter)
     wrong: Counter[str] = field(default_factory=Counter)
     examples: list[str] = field(default_factory=list)
-    undone: dict[str, None] = field(default_factory=dict)  # a set in order
+    undone: dict[str, None] = field(default_factory=dict)  # an ordered set
 
     @property
     def status(self) -> Literal["ok", "wrong", "not done"]:
@@ -60,12 +60,12 @@ class Check:
 
     @property
     def obstacles(self) -> list[str]:
-        """Why the check could not look at all that it should."""
-        return [why for why in self.undone if why != EARLIER_GENERATIONS]
+        """The reasons why the check is incomplete, except the permanent reason `EARLIER_GENERATIONS`."""
+        return [reason for reason in self.undone if reason != EARLIER_GENERATIONS]
 
     def lines(self) -> Iterator[str]:
         """Yield one line, and if something is wrong, examples and what to do."""
-        counts = [f"{count:,} {what}" for what, count in (*self.wrong.items(), *self.counts.items())]
+        counts = [f"{count:,} {label}" for label, count in (*self.wrong.items(), *self.counts.items())]
         status = "not done" if self.obstacles else "ok"
         yield f"{self.name:<13} {'WRONG' if self.wrong else status:<9} {', '.join(counts)}".rstrip()
         if self.wrong:
@@ -84,19 +84,19 @@ class Check:
         }
 
 
-class Report:
-    """What was found so far."""
+class AuditReport:
+    """Collects the results of all checks."""
 
     def __init__(self, lake_id: str) -> None:
         self.lake_id = lake_id
         self.partitions: list[int] = []
         self.kept_since: dict[str, int] = {}
-        """From when on there are events and facts, in µs, if older ones were deleted because of their age."""
+        """For events and facts: the time (µs) before which retention has deleted them."""
         self.gaps = list[Gap]()
-        self._checks = {name: Check(name) for name in CHECKS}
+        self._checks = {name: AuditCheck(name) for name in CHECKS}
 
     @property
-    def checks(self) -> list[Check]:
+    def checks(self) -> list[AuditCheck]:
         """All checks in order."""
         return [*self._checks.values()]
 
@@ -105,24 +105,24 @@ class Report:
         """Whether nothing is wrong, as far as it could be checked."""
         return not any(check.wrong for check in self.checks)
 
-    def count(self, check: str, what: str, number: int = 1) -> None:
+    def count(self, check: str, label: str, number: int = 1) -> None:
         """Count what a check has looked at."""
-        self._checks[check].counts[what] += number
+        self._checks[check].counts[label] += number
 
-    def wrong(self, check: str, what: str, example: str, number: int = 1) -> None:
-        """Count what is wrong, and keep the example if there are few."""
-        found = self._checks[check]
-        found.wrong[what] += number
-        if len(found.examples) < _EXAMPLES:
-            found.examples.append(f"{what}: {example}")
+    def add_fault(self, check: str, fault: str, example: str, number: int = 1) -> None:
+        """Count a fault, and keep its example unless the check has enough examples."""
+        result = self._checks[check]
+        result.wrong[fault] += number
+        if len(result.examples) < _MAX_EXAMPLES:
+            result.examples.append(f"{fault}: {example}")
 
-    def undone(self, why: str, *checks: str) -> None:
-        """Say why checks could not be done, or not for everything."""
+    def mark_incomplete(self, reason: str, *checks: str) -> None:
+        """Record why checks were skipped or are incomplete."""
         for check in checks:
-            self._checks[check].undone[why] = None
+            self._checks[check].undone[reason] = None
 
-    def kept(self, table: str, since: int) -> None:
-        """Note that rows of a table from before a time were deleted because of their age; 0 if none were."""
+    def record_retention(self, table: str, since: int) -> None:
+        """Record that retention has deleted a table's rows before `since`, which is 0 if it has deleted nothing."""
         if since > self.kept_since.get(table, 0):
             self.kept_since[table] = since
 
@@ -130,7 +130,7 @@ class Report:
         """Yield the lines of each check, why some could not be done, and the verdict."""
         for check in self.checks:
             yield from check.lines()
-        yield from dict.fromkeys(f"not done: {why}" for check in self.checks for why in check.obstacles)
+        yield from dict.fromkeys(f"not done: {reason}" for check in self.checks for reason in check.obstacles)
         has_changed_topics = any(EARLIER_GENERATIONS in check.undone for check in self.checks)
         if has_changed_topics:
             yield "records from before the last change of topics are checked by their files and offsets, not with Kafka"

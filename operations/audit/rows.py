@@ -7,7 +7,7 @@ from sys import intern
 from typing import Any, Final, assert_never
 
 from contracts.flags import Contract, Metric
-from contracts.records import unframed
+from contracts.records import strip_registry_framing
 from contracts.route_settings import read_settings, step_models
 
 TableRow = dict[str, Any]
@@ -68,7 +68,7 @@ _decoded_cells: Final = attrgetter(*_DECODED)
 def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int, contract: Contract) -> TableRow:
     """Return the row of the table events for an event of the window that `opener` opened; `contract` is the event's."""
     return {
-        **_decoded(event),
+        **_event_columns(event),
         "attributes": _kept_attributes(event, contract),
         "fact_variation": opener.variation,
         "window_start": opener.event_time,
@@ -80,9 +80,9 @@ def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int, contra
 def unjoined_row(event: AuditedEvent, reason: str, partition: int) -> TableRow:
     """Return the row of the table unjoined for an event that belongs to no fact."""
     return {
-        **_decoded(event),
+        **_event_columns(event),
         "attributes": dict(event.attributes or {}),
-        "value": (unframed(event.value) or event.value).decode(),
+        "value": (strip_registry_framing(event.value) or event.value).decode(),
         "reason": reason,
         "partition": partition,
     }
@@ -91,7 +91,7 @@ def unjoined_row(event: AuditedEvent, reason: str, partition: int) -> TableRow:
 def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bool) -> TableRow:
     """Return the row of the table facts for a window, from the events that count in it, in order.
 
-    The first exposure opened the window: variation, route, attributes and contract version are those of that one.
+    The first exposure opened the window. It supplies the variation, route, attributes and contract version.
     Partition and checkpoint are left out.
     """
     exposures = [event for event in counted if event.kind == "exposure"]
@@ -133,7 +133,7 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
     }
 
 
-def _decoded(event: AuditedEvent) -> TableRow:
+def _event_columns(event: AuditedEvent) -> TableRow:
     return {
         **dict(zip(_DECODED, _decoded_cells(event), strict=True)),
         "values": dict(event.values),
@@ -145,8 +145,8 @@ def _kept_attributes(event: AuditedEvent, contract: Contract) -> dict[str, str]:
     attributes = event.attributes or {}
     if contract.attributes is None:
         return dict(attributes)
-    kept = {*contract.attributes, *(contract.named_fields if event.kind != "exposure" else ())}
-    return {name: text for name, text in attributes.items() if name in kept}
+    kept_names = {*contract.attributes, *(contract.named_fields if event.kind != "exposure" else ())}
+    return {name: text for name, text in attributes.items() if name in kept_names}
 
 
 def _state_at(instant: int, contract: Contract) -> str | None:
@@ -156,7 +156,7 @@ def _state_at(instant: int, contract: Contract) -> str | None:
 
 
 def _drifts(exposure: AuditedEvent, contract: Contract) -> bool:
-    """Return whether another route ran than the variation's; fallbacks and failed calls may name any."""
+    """Return whether a call ran another route than its variation's. Fallbacks and unanswered calls never drift."""
     if exposure.fallback_used or exposure.failed or exposure.cancelled:
         return False
     route = contract.variations[exposure.variation]
@@ -185,22 +185,25 @@ def _is_excluded(segments: Sequence[str], contract: Contract) -> bool:
 
 
 def _metrics(outcomes: Sequence[AuditedEvent], opener: AuditedEvent, contract: Contract) -> dict[str, float]:
-    """Return each metric that has outcomes in its own window, which begins with the opener's."""
+    """Return the value of each metric that has outcomes in its window. All windows start at `opener`."""
     outcomes = sorted(outcomes, key=lambda event: (event.event_time, event.checksum or 0))
     metrics = {}
     for metric in contract.fact_metrics:
-        events = [
-            event
-            for event in outcomes
-            if event.event == metric.event
-            and event.event_time < opener.event_time + metric.window_us
-            and (not metric.after_us or event.event_time >= opener.event_time + metric.after_us)
-            and (metric.field is None or metric.field in event.values)
-            and all(condition.holds(event.attributes or {}, event.values) for condition in metric.where)
-        ]
+        events = [event for event in outcomes if _is_read_by(metric, event, age=event.event_time - opener.event_time)]
         if events:
             metrics[metric.name] = _aggregate(metric, events)
     return metrics
+
+
+def _is_read_by(metric: Metric, outcome: AuditedEvent, age: int) -> bool:
+    """Return whether a metric counts an outcome that happened `age` µs after the first exposure."""
+    if outcome.event != metric.event or age >= metric.window_us:
+        return False
+    if metric.after_us and age < metric.after_us:
+        return False
+    if metric.field is not None and metric.field not in outcome.values:
+        return False
+    return all(condition.holds(outcome.attributes or {}, outcome.values) for condition in metric.where)
 
 
 def _aggregate(metric: Metric, events: Sequence[AuditedEvent]) -> float:  # noqa: C901 - a case for each aggregate
@@ -209,25 +212,25 @@ def _aggregate(metric: Metric, events: Sequence[AuditedEvent]) -> float:  # noqa
         numbers = [min(max(number, 0.0), 1.0) for number in numbers]
     match metric.aggregate:
         case "count":
-            found = float(len(events))
+            value = float(len(events))
         case "happened":
-            found = 1.0
+            value = 1.0
         case "first":
-            found = numbers[0]
+            value = numbers[0]
         case "last":
-            found = numbers[-1]
+            value = numbers[-1]
         case "any":
-            found = float(max(numbers) > 0)
+            value = float(max(numbers) > 0)
         case "all":
-            found = float(min(numbers) > 0)
+            value = float(min(numbers) > 0)
         case "sum":
-            found = sum(numbers)
+            value = sum(numbers)
         case "mean":
-            found = sum(numbers) / len(numbers)
+            value = sum(numbers) / len(numbers)
         case "min":
-            found = min(numbers)
+            value = min(numbers)
         case "max":
-            found = max(numbers)
+            value = max(numbers)
         case _:
             assert_never(metric.aggregate)
-    return min(max(found, 0.0), 1.0) if metric.kind == "proportion" else found
+    return min(max(value, 0.0), 1.0) if metric.kind == "proportion" else value

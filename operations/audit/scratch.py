@@ -11,15 +11,15 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from sinks.formats import version_1
-from sinks.sql_text import literal, no_rows, parquet_rows, selected
+from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage.temporary import process_directory
 from unit_metrics.query.session import limit_memory
 
-_MEGABYTES: Final = 500  # of DuckDB, which sorts and joins larger tables on disk
-_ROWS_AT_ONCE: Final = 2_048
+_MEMORY_LIMIT_MB: Final = 500  # of DuckDB, which sorts and joins larger tables on disk
+_BATCH_ROWS: Final = 2_048
 
 
-class Scratch:
+class ScratchTables:
     """Tables in a temporary directory: first all rows are added, then they are queried. Close it to delete them."""
 
     def __init__(self, schemas: Mapping[str, pa.Schema], parent: Path | None = None) -> None:
@@ -29,7 +29,7 @@ class Scratch:
         self._files = 0
         self._queries: dict[str, str] = {}
         self._database = duckdb.connect(config={"temp_directory": self._temporary.name})
-        limit_memory(self._database, _MEGABYTES)
+        limit_memory(self._database, _MEMORY_LIMIT_MB)
         self._writers = {table: self._writer(table, schema) for table, schema in schemas.items()}
 
     def close(self) -> None:
@@ -58,11 +58,11 @@ class Scratch:
         """Finish the tables, and define views on them in SQL; no rows can be added afterwards."""
         for table, writer in self._writers.items():
             writer.close()
-            self._database.execute(f"CREATE VIEW {table} AS {no_rows(writer.schema)}")
+            self._database.execute(f"CREATE VIEW {table} AS {empty_select(writer.schema)}")
         self._database.execute(sql)  # each view opens all files below it, so there are none yet
         for table, writer in self._writers.items():
             files = literal(str(self._directory / table / "*.parquet"))
-            rows = selected(writer.schema, version_1.MISSING.get(table, {}))
+            rows = select_list(writer.schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
             query = f"SELECT {rows} FROM {parquet_rows(files, writer.schema)}"  # noqa: S608 - names from above
             self._database.execute(f"CREATE OR REPLACE VIEW {table} AS {query}")
             self._queries[table] = query
@@ -71,22 +71,22 @@ class Scratch:
         """Hide the rows of a finished table that do not meet a condition in SQL."""
         self._database.execute(f"CREATE OR REPLACE VIEW {table} AS FROM ({self._queries[table]}) WHERE {condition}")
 
-    def rows(self, sql: str) -> list[tuple[Any, ...]]:
-        """Return the rows of a query, few enough for memory."""
+    def query(self, sql: str) -> list[tuple[Any, ...]]:
+        """Return all rows of a query, which must fit into memory."""
         return self._database.execute(sql).fetchall()  # type: ignore[no-any-return]
 
-    def ordered(self, sql: str) -> Iterator[pa.RecordBatch]:
-        """Yield the rows of a query with ORDER BY, some thousand at a time; any number of them may be read at once.
+    def stream_sorted(self, sql: str) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a query with ORDER BY in batches. Several such results can be read at the same time.
 
-        They go through a file: DuckDB keeps as much memory as it may for each result that is not read to its end.
+        The rows go through a file, because DuckDB holds up to its memory limit for each unfinished result.
         """
-        result = self._database.sql(sql).to_arrow_reader(_ROWS_AT_ONCE)
+        result = self._database.sql(sql).to_arrow_reader(_BATCH_ROWS)
         file = self._directory / f"{self._files}.ordered"
         self._files += 1
         with pq.ParquetWriter(file, result.schema, compression="lz4", write_statistics=False) as writer:
             for batch in result:
                 writer.write_batch(batch)
-        yield from pq.ParquetFile(file).iter_batches(_ROWS_AT_ONCE)
+        yield from pq.ParquetFile(file).iter_batches(_BATCH_ROWS)
 
     def _writer(self, table: str, schema: pa.Schema) -> pq.ParquetWriter:
         (self._directory / table).mkdir()

@@ -7,30 +7,30 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import groupby
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from contracts.columns import EVENT, KINDS, Kind, utf8
-from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, without_ours
+from contracts.columns import EVENT, KINDS, Kind, plain_schema
+from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, strip_dlq_headers
 from contracts.errors import OffsetsLost
-from contracts.flags import DIMENSIONS, Contract, ContractBook
+from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook
 from contracts.placement import murmur2_partition
 from contracts.records import Record
-from contracts.times import LATEST
+from contracts.times import MAX_TIME
 from operations.audit.offsets import ReroutedRecords
-from operations.audit.report import CHECKS_OF_TOPICS, Report
-from operations.audit.scratch import Scratch
-from pipeline.decode.decoder import Decoder
+from operations.audit.report import TOPIC_CHECKS, AuditReport
+from operations.audit.scratch import ScratchTables
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
-from sinks.committing.manifest import Log, Manifest, TopicState
+from sinks.committing.manifest import Manifest, PartitionLog, TopicState
 
 _ANY_SIZE: Final = 2**62  # bytes; what is too large or too early depends on the worker's settings and clock
-_CHECKS_OF_RECORDS: Final = [check for check in CHECKS_OF_TOPICS if check != "dead letters"]
+_CHECKS_OF_RECORDS: Final = [check for check in TOPIC_CHECKS if check != "dead letters"]
 
 
 @dataclass(frozen=True, slots=True)
-class Topics:
+class AuditedTopics:
     """Reads partitions from their first offset, or from `starts` (by topic and partition) where those are later."""
 
     reader: TopicReader
@@ -40,17 +40,18 @@ class Topics:
         self,
         manifest: Manifest,
         contracts: Mapping[str, Contract],
-        rows: Scratch,
+        rows: ScratchTables,
         copies: ReroutedRecords,
         progress: Callable[[int], None],
-        report: Report,
+        report: AuditReport,
     ) -> dict[str, int] | None:
-        """Read what a partition has read, and its dead letters; return the first offset that was read, by topic.
+        """Read a partition's records and dead letters again; return the first offset that was read, by topic.
 
         Returns None if the records cannot be read; the report says why. Fills the tables `records` and `unit_records`
         with the events, `read` with a row for each record, `letters` and `starts`.
         """
-        partition, starts = manifest.partition, {}
+        partition = manifest.partition
+        starts = {}
         try:
             for kind in KINDS:
                 topic = manifest.topics[kind]
@@ -58,15 +59,21 @@ class Topics:
                 if start > topic.first_offset:
                     progress(start - topic.first_offset)
                     why = f"{topic.name} [{partition}] was read from offset {start} on, not from {topic.first_offset}"
-                    report.undone(f"{why}: units with earlier records are left out", *_CHECKS_OF_RECORDS)
+                    report.mark_incomplete(f"{why}: units with earlier records are left out", *_CHECKS_OF_RECORDS)
                 reader = RecordReader(kind, manifest, contracts)
                 for records in self._read(topic.name, partition, start, topic.next_offset):
                     events, refused, other_forms, unit_events = reader.read(records)
                     rows.add_table("records", events)
                     rows.add_table("unit_records", unit_events)
                     read = [
-                        (topic.name, at.offset, refused.get(at.offset), _digest(at), at.offset in other_forms)
-                        for at in records
+                        (
+                            topic.name,
+                            record.offset,
+                            refused.get(record.offset),
+                            _digest(record),
+                            record.offset in other_forms,
+                        )
+                        for record in records
                     ]
                     rows.add("read", read)
                     copies.find(records)
@@ -74,42 +81,42 @@ class Topics:
                 has_letters = self._store_letters(manifest.log(topic.name), rows, report)
                 rows.add("starts", [(topic.name, start, has_letters)])
         except OffsetsLost as error:
-            report.undone(str(error), *CHECKS_OF_TOPICS)
+            report.mark_incomplete(str(error), *TOPIC_CHECKS)
             return None
         return starts
 
     def _start(self, topic: TopicState, partition: int) -> int:
-        """Return the first offset to read, of those that the partition has. Raises OffsetsLost for another topic."""
-        found = self.reader.topic_id(topic.name)
-        if found is None:
+        """Return the first offset to read. Raises OffsetsLost if the topic was deleted or created again."""
+        topic_id = self.reader.topic_id(topic.name)
+        if topic_id is None:
             raise OffsetsLost(f"topic {topic.name} does not exist")
-        if not topic.is_topic(found):
+        if not topic.is_topic(topic_id):
             raise OffsetsLost(f"topic {topic.name} was created again, with other records")
-        held = self.reader.spans(topic.name).get(partition, OffsetSpan(0, 0))
-        first = max(topic.first_offset, held.first, self.starts.get((topic.name, partition), 0))
+        available = self.reader.spans(topic.name).get(partition, OffsetSpan(0, 0))
+        first = max(topic.first_offset, available.first, self.starts.get((topic.name, partition), 0))
         return min(first, topic.next_offset)
 
-    def _store_letters(self, log: Log, rows: Scratch, report: Report) -> bool:
+    def _store_letters(self, log: PartitionLog, rows: ScratchTables, report: AuditReport) -> bool:
         """Read the dead letters of a partition; return whether their topic still holds all of them."""
         _, topic, partition = log
         name = topic + DLQ_SUFFIX
         if self.reader.topic_id(name) is None:
-            report.undone(f"topic {name} does not exist", "dead letters")
+            report.mark_incomplete(f"topic {name} does not exist", "dead letters")
             return False
-        held = self.reader.spans(name).get(partition, OffsetSpan(0, 0))
-        for records in self._read(name, partition, *held):
-            letters = [(DeadLetter.from_record(each.key, each.value, each.headers), _digest(each)) for each in records]
-            found = [
-                (topic, letter.offset, letter.reason, None if letter.cut else digest)
-                for letter, digest in letters
-                if letter is not None
-                and letter.generation == log.generation
-                and (letter.topic, letter.partition) == (topic, partition)
-            ]
-            rows.add("letters", found)
-        if held.first > 0:
-            report.undone(f"{name} [{partition}] begins at offset {held.first}: earlier ones are gone", "dead letters")
-        return held.first == 0
+        available = self.reader.spans(name).get(partition, OffsetSpan(0, 0))
+        for records in self._read(name, partition, *available):
+            letter_rows = []
+            for record in records:
+                letter = DeadLetter.from_record(record.key, record.value, record.headers)
+                if letter is not None and (letter.generation, letter.topic, letter.partition) == log:
+                    digest = None if letter.cut else _digest(record)
+                    letter_rows.append((topic, letter.offset, letter.reason, digest))
+            rows.add("letters", letter_rows)
+        if available.first > 0:
+            report.mark_incomplete(
+                f"{name} [{partition}] begins at offset {available.first}: earlier ones are gone", "dead letters"
+            )
+        return available.first == 0
 
     def _read(self, topic: str, partition: int, first: int, end: int) -> Iterator[Sequence[Record]]:
         if first < end:
@@ -118,12 +125,24 @@ class Topics:
 
 
 def _digest(record: Record) -> int:
-    """Return a number that a record shares with its dead letters, and in this process with nothing else."""
-    return hash((record.key, record.value, *without_ours(record.headers)))
+    """Return a hash that is equal for a record and its dead letters. It is valid only within this process."""
+    return hash((record.key, record.value, *strip_dlq_headers(record.headers)))
+
+
+class RereadRecords(NamedTuple):
+    """The result of decoding records again."""
+
+    events: pa.Table
+    refused: dict[int, str]
+    """The reason to refuse a record, by offset."""
+    other_forms: set[int]
+    """Offsets of events that earlier versions refused: without a flag, without a route, or in a non-standard form."""
+    unit_events: pa.Table
+    """The events without a flag."""
 
 
 class RecordReader:
-    """Reads the records of one kind that a partition has read; `contracts` are those of its manifest, by version."""
+    """Decodes a partition's records of one kind. `contracts` has the contracts of its manifest, by version."""
 
     def __init__(self, kind: Kind, manifest: Manifest, contracts: Mapping[str, Contract]) -> None:
         self._kind = kind
@@ -136,25 +155,20 @@ class RecordReader:
             if self._topic.name in use.offsets and version in contracts
         )
         self._changes = sorted({offset for first, last, _ in self._spans for offset in (first, last + 1)})
-        self._decoders: dict[tuple[str, ...], Decoder] = {}
+        self._decoders: dict[tuple[str, ...], BatchDecoder] = {}
 
-    def read(self, records: Sequence[Record]) -> tuple[pa.Table, dict[int, str], set[int], pa.Table]:
-        """Return the events that the records hold, and by offset the reasons to refuse the others.
+    def read(self, records: Sequence[Record]) -> RereadRecords:
+        batches = []
+        for _, group in groupby(records, lambda record: bisect_right(self._changes, record.offset)):
+            part = [*group]
+            batches.append(self._decoder(part[0].offset).decode(self._kind, self._topic.name, part, MAX_TIME))
 
-        Also return the offsets of events that earlier versions refused: those that name their unit alone, do not say
-        what ran, or have other forms than services should send; and the first of these as a table.
-        """
-        decoded = []
-        for _, part in groupby(records, lambda record: bisect_right(self._changes, record.offset)):
-            some = [*part]
-            decoded.append(self._decoder(some[0].offset).decode(self._kind, self._topic.name, some, LATEST))
-        refused = {refusal.record.offset: str(refusal.reason) for each in decoded for refusal in each.refused}
-        events, unit_events = (
-            pa.Table.from_batches(batches, EVENT).cast(utf8(EVENT))
-            for batches in ([each.events for each in decoded], [each.unit_events for each in decoded])
-        )
-        other_forms = {*unit_events["offset"].to_pylist()}.union(*(each.odd for each in decoded))
-        for dimension in DIMENSIONS if self._kind == "exposure" else ():
+        refused = {refusal.record.offset: str(refusal.reason) for batch in batches for refusal in batch.refused}
+        events = pa.Table.from_batches([batch.events for batch in batches], EVENT).cast(plain_schema(EVENT))
+        unit_events = pa.Table.from_batches([batch.unit_events for batch in batches], EVENT).cast(plain_schema(EVENT))
+
+        other_forms = {*unit_events["offset"].to_pylist()}.union(*(batch.odd_fields for batch in batches))
+        for dimension in ROUTE_DIMENSIONS if self._kind == "exposure" else ():
             other_forms.update(events["offset"].filter(events[dimension].is_null()).to_pylist())
         if self._topic.partitions > 1 and len(events):
             is_here = murmur2_partition(events["unit_id"].combine_chunks(), self._topic.partitions) == self._partition
@@ -162,21 +176,21 @@ class RecordReader:
             for offset in events["offset"].filter(pa.array(~is_here)).to_pylist():
                 refused[offset] = "misplaced" if offset in copies and offset >= self._topic.backlog_end else "rerouted"
             events = events.filter(pa.array(is_here))
-        return events, refused, other_forms, unit_events
+        return RereadRecords(events, refused, other_forms, unit_events)
 
-    def _decoder(self, offset: int) -> Decoder:
+    def _decoder(self, offset: int) -> BatchDecoder:
         """Return a decoder with the contracts that were in force at the offset."""
         versions = tuple(version for first, last, version in self._spans if first <= offset <= last)
         if versions not in self._decoders:
-            book = _book(self._contracts[version] for version in versions)
-            self._decoders[versions] = Decoder(book, _ANY_SIZE, LATEST)
+            book = _merge_contracts(self._contracts[version] for version in versions)
+            self._decoders[versions] = BatchDecoder(book, _ANY_SIZE, MAX_TIME)
         return self._decoders[versions]
 
 
-def _book(contracts: Iterable[Contract]) -> ContractBook:
+def _merge_contracts(contracts: Iterable[Contract]) -> ContractBook:
     """Return the contracts as one book.
 
-    A flag has several where its file was changed back and forth: then the last has the variations of all.
+    A flag whose file was changed back and forth has several contracts. The last one gets the variations of them all.
     """
     flags: dict[str, Contract] = {}
     for contract in contracts:

@@ -16,15 +16,15 @@ from contracts.errors import SettingsError
 from contracts.events import MODELS
 from contracts.flags import ContractBook
 from contracts.times import format_time, parse_time
-from contracts.wire_forms import standardized
-from pipeline.decode.envelopes import NO_FLAGS, Broken, Opened, open_envelope
+from contracts.wire_forms import standardize
+from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, open_envelope
 
 _EVENT_FIELDS: Final = {str(info.alias) for model in MODELS.values() for info in model.model_fields.values()}
 _ENVELOPE_HEADERS: Final = ("ce_", "content-type")  # CloudEvents prefixes; a corrected record has no envelope
 
 
 @dataclass(frozen=True, slots=True)
-class Correction:
+class RecordCorrection:
     """Changes to make to records: new field names, new field values, and a shift of the event time."""
 
     fields: Mapping[str, str] = field(default_factory=dict)
@@ -65,21 +65,21 @@ class Correction:
         changes = {"rename": dict(self.renames), "set": dict(self.fields)}
         return {name: change for name, change in changes.items() if change} | shift
 
-    def concerns(self, letter: DeadLetter, kind: Kind) -> bool:
+    def applies_to(self, letter: DeadLetter, kind: Kind) -> bool:
         """Return whether a record has a field to rename. A correction without renames applies to all records."""
         if not self.renames:
             return True
         opened = self._unwrap(letter, kind)
         return opened is not None and not self.renames.keys().isdisjoint(opened[0])
 
-    def applied(self, letter: DeadLetter, kind: Kind) -> DeadLetter:
+    def apply(self, letter: DeadLetter, kind: Kind) -> DeadLetter:
         """Return the letter with its record unwrapped and corrected; unchanged if the record is not a JSON object."""
         opened = self._unwrap(letter, kind)
         if opened is None:
             return letter
 
         event, envelope = opened
-        if envelope.event_id is not None and not standardized(kind, event)[0].get("eventId"):
+        if envelope.event_id is not None and not standardize(kind, event)[0].get("eventId"):
             event["eventId"] = envelope.event_id
 
         changes = {new: event.pop(old) for old, new in self.renames.items() if old in event} | dict(self.fields)
@@ -101,28 +101,32 @@ class Correction:
         opened = self._unwrap(letter, kind)
         if opened is None:
             return {}
-        fields = opened[0] | standardized(kind, opened[0])[0]
+        fields = opened[0] | standardize(kind, opened[0])[0]
         return {name: to_json(fields.get(name), inf_nan_mode="strings").decode() for name in self.fields}
 
-    def _unwrap(self, letter: DeadLetter, kind: Kind) -> tuple[dict[str, Any], Opened] | None:
+    def _unwrap(self, letter: DeadLetter, kind: Kind) -> tuple[dict[str, Any], EnvelopeContent] | None:
         """Return the fields of a record and its envelope; None if there is nothing to correct."""
         if not self or letter.value is None or letter.cut is not None:
             return None
-        with suppress(Broken, ValueError):
-            envelope = open_envelope(kind, letter.value, letter.original_headers, self.book) or Opened(letter.value)
+        with suppress(InvalidRecord, ValueError):
+            envelope = open_envelope(kind, letter.value, letter.original_headers, self.book) or EnvelopeContent(
+                letter.value
+            )
             event = from_json(envelope.text)
             if isinstance(event, dict):
                 return event, envelope
         return None
 
-    def _shifted_time(self, event: Mapping[str, Any], kind: Kind, letter: DeadLetter, envelope: Opened) -> object:
+    def _shifted_time(
+        self, event: Mapping[str, Any], kind: Kind, letter: DeadLetter, envelope: EnvelopeContent
+    ) -> object:
         """Return the record's event time plus the shift. A value that is not a time is returned unchanged."""
         header_times = [
             (value or b"").decode(errors="replace")
             for name, value in letter.original_headers
             if name == TIMESTAMP_HEADER
         ]
-        body_time = standardized(kind, event)[0].get("timestamp")
+        body_time = standardize(kind, event)[0].get("timestamp")
         time = body_time or envelope.time or (header_times[-1] if header_times else format_time(letter.timestamp_us))
         try:
             return format_time(parse_time(str(time)) + (self.shift or 0), "microseconds")
@@ -130,7 +134,7 @@ class Correction:
             return time
 
 
-UNCHANGED: Final = Correction()
+NO_CORRECTION: Final = RecordCorrection()
 
 
 def _validate_field(option: str, name: str, known: Collection[str]) -> str:
@@ -146,8 +150,8 @@ def _is_other_spelling(kind: Kind, name: str, value: Any, changed: Collection[st
     """Return whether a field is an alias of a changed field, as `flag_key` is of `flagKey`."""
     if name in _EVENT_FIELDS or name in changed:
         return False
-    alone = standardized(kind, {name: value})[0]
-    defaults = standardized(kind, {})[0]
+    alone = standardize(kind, {name: value})[0]
+    defaults = standardize(kind, {})[0]
     return any(alone.get(target) != defaults.get(target) for target in changed)
 
 

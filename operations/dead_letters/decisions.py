@@ -18,30 +18,30 @@ from contracts.dead_letters import (
     REPLAYED_HEADER,
     TIMESTAMP_HEADER,
     DeadLetter,
-    Refusal,
+    RecordRefusal,
 )
 from contracts.flags import ContractBook
 from contracts.placement import murmur2_partition
 from contracts.records import Header, Record
-from contracts.times import LATEST, format_time
-from operations.dead_letters.corrections import UNCHANGED, Correction
+from contracts.times import MAX_TIME, format_time
+from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection
 from operations.dead_letters.reading import letter_kinds
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.settings import Settings
-from pipeline.suppression import Suppression
-from sinks.committing.lineage import newest_manifests, read_lake
-from sinks.formats.arrays import times
-from sinks.formats.positions import POSITION
+from pipeline.suppression import SuppressionRules
+from sinks.committing.lineage import newest_manifests, read_lake_id
+from sinks.formats.arrays import to_microseconds
+from sinks.formats.positions import POSITION_COLUMNS
 from sinks.maintenance.mentions import possible_ids
-from sinks.maintenance.tombstones import Tombstones
+from sinks.maintenance.tombstones import TombstoneStore
 from sinks.storage import open_storage
-from unit_metrics.views import reading
+from unit_metrics.views import read_with_retries
 
-Code = Literal[
+DecisionCode = Literal[
     "send", "sent", "joined", "late", "removed", "superseded", "unjoined", "undecided", "truncated", "clock", "refused"
 ]
 
-MEANINGS: Final[Mapping[Code, str]] = {
+DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "send": "valid now",
     "sent": "sent by an earlier replay",
     "joined": "in a fact already",
@@ -55,14 +55,14 @@ MEANINGS: Final[Mapping[Code, str]] = {
     "refused": "would be refused again",
 }
 
-DONE: Final[frozenset[Code]] = frozenset({"send", "sent", "joined", "late", "removed", "superseded"})
+RESOLVED_CODES: Final[frozenset[DecisionCode]] = frozenset({"send", "sent", "joined", "late", "removed", "superseded"})
 """Decisions that leave nothing to fix."""
 
 _PUBLISH_DELAY_MINUTES: Final = 2  # a clock error this close to whole hours is rounded to them
 
 _FATES_QUERY: Final = Path(__file__).with_name("decisions.sql").read_text(encoding="utf-8")
-_NEVER_SENT_FATES: Final[tuple[Code, ...]] = ("joined", "removed", "superseded", "undecided")
-_UNJOINED_FATES: Final[tuple[Code, ...]] = ("late", "unjoined")  # the lake has these events, but in no fact
+_NEVER_SENT_FATES: Final[tuple[DecisionCode, ...]] = ("joined", "removed", "superseded", "undecided")
+_UNJOINED_FATES: Final[tuple[DecisionCode, ...]] = ("late", "unjoined")  # the lake has these events, but in no fact
 
 
 class _ValidEvent(NamedTuple):
@@ -76,7 +76,7 @@ class _ValidEvent(NamedTuple):
 class ReplayDecision(NamedTuple):
     """What happens to a letter, and why."""
 
-    code: Code
+    code: DecisionCode
     problem: str = ""
     """Why its record would be refused again."""
     partition: int = -1
@@ -87,7 +87,7 @@ class ReplayJudge:
     """Decides which dead letters to replay, by the current flag files and the content of the lake."""
 
     def __init__(
-        self, settings: Settings, contracts: ContractBook, partitions: int, correction: Correction = UNCHANGED
+        self, settings: Settings, contracts: ContractBook, partitions: int, correction: RecordCorrection = NO_CORRECTION
     ) -> None:
         """Read the lake's manifests. Raises LakeError if there is no lake. `partitions` is the count per topic.
 
@@ -99,11 +99,11 @@ class ReplayJudge:
         self._lake = settings.lake
         self._kinds = letter_kinds(settings)
         self._partitions = partitions
-        self._decoder = Decoder(contracts, settings.max_value_bytes, LATEST)
+        self._decoder = BatchDecoder(contracts, settings.max_value_bytes, MAX_TIME)
         self._max_future = settings.max_future
 
         storage = open_storage(settings.lake)
-        self._suppression = Suppression(Tombstones(storage, read_lake(storage)))
+        self._suppression = SuppressionRules(TombstoneStore(storage, read_lake_id(storage)))
         for manifest in newest_manifests(storage):
             self._suppression.follow(manifest)
 
@@ -127,10 +127,10 @@ class ReplayJudge:
             return ReplayDecision("removed")
         return None
 
-    def _decide_by_content(self, letter: DeadLetter, event: _ValidEvent | Refusal, now: int) -> ReplayDecision:
+    def _decide_by_content(self, letter: DeadLetter, event: _ValidEvent | RecordRefusal, now: int) -> ReplayDecision:
         if letter.cut is not None:
             return ReplayDecision("truncated")
-        if isinstance(event, Refusal):
+        if isinstance(event, RecordRefusal):
             return ReplayDecision("refused", f"{event.reason}: {event.message}")
         if event.is_deleted:
             return ReplayDecision("removed")
@@ -155,18 +155,18 @@ class ReplayJudge:
         )
 
     def _fates(self, letters: Sequence[DeadLetter]) -> list[str]:
-        positions = {name: [getattr(letter, name) for letter in letters] for name in POSITION}
+        positions = {name: [getattr(letter, name) for letter in letters] for name in POSITION_COLUMNS}
 
         def query_fates(connection: duckdb.DuckDBPyConnection) -> list[str]:
             connection.register("letters", pa.table({"number": range(len(letters)), **positions}))
             return [fate for (fate,) in connection.execute(_FATES_QUERY).fetchall()]
 
-        with reading(self._lake, query_fates, flag_views=False) as fates:
+        with read_with_retries(self._lake, query_fates, flag_views=False) as fates:
             return fates
 
-    def _decode(self, letters: Sequence[DeadLetter], now: int) -> dict[int, _ValidEvent | Refusal]:
+    def _decode(self, letters: Sequence[DeadLetter], now: int) -> dict[int, _ValidEvent | RecordRefusal]:
         """Decode each letter's record as a worker would now. Return the results by the letter's index."""
-        results: dict[int, _ValidEvent | Refusal] = {}
+        results: dict[int, _ValidEvent | RecordRefusal] = {}
         for topic, kind in self._kinds.items():
             records = [
                 Record(number, _published_at(letter) // 1_000, 0, letter.key, letter.value, replay_headers(letter))
@@ -180,7 +180,10 @@ class ReplayJudge:
                 partitions = murmur2_partition(events["unit_id"], self._partitions)
                 are_deleted = self._suppression.are_forgotten(events) | self._suppression.are_expired(events)
                 valid = map(
-                    _ValidEvent, partitions.tolist(), times(events["event_time"]).tolist(), are_deleted.tolist()
+                    _ValidEvent,
+                    partitions.tolist(),
+                    to_microseconds(events["event_time"]).tolist(),
+                    are_deleted.tolist(),
                 )
                 results.update(zip(events["offset"].to_pylist(), valid, strict=True))
         return results

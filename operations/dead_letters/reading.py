@@ -19,7 +19,7 @@ _ORIGIN: Final = re.compile(r"[A-Za-z0-9._-]{1,249}/[0-9]{1,9}/[0-9]{1,18}(@[0-9
 
 
 @dataclass(frozen=True, slots=True)
-class Filter:
+class DeadLetterFilter:
     """Which dead letters are wanted; an empty field matches all."""
 
     reasons: Sequence[str] = ()
@@ -52,7 +52,7 @@ class Filter:
         )
 
 
-def parse_moment(text: str | None, now: int) -> int | None:
+def parse_time_or_age(text: str | None, now: int) -> int | None:
     """Return a time in µs, given as RFC 3339 or as its age, such as `2h`; SettingsError for other text."""
     if text is None:
         return None
@@ -78,7 +78,7 @@ def letter_kinds(settings: Settings) -> dict[str, Kind]:
 def read_letters(  # noqa: PLR0913 - what to read, and from where
     reader: TopicReader,
     sources: Sequence[str],
-    chosen: Filter,
+    chosen: DeadLetterFilter,
     starts: Mapping[tuple[str, int], int] | None = None,
     progress: Callable[[int, int], None] = lambda _done, _all: None,
     *,

@@ -17,13 +17,19 @@ from rich.text import Text
 
 from contracts.dead_letters import REPLAYED_HEADER, DeadLetter
 from contracts.errors import DamagedFile, EvidenceError
-from contracts.text import safe, shortened
-from operations.dead_letters.decisions import DONE, MEANINGS, Code, ReplayDecision, replay_headers
-from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
+from contracts.text import safe_text, shorten
+from operations.dead_letters.decisions import (
+    DECISION_MEANINGS,
+    RESOLVED_CODES,
+    DecisionCode,
+    ReplayDecision,
+    replay_headers,
+)
+from pipeline.runtime.kafka.producer import OutgoingRecord, RetryingProducer
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.storage import Storage
 
-Ends = Mapping[str, Mapping[int, int]]
+EndOffsets = Mapping[str, Mapping[int, int]]
 """The next offset of each partition, by topic."""
 
 _MAX_BATCH_LETTERS: Final = 10_000  # each batch takes one query of the lake
@@ -74,7 +80,7 @@ class ReplayLedger:
         self._replay_id = replay
         self._batch_number = 0
 
-    def sent(self, find: Callable[[Ends], AbstractSet[str]], *, settle: bool) -> set[str]:
+    def read_sent(self, find: Callable[[EndOffsets], AbstractSet[str]], *, settle: bool) -> set[str]:
         """Return all letters that were ever sent.
 
         For an unfinished batch, `find` searches the topics from the given offsets for replayed records. With `settle`,
@@ -105,7 +111,9 @@ class ReplayLedger:
                     self.dismissed -= letters
         return sent
 
-    def begin(self, letters: Iterable[str], ends: Ends, at: int = 0, changed: Mapping[str, Any] | None = None) -> None:
+    def begin(
+        self, letters: Iterable[str], ends: EndOffsets, at: int = 0, changed: Mapping[str, Any] | None = None
+    ) -> None:
         """Record that these letters are about to be sent, at a time in µs, and what was changed in them."""
         offsets = {topic: dict(topic_ends) for topic, topic_ends in ends.items()}
         self._batch_number += 1
@@ -134,13 +142,13 @@ class ReplayLedger:
             ) from None
 
 
-class Summary:
+class ReplaySummary:
     """What a replay did with the letters, or would do."""
 
     def __init__(self) -> None:
-        self.letters = Counter[tuple[Code, str]]()
+        self.letters = Counter[tuple[DecisionCode, str]]()
         """By decision and problem."""
-        self._examples: dict[tuple[Code, str], str] = {}
+        self._examples: dict[tuple[DecisionCode, str], str] = {}
 
     def add(self, letter: DeadLetter, decision: ReplayDecision) -> None:
         key = decision.code, decision.problem
@@ -150,12 +158,12 @@ class Summary:
         self._examples.setdefault(key, letter.origin)
 
     @property
-    def is_left(self) -> bool:
+    def has_unresolved(self) -> bool:
         """Whether some letters still need a fix."""
-        return any(code not in DONE for code, _ in self.letters)
+        return any(code not in RESOLVED_CODES for code, _ in self.letters)
 
     def as_json(self, *, dry_run: bool) -> dict[str, Any]:
-        order = [*MEANINGS]
+        order = [*DECISION_MEANINGS]
         groups = sorted(self.letters, key=lambda group: (order.index(group[0]), -self.letters[group]))
         decisions = [
             {
@@ -180,26 +188,30 @@ class Summary:
             code = group["decision"]
             problem = group["problem"]
             action = {"send": "would be sent" if dry_run else "sent"}.get(
-                code, "skipped" if code in DONE else "not sent"
+                code, "skipped" if code in RESOLVED_CODES else "not sent"
             )
-            why = f"{MEANINGS[code]}: {shortened(safe(problem), _MAX_PROBLEM_LENGTH)}" if problem else MEANINGS[code]
-            style = "" if code in DONE else "bold"
-            table.add_row(f"{group['letters']:,}", action, Text(why), Text(safe(group["example"])), style=style)
+            why = (
+                f"{DECISION_MEANINGS[code]}: {shorten(safe_text(problem), _MAX_PROBLEM_LENGTH)}"
+                if problem
+                else DECISION_MEANINGS[code]
+            )
+            style = "" if code in RESOLVED_CODES else "bold"
+            table.add_row(f"{group['letters']:,}", action, Text(why), Text(safe_text(group["example"])), style=style)
         return table
 
 
-def publish_again(  # noqa: PLR0913 - one argument for each step
+def replay_letters(  # noqa: PLR0913 - one argument for each step
     letters: Iterable[DeadLetter],
     decide: Callable[[Sequence[DeadLetter], AbstractSet[str], int], Sequence[ReplayDecision]],
     ledger: ReplayLedger,
     sent: set[str],
     *,
-    post: Outbox | None,
-    ends: Ends,
+    outbox: RetryingProducer | None,
+    ends: EndOffsets,
     changed: Mapping[str, Any] | None = None,
     clock: Callable[[], int],
     successor: Callable[[str], str] = lambda topic: topic,
-) -> Summary:
+) -> ReplaySummary:
     """Call `decide` on the letters, and publish the valid records. Without an `outbox`, publish nothing.
 
     `sent` has the letters of earlier replays, and this replay's letters are added to it. `ends` has the topics' end
@@ -207,30 +219,30 @@ def publish_again(  # noqa: PLR0913 - one argument for each step
 
     Raises KafkaUnavailable if the brokers do not acknowledge a batch. Another run then sends only the missing records.
     """
-    summary = Summary()
+    summary = ReplaySummary()
     for batch in _batches(letters):
         decisions = decide(batch, sent, clock())
         for letter, decision in zip(batch, decisions, strict=True):
             summary.add(letter, decision)
         chosen = [pair for pair in zip(batch, decisions, strict=True) if pair[1].code == "send"]
-        if chosen and post is not None:
+        if chosen and outbox is not None:
             origins = [letter.origin for letter, _ in chosen]
             ledger.begin(origins, ends, clock(), changed)
             now = clock() // 1_000
             for letter, (_, _, partition) in chosen:
-                post.send(
+                outbox.send(
                     OutgoingRecord(
                         successor(letter.topic), partition, letter.key, letter.value, replay_headers(letter), now
                     )
                 )
             deadline = time.monotonic() + _ACK_TIMEOUT_S
-            post.flush(lambda: time.monotonic() >= deadline)  # noqa: B023 - it is called before the next batch
+            outbox.flush(lambda: time.monotonic() >= deadline)  # noqa: B023 - it is called before the next batch
             ledger.finish(origins)
             sent.update(origins)
     return summary
 
 
-def find_replayed(reader: TopicReader, ends: Ends) -> AbstractSet[str]:
+def find_replayed(reader: TopicReader, ends: EndOffsets) -> AbstractSet[str]:
     """Return the dead letters whose records were published again at these offsets or later."""
     spans = {}
     for topic, by_partition in ends.items():

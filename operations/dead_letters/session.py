@@ -11,24 +11,24 @@ import numpy as np
 
 from contracts.columns import KINDS
 from contracts.dead_letters import DeadLetter
-from operations.dead_letters.corrections import Correction
+from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.decisions import ReplayDecision, ReplayJudge
 from operations.dead_letters.reading import letter_kinds
-from operations.dead_letters.replay import ReplayLedger, Summary, find_replayed, publish_again
+from operations.dead_letters.replay import ReplayLedger, ReplaySummary, find_replayed, replay_letters
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.producer import Outbox
+from pipeline.runtime.kafka.producer import RetryingProducer
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import lineages
-from sinks.committing.manifest import Log
-from sinks.maintenance.forgetting import Forgetter
+from sinks.committing.manifest import PartitionLog
+from sinks.maintenance.forgetting import UnitRemover
 from sinks.storage import open_storage
 
 OldValues = dict[str, Counter[str]]
 """For each field that a correction sets: how many records have each old value, as JSON."""
 
 
-class Replay:
+class ReplaySession:
     """Publishes the records of some dead letters again."""
 
     def __init__(
@@ -36,7 +36,7 @@ class Replay:
         settings: Settings,
         reader: TopicReader,
         letters: Callable[[], Iterable[DeadLetter]],
-        correction: Correction,
+        correction: RecordCorrection,
     ) -> None:
         """`letters` reads the chosen letters; `correction` has the flag files in force."""
         self._settings = settings
@@ -49,7 +49,7 @@ class Replay:
             topic: {number: span.end for number, span in reader.spans(topic).items()} for topic in settings.topics
         }
 
-    def preview(self) -> tuple[Summary, OldValues]:
+    def preview(self) -> tuple[ReplaySummary, OldValues]:
         """Return what `send` would do, and which values it would overwrite."""
         judge = self._new_judge()
         old_values: OldValues = defaultdict(Counter)
@@ -63,24 +63,24 @@ class Replay:
             return decisions
 
         ledger = ReplayLedger(self._storage, "")
-        sent = ledger.sent(partial(find_replayed, self._reader), settle=False)
-        summary = publish_again(
-            self._letters_to_replay(ledger), decide, ledger, sent, post=None, ends={}, clock=Clock().now
+        sent = ledger.read_sent(partial(find_replayed, self._reader), settle=False)
+        summary = replay_letters(
+            self._letters_to_replay(ledger), decide, ledger, sent, outbox=None, ends={}, clock=Clock().now
         )
         return summary, old_values
 
-    def send(self) -> Summary:
+    def send(self) -> ReplaySummary:
         """Publish the records that are valid now. After an error, run it again: it sends only what is missing."""
         judge = self._new_judge()
         ledger = ReplayLedger(self._storage, uuid4().hex)
-        sent = ledger.sent(partial(find_replayed, self._reader), settle=True)
-        with closing(Outbox(self._settings.librdkafka())) as outbox:
-            summary = publish_again(
+        sent = ledger.read_sent(partial(find_replayed, self._reader), settle=True)
+        with closing(RetryingProducer(self._settings.librdkafka())) as outbox:
+            summary = replay_letters(
                 map(self._correct, self._letters_to_replay(ledger)),
                 judge.decide,
                 ledger,
                 sent,
-                post=outbox,
+                outbox=outbox,
                 ends=self._ends,
                 changed=self._correction.as_json(),
                 clock=Clock().now,
@@ -96,18 +96,18 @@ class Replay:
 
     def _letters_to_replay(self, ledger: ReplayLedger) -> Iterator[DeadLetter]:
         for letter in self._letters():
-            if letter.origin not in ledger.dismissed and self._correction.concerns(letter, self._kinds[letter.topic]):
+            if letter.origin not in ledger.dismissed and self._correction.applies_to(letter, self._kinds[letter.topic]):
                 yield letter
 
     def _correct(self, letter: DeadLetter) -> DeadLetter:
-        return self._correction.applied(letter, self._kinds[letter.topic])
+        return self._correction.apply(letter, self._kinds[letter.topic])
 
     def _remove_originals(self, letters: Iterable[DeadLetter]) -> None:
         """Remove the unjoined rows of records that were corrected."""
-        offsets = defaultdict[Log, list[int]](list)
+        offsets = defaultdict[PartitionLog, list[int]](list)
         for letter in letters:
-            offsets[Log(letter.generation, letter.topic, letter.partition)].append(letter.offset)
-        remover = Forgetter(
+            offsets[PartitionLog(letter.generation, letter.topic, letter.partition)].append(letter.offset)
+        remover = UnitRemover(
             self._storage,
             units=(),
             unjoined={log: np.unique(log_offsets) for log, log_offsets in offsets.items()},

@@ -26,14 +26,14 @@ from contracts.errors import EvidenceError
 from contracts.flags import Contract, load_contract
 from contracts.times import to_datetime
 from operations.demo.broker import broker_program, embedded_broker
-from operations.demo.planted import Planted, Traffic, generate
+from operations.demo.planted import PlantedCounts, PlantedTraffic, generate_traffic
 from operations.demo.publish import publish
 from operations.demo.ramp import CANARY, INTERNAL, RAMP, TEST, with_ramp
-from operations.demo.traffic import RESOLVED, Message
+from operations.demo.traffic import RESOLVED, SyntheticMessage
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
-from sinks.sql_text import quoted
+from sinks.sql_text import quote_identifier
 from sinks.storage import LocalStorage
 from unit_metrics.query.flag_views import view_name
 from unit_metrics.views import connect
@@ -92,15 +92,15 @@ _QUERY: Final = _AS_ASSIGNED.format(view="comparison_support_answer_model_route"
 class DemoReport:
     """The planted counts, the counts found in the lake, and the shares of resolved conversations."""
 
-    planted: Planted
-    found: Planted
+    planted: PlantedCounts
+    actual: PlantedCounts
     resolved: Mapping[str, tuple[float, float]]
     """By variation, the share of resolved conversations: of all units as assigned, and of units without a mark."""
 
     @property
-    def wrong(self) -> int:
+    def mismatches(self) -> int:
         """The number of counts that are not as planted."""
-        pairs = (self.found.facts, self.planted.facts), (self.found.records, self.planted.records)
+        pairs = (self.actual.facts, self.planted.facts), (self.actual.records, self.planted.records)
         return sum(len({*actual.items()} ^ {*planted.items()}) for actual, planted in pairs)
 
 
@@ -111,7 +111,7 @@ class _Part:
     contract: Contract
     edited_at: int | None
     """When the flag file was edited; None if it is unchanged from the previous part."""
-    messages: Sequence[Message]
+    messages: Sequence[SyntheticMessage]
     worker_options: Sequence[str] = ()
 
 
@@ -135,14 +135,14 @@ def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
     now_us = int(now // 60) * MINUTE  # states begin at whole minutes
     contract = _flag_file(home, now_us, TEST.share)
     rng = random.Random(_SEED)  # noqa: S311  # synthetic traffic
-    traffic = generate(rng, now_us, contract, events=events, partitions=_PARTITIONS)
+    traffic = generate_traffic(rng, now_us, contract, events=events, partitions=_PARTITIONS)
     _run_parts(home, _split_traffic(home, now_us, traffic))
 
     if home.parent == Path("build"):
         with suppress(OSError):  # ./build/demo may be a real directory
             (home.parent / "demo").unlink(missing_ok=True)
             (home.parent / "demo").symlink_to(home.name)
-    report = compared_with_planted(home / "lake", contract.flag_key, traffic.planted)
+    report = compare_with_planted(home / "lake", contract.flag_key, traffic.planted)
     render(report, home / "lake")
     _show_readout(home, contract.flag_key, datetime.fromtimestamp(now, UTC))
     return report
@@ -157,7 +157,7 @@ def contract_for(example: str, today: date) -> str:
     return _DATE.sub(lambda match: (date.fromisoformat(match[1]) + shift).isoformat(), example)
 
 
-def _split_traffic(home: Path, now_us: int, traffic: Traffic) -> list[_Part]:
+def _split_traffic(home: Path, now_us: int, traffic: PlantedTraffic) -> list[_Part]:
     """Divide the traffic at the ramp, where the flag file is edited, and before the records that must be late."""
     at_start = _flag_file(home, now_us, TEST.share)
     ramped = _flag_file(home, now_us, RAMP.share)
@@ -181,7 +181,7 @@ def _show_readout(home: Path, flag_key: str, now: datetime) -> None:
     """Print the readout of the test, and write it as a page."""
     from readout.lake import observe  # noqa: PLC0415
     from readout.readout import readout  # noqa: PLC0415
-    from readout.terminal import rendered  # noqa: PLC0415
+    from readout.terminal import render_readout  # noqa: PLC0415
     from readout.web.page import page  # noqa: PLC0415 - `evidence traffic` does not need it
 
     result = readout(observe(home / "lake", flag_key, now))
@@ -189,7 +189,7 @@ def _show_readout(home: Path, flag_key: str, now: datetime) -> None:
     file.write_text(page(result), encoding="utf-8")
     console = Console(highlight=False, width=120)
     console.print()
-    console.print(rendered(result, console.width))
+    console.print(render_readout(result, console.width))
     console.print(f"\nThe same as a page: {file}", soft_wrap=True)
 
 
@@ -222,13 +222,13 @@ def _edit_flag_file(lake: Path, contract: Contract, edited_at: int) -> None:
     ContractStore(LocalStorage(lake)).backdate(contract, edited_at, f"demo:{contract.file}")
 
 
-def _publish(settings: Settings, messages: Sequence[Message]) -> None:
+def _publish(settings: Settings, messages: Sequence[SyntheticMessage]) -> None:
     """Publish the messages so that each partition ends with a batch of one record.
 
     The embedded broker returns the last batch's first offset as the end of a partition.
     """
-    batched: list[Message] = []
-    unbatched: list[Message] = []
+    batched: list[SyntheticMessage] = []
+    unbatched: list[SyntheticMessage] = []
     for kind in KINDS:
         of_kind = [message for message in messages if message.kind == kind]
         batched += of_kind[:-_UNBATCHED]
@@ -285,7 +285,7 @@ def _step(name: str) -> Iterator[None]:
     console.print(f"[green]✓[/green] {name} [dim]{time.monotonic() - start:.1f} s[/dim]")
 
 
-def compared_with_planted(lake: Path, flag_key: str, planted: Planted) -> DemoReport:
+def compare_with_planted(lake: Path, flag_key: str, planted: PlantedCounts) -> DemoReport:
     """Compare the lake with what was planted."""
     with closing(connect(lake)) as connection:
 
@@ -293,12 +293,12 @@ def compared_with_planted(lake: Path, flag_key: str, planted: Planted) -> DemoRe
             return Counter({(group, name): count for group, name, count in connection.sql(query).fetchall()})
 
         def shares(query: str, view: str) -> dict[str, float]:
-            return dict(connection.sql(query.format(view=quoted(view_name(view, flag_key)))).fetchall())
+            return dict(connection.sql(query.format(view=quote_identifier(view_name(view, flag_key)))).fetchall())
 
         as_assigned = shares(_AS_ASSIGNED, "comparison")
         clean = shares(_CLEAN, "units")
         resolved = {variation: (share, clean[variation]) for variation, share in as_assigned.items()}
-        return DemoReport(planted, Planted(counts(_FACTS), counts(_RECORDS)), resolved)
+        return DemoReport(planted, PlantedCounts(counts(_FACTS), counts(_RECORDS)), resolved)
 
 
 def render(report: DemoReport, lake: Path) -> None:
@@ -330,14 +330,14 @@ def render(report: DemoReport, lake: Path) -> None:
     )
     print_line("Facts", (*variations, "planted"), style="bold")
     for mark in [mark for mark in _MEANINGS if ("candidate", mark) in planted.facts]:
-        actual = [report.found.facts[name, mark] for name in variations]
+        actual = [report.actual.facts[name, mark] for name in variations]
         print_counts(mark, actual, sum(planted.facts[name, mark] for name in variations), _MEANINGS[mark])
     print_line("\nRecords", ("found", "planted"), style="bold")
     for (fate, name), number in sorted(planted.records.items(), key=lambda entry: (entry[0][0], -entry[1])):
         note = _MEANINGS.get("by_unit" if fate == "by_unit" else name, "")
-        print_counts(f"{fate.replace('_', ' '):<9} {name}", [report.found.records[fate, name]], number, note)
+        print_counts(f"{fate.replace('_', ' '):<9} {name}", [report.actual.records[fate, name]], number, note)
     console.print(f'\nQuery the lake:\n  export EVIDENCE_LAKE={lake}\n  {_command_path()} query "{_QUERY}"\n')
-    if report.wrong:
+    if report.mismatches:
         console.print("[bold red]✗ Some counts are not as planted[/]")
     else:
         console.print("[bold green]✓ All records have the fate that was planted[/]")

@@ -20,7 +20,7 @@ from contracts.flags import Contract
 from contracts.placement import crc32_partition, murmur2_partition
 from contracts.times import format_time
 from operations.demo.ramp import CANARY, INTERNAL, share_at
-from operations.demo.traffic import ANY_PARTITION, WORSE, Bodies, Message, encode
+from operations.demo.traffic import ANY_PARTITION, WORSE, EventFactory, SyntheticMessage, encode
 
 ARTICLE_UNIT: Final = "conv_98271"
 
@@ -31,7 +31,7 @@ _JITTER: Final = 30 * _SECOND
 
 
 @dataclass(frozen=True, slots=True)
-class Planted:
+class PlantedCounts:
     """The expected facts, and the expected fates of the records."""
 
     facts: Counter[tuple[str, str]]
@@ -44,17 +44,17 @@ class Planted:
 
 
 @dataclass(frozen=True, slots=True)
-class Traffic:
+class PlantedTraffic:
     """Messages in the order of publishing, and the expected result."""
 
-    first: tuple[Message, ...]
-    second: tuple[Message, ...]
-    planted: Planted
+    first: tuple[SyntheticMessage, ...]
+    second: tuple[SyntheticMessage, ...]
+    planted: PlantedCounts
 
 
-def generate(
+def generate_traffic(
     rng: random.Random, now_us: int, contract: Contract, *, events: int = 20_000, partitions: int = 6
-) -> Traffic:
+) -> PlantedTraffic:
     """Return about `events` messages of the four days before `now_us`, for topics of `partitions` partitions.
 
     `contract` is the example flag: variations `control` and `candidate`, one outcome event, windows of 24 h.
@@ -86,7 +86,7 @@ class _SentMessage:
     arrival: int
     in_second_part: bool
     fate: str
-    message: Message
+    message: SyntheticMessage
 
 
 class _Script:
@@ -94,7 +94,7 @@ class _Script:
 
     def __init__(self, rng: random.Random, now_us: int, contract: Contract, partitions: int) -> None:
         self.rng = rng
-        self.bodies = Bodies(rng, contract, WORSE)
+        self.bodies = EventFactory(rng, contract, WORSE)
         self.now = now_us
         self.begin = CANARY.start(now_us)  # only employees come earlier
         self.second_part = now_us - _SECOND_PART
@@ -199,11 +199,11 @@ class _Script:
         if at > self.end:
             return
         value = body if body is None or isinstance(body, bytes) else encode(body)
-        message = Message(kind, unit.encode(), value, at // 1_000, partition=partition)
+        message = SyntheticMessage(kind, unit.encode(), value, at // 1_000, partition=partition)
         arrival = at + self.rng.randrange(_JITTER)
         self.sent.append(_SentMessage(arrival, held_back or arrival >= self.second_part, fate, message))
 
-    def traffic(self) -> Traffic:
+    def traffic(self) -> PlantedTraffic:
         """Return all messages, and the expected result."""
         ordered = sorted(self.sent, key=lambda sent: sent.arrival)
         records: Counter[tuple[str, str]] = Counter()
@@ -216,7 +216,7 @@ class _Script:
                 records["unjoined" if sent.fate in UNJOINED_REASONS else "refused", sent.fate] += 1
         first = tuple(sent.message for sent in ordered if not sent.in_second_part)
         second = tuple(sent.message for sent in ordered if sent.in_second_part)
-        return Traffic(first, second, Planted(self._facts, records))
+        return PlantedTraffic(first, second, PlantedCounts(self._facts, records))
 
 
 def _article(script: _Script) -> None:
@@ -234,7 +234,7 @@ def _tickets(script: _Script) -> None:
     # The ticket system reports which conversations were opened again. It does not know the flag.
     for conversation in script.conversations.values():
         at = script.time_after(conversation.at, 90)
-        if (reopened := script.bodies.reopened(conversation.unit, conversation.variation, at)) is not None:
+        if (reopened := script.bodies.ticket_event(conversation.unit, conversation.variation, at)) is not None:
             script.send("outcome", conversation.unit, reopened, at, "by_unit")
 
 

@@ -13,9 +13,9 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from contracts.columns import KINDS
 from contracts.errors import KafkaUnavailable
 from contracts.flags import Contract
-from operations.demo.traffic import HarmName, Live, Message, PlantedHarm
+from operations.demo.traffic import HarmName, LiveTraffic, PlantedHarm, SyntheticMessage
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.producer import RELIABLE
+from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.kafka.topics import topic_offsets
 from pipeline.runtime.settings import Settings
 
@@ -23,13 +23,13 @@ _ACK_TIMEOUT_S: Final = 30
 """How long a message may wait for its acknowledgement."""
 
 
-def publish(kafka: Mapping[str, Any], topics: Mapping[str, str], messages: Iterable[Message]) -> int:
+def publish(kafka: Mapping[str, Any], topics: Mapping[str, str], messages: Iterable[SyntheticMessage]) -> int:
     """Publish the messages in their order and return their number, once a broker has acknowledged all.
 
     `kafka` is the connection part of a librdkafka configuration, `topics` names the topic of each kind. Raises
     KafkaUnavailable.
     """
-    settings = {**kafka, **RELIABLE, "compression.type": "lz4", "linger.ms": 20, "log_level": 0}
+    settings = {**kafka, **RELIABLE_PRODUCER_OPTIONS, "compression.type": "lz4", "linger.ms": 20, "log_level": 0}
     producer = Producer({**settings, "message.timeout.ms": _ACK_TIMEOUT_S * 1_000})
     sent = 0
     problems: list[str] = []
@@ -84,7 +84,7 @@ def run_traffic(  # noqa: PLR0913  # the options of one command
     }
     now = Clock().now()
     begin = now - since_us
-    live = Live(random.Random(), contracts, PlantedHarm(harm, begin + after_us) if harm else None)  # noqa: S311  # synthetic
+    live = LiveTraffic(random.Random(), contracts, PlantedHarm(harm, begin + after_us) if harm else None)  # noqa: S311  # synthetic
     try:
         messages = _paced_messages(live, begin, now + seconds * 1_000_000, rate, stop)
         return publish(settings.librdkafka(), dict(zip(KINDS, settings.topics, strict=True)), messages)
@@ -93,11 +93,13 @@ def run_traffic(  # noqa: PLR0913  # the options of one command
             signal.signal(number, handler)
 
 
-def _paced_messages(live: Live, begin: int, end: float, rate: float, stop: threading.Event) -> Iterator[Message]:
+def _paced_messages(
+    live: LiveTraffic, begin: int, end: float, rate: float, stop: threading.Event
+) -> Iterator[SyntheticMessage]:
     """Yield the events from `begin` to `end` (µs), and wait for each event's time to come."""
     for number in itertools.count():
         at = begin + int(number / rate * 1_000_000)
         wait_us = at - Clock().now()
         if at >= end or stop.wait(max(wait_us / 1_000_000, 0)):
             return
-        yield from live.at(at)
+        yield from live.messages_at(at)

@@ -10,7 +10,7 @@ from contracts.times import to_datetime
 
 
 @dataclass(frozen=True, slots=True)
-class Stage:
+class RampStage:
     """A state of the release with a constant split."""
 
     state: State
@@ -22,10 +22,10 @@ class Stage:
         return now_us - self.hours_ago * HOUR
 
 
-INTERNAL: Final = Stage("internal", hours_ago=96, share=1.0)
-CANARY: Final = Stage("canary", hours_ago=72, share=0.05)
-TEST: Final = Stage("ab", hours_ago=60, share=0.2)
-RAMP: Final = Stage("ab", hours_ago=36, share=0.5)
+INTERNAL: Final = RampStage("internal", hours_ago=96, share=1.0)
+CANARY: Final = RampStage("canary", hours_ago=72, share=0.05)
+TEST: Final = RampStage("ab", hours_ago=60, share=0.2)
+RAMP: Final = RampStage("ab", hours_ago=36, share=0.5)
 STAGES: Final = (INTERNAL, CANARY, TEST, RAMP)
 """The stages are short, so that the traffic is dense enough for the fallback rule: 200 units within four hours."""
 

@@ -30,7 +30,7 @@ _REOPENED: Final = "ticket_reopened"
 
 
 @dataclass(frozen=True, slots=True)
-class Quality:
+class AnswerQuality:
     """How a variation answers."""
 
     easy_resolved: float = 0.78
@@ -43,8 +43,8 @@ class Quality:
     """Share of units whose ticket is opened again."""
 
 
-GOOD: Final = Quality()
-WORSE: Final = Quality(easy_resolved=0.75, latency_ms=1_650, cost=0.014, reopened=0.1)
+GOOD: Final = AnswerQuality()
+WORSE: Final = AnswerQuality(easy_resolved=0.75, latency_ms=1_650, cost=0.014, reopened=0.1)
 """The candidate of the demo."""
 
 RESOLVED: Final = {
@@ -69,7 +69,7 @@ ANY_PARTITION: Final = -1
 
 
 @dataclass(frozen=True, slots=True)
-class Message:
+class SyntheticMessage:
     """One record to publish."""
 
     kind: str  # exposure, outcome or guardrail
@@ -80,10 +80,10 @@ class Message:
     headers: tuple[tuple[str, bytes], ...] = ()
 
 
-class Bodies:
+class EventFactory:
     """Builds the JSON bodies of one flag's events, with plausible values for its metrics."""
 
-    def __init__(self, rng: random.Random, contract: Contract, treatment: Quality = GOOD) -> None:
+    def __init__(self, rng: random.Random, contract: Contract, treatment: AnswerQuality = GOOD) -> None:
         """Use the names and routes of the contract; `treatment` is the quality of all variations but control."""
         self._rng = rng
         self._treatment = treatment
@@ -120,9 +120,9 @@ class Bodies:
 
     def fallback(self, unit: str, variation: str) -> dict[str, Any]:
         """Return the fallback fields for this unit's exposures; empty unless its model times out."""
-        return self.fallen_back() if variation == "candidate" and _traits(unit).times_out else {}
+        return self.fallback_fields() if variation == "candidate" and _traits(unit).times_out else {}
 
-    def fallen_back(self) -> dict[str, Any]:
+    def fallback_fields(self) -> dict[str, Any]:
         """Return the fields of an exposure that fell back to control's route."""
         control = self.contract.variations.get(self.contract.control or "", Route())
         return {"modelRoute": control.model_route or "unnamed", "fallbackUsed": True, "reason": "model timed out"}
@@ -133,7 +133,7 @@ class Bodies:
         values = {m.field: self._value(m, unit, variation) for m in self._metrics.get(event, ()) if m.field}
         return self._event(event, unit, variation, at_us) | values
 
-    def reopened(self, unit: str, variation: str, at_us: int) -> dict[str, Any] | None:
+    def ticket_event(self, unit: str, variation: str, at_us: int) -> dict[str, Any] | None:
         """Return the ticket system's event, which names no flag, if this unit's ticket is reopened."""
         stable = random.Random(f"ticket of {unit}")  # noqa: S311  # not a secret
         if stable.random() >= self._quality(variation).reopened:
@@ -159,7 +159,7 @@ class Bodies:
             "timestamp": format_time(at_us),
         }
 
-    def _quality(self, variation: str) -> Quality:
+    def _quality(self, variation: str) -> AnswerQuality:
         return GOOD if variation == self.contract.control else self._treatment
 
     def _value(self, metric: Metric, unit: str, variation: str) -> bool | float:
@@ -204,7 +204,7 @@ class PlantedHarm:
     begins_us: int
 
 
-class Live:
+class LiveTraffic:
     """Generates endless traffic: new units are exposed to a flag, and most have an outcome some seconds later.
 
     Control and the other variations answer equally well. About one event in a hundred has a fault.
@@ -213,12 +213,12 @@ class Live:
     def __init__(self, rng: random.Random, contracts: Iterable[Contract], harm: PlantedHarm | None = None) -> None:
         """Draw everything but the times from `rng`."""
         self._rng = rng
-        self._bodies = [Bodies(rng, contract) for contract in contracts]
+        self._bodies = [EventFactory(rng, contract) for contract in contracts]
         self._harm = harm
-        self._due: list[tuple[int, int, Bodies, str, str]] = []  # time, a tie-breaker, and whose outcome it is
+        self._due: list[tuple[int, int, EventFactory, str, str]] = []  # time, a tie-breaker, and whose outcome it is
         self._count = 0
 
-    def at(self, now_us: int) -> Iterator[Message]:
+    def messages_at(self, now_us: int) -> Iterator[SyntheticMessage]:
         """Yield the messages of the next event: an outcome that is due, or the exposure of a new unit.
 
         That is usually one message, and none during a planted silence. A duplicate adds a message, and so does a
@@ -238,18 +238,18 @@ class Live:
         if self._harm_to(bodies, variation, now_us) == "silence":
             return
         value = self._encode_with_fault(body, bodies) if self._rng.random() < 0.01 else encode(body)  # noqa: PLR2004
-        message = Message(kind, unit.encode(), value, now_us // 1_000)
+        message = SyntheticMessage(kind, unit.encode(), value, now_us // 1_000)
         yield message
         if self._rng.random() < 0.002:  # noqa: PLR2004
             yield message
-        if kind == "outcome" and (reopened := bodies.reopened(unit, variation, now_us)) is not None:
-            yield Message(kind, unit.encode(), encode(reopened), now_us // 1_000)
+        if kind == "outcome" and (reopened := bodies.ticket_event(unit, variation, now_us)) is not None:
+            yield SyntheticMessage(kind, unit.encode(), encode(reopened), now_us // 1_000)
 
-    def _harm_to(self, bodies: Bodies, variation: str, at_us: int) -> HarmName | None:
+    def _harm_to(self, bodies: EventFactory, variation: str, at_us: int) -> HarmName | None:
         harm = self._harm
         return harm.name if harm and variation != bodies.contract.control and at_us >= harm.begins_us else None
 
-    def _exposure(self, bodies: Bodies, unit: str, variation: str, now_us: int) -> dict[str, Any]:
+    def _exposure(self, bodies: EventFactory, unit: str, variation: str, now_us: int) -> dict[str, Any]:
         """Return an exposure, and plan an outcome for most units whose call does not fail."""
         harm = self._harm_to(bodies, variation, now_us)
         body = bodies.exposure(unit, variation, now_us)
@@ -257,13 +257,13 @@ class Live:
         if harm == "failures" and self._rng.random() < _HARMED_SHARE:
             return body | {"failed": True}
         if harm == "fallbacks" and self._rng.random() < _HARMED_SHARE:
-            body |= bodies.fallen_back()
+            body |= bodies.fallback_fields()
         if self._rng.random() < 0.8:  # noqa: PLR2004
             due_at = now_us + int(min(self._rng.lognormvariate(math.log(20), 0.7), 300.0) * 1_000_000)
             heapq.heappush(self._due, (due_at, self._count, bodies, unit, variation))
         return body
 
-    def _result(self, bodies: Bodies, unit: str, variation: str, now_us: int) -> tuple[str, dict[str, Any]]:
+    def _result(self, bodies: EventFactory, unit: str, variation: str, now_us: int) -> tuple[str, dict[str, Any]]:
         """Return an outcome, or rarely a guardrail event."""
         harm = self._harm_to(bodies, variation, now_us)
         if harm == "unsafe" and self._rng.random() < _UNSAFE_SHARE:
@@ -286,7 +286,7 @@ class Live:
             body |= {field: self._rng.random() < _POORLY_RESOLVED for field in good}
         return "outcome", body
 
-    def _encode_with_fault(self, body: dict[str, Any], bodies: Bodies) -> bytes:
+    def _encode_with_fault(self, body: dict[str, Any], bodies: EventFactory) -> bytes:
         faults: tuple[dict[str, Any], ...] = (
             {"timestamp": "yesterday"},
             {"flagKey": body["flagKey"] + "_typo"},

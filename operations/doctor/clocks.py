@@ -10,7 +10,7 @@ from contracts.durations import MINUTE
 from contracts.figures import duration
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import format_time
-from operations.doctor.findings import Detail, Finding, Fine, Result, Share
+from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, PassedCheck, SampleShare
 from operations.doctor.sample import FlagSample, SampledEvent, SampledRefusal, SampledTopic, TopicsSample
 from sinks.formats.arrays import Booleans, Integers
 
@@ -36,25 +36,25 @@ _TITLES: Final = {
 }
 
 
-def check_clocks(sample: TopicsSample) -> Iterator[Result]:
+def check_clocks(sample: TopicsSample) -> Iterator[CheckResult]:
     """Compare event times with record times, and record times with this machine's clock."""
-    exposed = {(event.flag, unit): event.time for flag in sample.flags for unit, event in flag.first.items()}
-    details_by_finding = defaultdict[str, list[Detail]](list)
+    exposed = {(event.flag, unit): event.time for flag in sample.flags for unit, event in flag.first_exposures.items()}
+    details_by_finding = defaultdict[str, list[FindingDetail]](list)
     for topic in sample.topics:
         for finding, detail in _wrong_clocks(topic, exposed, sample.now):
             details_by_finding[finding].append(detail)
     for finding, details in details_by_finding.items():
-        yield Finding(finding, _TITLES[finding], details)
+        yield DoctorFinding(finding, _TITLES[finding], details)
     if not details_by_finding:
         for flag in sample.flags:
             yield from _check_order(flag)
         if total := sum(len(topic.accepted) for topic in sample.topics):
-            yield Fine(f"event times agree with the clocks of Kafka and of this machine ({total:,} events)")
+            yield PassedCheck(f"event times agree with the clocks of Kafka and of this machine ({total:,} events)")
 
 
 def _wrong_clocks(
     topic: SampledTopic, exposed: Mapping[tuple[str, str], int], now: int
-) -> Iterator[tuple[str, Detail]]:
+) -> Iterator[tuple[str, FindingDetail]]:
     """Yield a finding ID and a detail for each time zone or wrong clock that explains errors in the event times."""
     # A record whose own time is in the wrong unit says nothing about clocks.
     events = [event for event in topic.accepted if _time_unit(event.sent) == "microseconds"]
@@ -62,11 +62,13 @@ def _wrong_clocks(
         return
     offset = _clock_offsets(events, None if topic.kind == "exposure" else exposed, now)
 
-    def share_of(chosen: Booleans) -> Share:
-        return Share(int(chosen.sum()), len(events))
+    def share_of(chosen: Booleans) -> SampleShare:
+        return SampleShare(int(chosen.sum()), len(events))
 
-    def describe(finding: str, chosen: Booleans, problem: str) -> tuple[str, Detail]:
-        return finding, Detail(f"{topic.name}: {share_of(chosen)} events are {problem}", events[chosen.argmax()].place)
+    def describe(finding: str, chosen: Booleans, problem: str) -> tuple[str, FindingDetail]:
+        return finding, FindingDetail(
+            f"{topic.name}: {share_of(chosen)} events are {problem}", events[chosen.argmax()].position
+        )
 
     # Systems that do not know the flag may export a day's events with one time.
     [(moment, count)] = Counter(event.time for event in events if event.flag).most_common(1) or [(0, 0)]
@@ -86,8 +88,8 @@ def _wrong_clocks(
         exact = share_of(in_zone & is_near)
         if (
             exact.matters
-            and exact.some >= MIN_AGREEING_SHARE * in_zone.sum()
-            and (zone > 0 or exact.some >= MIN_AGREEING_EVENTS)
+            and exact.part >= MIN_AGREEING_SHARE * in_zone.sum()
+            and (zone > 0 or exact.part >= MIN_AGREEING_EVENTS)
         ):
             name = f"UTC{'+' if zone > 0 else '-'}{abs(zone) // 2}{':30' if zone % 2 else ''}"
             yield describe(
@@ -120,19 +122,21 @@ def _clock_offsets(events: Sequence[SampledEvent], exposed: Mapping[tuple[str, s
     return offset
 
 
-def _check_order(flag: FlagSample) -> Iterator[Result]:
+def _check_order(flag: FlagSample) -> Iterator[CheckResult]:
     """Check that units are exposed before their outcomes."""
-    outcomes = [event for event in flag.outcomes if event.unit in flag.first]
-    early = [event for event in outcomes if event.time < flag.first[event.unit].time - ALLOWED_EARLINESS]
+    outcomes = [event for event in flag.outcomes if event.unit in flag.first_exposures]
+    early = [event for event in outcomes if event.time < flag.first_exposures[event.unit].time - ALLOWED_EARLINESS]
     # Before the sample, the unit may have had another exposure, to which the outcome belongs.
     known_since = flag.topics.exposures.begins + flag.contract.window_us
-    share = Share(len(early), len(outcomes))
+    share = SampleShare(len(early), len(outcomes))
     if share.matters and (
-        share.some >= MIN_AGREEING_SHARE * share.of or all(event.time >= known_since for event in early)
+        share.part >= MIN_AGREEING_SHARE * share.total or all(event.time >= known_since for event in early)
     ):
-        ahead = float(np.median([flag.first[event.unit].time - event.time for event in early]))
+        ahead = float(np.median([flag.first_exposures[event.unit].time - event.time for event in early]))
         summary = f"{flag.contract.flag_key}: {share} outcomes are from before their exposure."
-        yield Finding("outcomes_before_exposures", summary, [Detail(f"usually by {duration(ahead)}", early[0].place)])
+        yield DoctorFinding(
+            "outcomes_before_exposures", summary, [FindingDetail(f"usually by {duration(ahead)}", early[0].position)]
+        )
 
 
 def wrong_time_unit(refused: SampledRefusal) -> str | None:

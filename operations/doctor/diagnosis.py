@@ -5,18 +5,18 @@ from dataclasses import replace
 from typing import Final
 
 from contracts.errors import ContractError, SettingsError
-from operations.dead_letters.reading import parse_moment
+from operations.dead_letters.reading import parse_time_or_age
 from operations.doctor.clocks import check_clocks
 from operations.doctor.exposures import check_exposures
-from operations.doctor.findings import Detail, Diagnosis, Finding, Fine, Result
+from operations.doctor.findings import CheckResult, DoctorFinding, DoctorReport, FindingDetail, PassedCheck
 from operations.doctor.metrics import check_metrics
 from operations.doctor.records import check_fields, check_keys, check_partitioners, check_refusals, check_topics
 from operations.doctor.requests import check_attempts
 from operations.doctor.rollback_rules import check_rules
-from operations.doctor.sample import Extent, FlagSample, TopicsSample, take_sample
+from operations.doctor.sample import FlagSample, SampleLimits, TopicsSample, take_sample
 from operations.doctor.units import check_event_ids, check_shared_ids, check_sources, check_unit_events
 from operations.doctor.variations import check_early_traffic, check_variations
-from operations.memory import without_collector
+from operations.memory import gc_disabled
 from pipeline.flags_in_use import known_flags
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
@@ -27,7 +27,7 @@ from sinks.storage import open_storage
 DEFAULT_RECORDS: Final = 2_000
 """Records to read per partition. Three topics with 12 partitions give 72,000, which takes seconds."""
 
-_CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[Result]]]] = (
+_CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[CheckResult]]]] = (
     check_topics,
     check_partitioners,
     check_keys,
@@ -37,7 +37,7 @@ _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[Result]]]] = (
     check_event_ids,
     check_unit_events,
 )
-_FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[Result]]]] = (
+_FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[CheckResult]]]] = (
     check_shared_ids,
     check_sources,
     check_early_traffic,
@@ -49,7 +49,7 @@ _FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[Result]]]] = (
 )
 
 
-def diagnose(settings: Settings, records: int | None, since: str | None, seconds: float) -> Diagnosis:
+def diagnose(settings: Settings, records: int | None, since: str | None, seconds: float) -> DoctorReport:
     """Read the newest `records` of each partition, or all since a time, and check them.
 
     Raises SettingsError for options that do not go together, ContractError if no flag file is valid, KafkaUnavailable
@@ -58,23 +58,23 @@ def diagnose(settings: Settings, records: int | None, since: str | None, seconds
     now = Clock().now()
     if records is not None and since is not None:
         raise SettingsError("--records and --since both say how much to read; give one of them")
-    start = parse_moment(since, now)
+    start = parse_time_or_age(since, now)
     files = known_flags(settings.flags, open_storage(settings.lake))
     if not files.contracts:
-        raise files.wrong[0]
+        raise files.errors[0]
     reader = KafkaReader(settings)
-    with without_collector():
+    with gc_disabled():
         starts = {} if start is None else offsets_since(settings, settings.topics, start)
-        extent = Extent(records or DEFAULT_RECORDS, start, starts, seconds)
-        return report_on(take_sample(reader, settings, files.contracts, extent, now), files.wrong)
+        extent = SampleLimits(records or DEFAULT_RECORDS, start, starts, seconds)
+        return run_checks(take_sample(reader, settings, files.contracts, extent, now), files.errors)
 
 
-def report_on(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) -> Diagnosis:
+def run_checks(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) -> DoctorReport:
     """Run every check. `wrong_files` has the errors of invalid flag files."""
-    results: list[Result] = []
+    results: list[CheckResult] = []
     if wrong_files:
-        details = [Detail(str(error)) for error in wrong_files]
-        results.append(Finding("invalid_flag_files", f"{len(details)} flag files are not used.", details))
+        details = [FindingDetail(str(error)) for error in wrong_files]
+        results.append(DoctorFinding("invalid_flag_files", f"{len(details)} flag files are not used.", details))
     for check in _CHECKS:
         results += check(sample)
     for check_flag in _FLAG_CHECKS:
@@ -82,8 +82,10 @@ def report_on(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) -
             key = flag.contract.flag_key
             flag_results = [*check_flag(flag)]
             results += [
-                replace(result, seen=f"{key}: {result.seen}") for result in flag_results if not isinstance(result, Fine)
+                replace(result, seen=f"{key}: {result.seen}")
+                for result in flag_results
+                if not isinstance(result, PassedCheck)
             ]
-            if passed := "; ".join(result.seen for result in flag_results if isinstance(result, Fine)):
-                results.append(Fine(f"{key}: {passed}"))
-    return Diagnosis(sample, results)
+            if passed := "; ".join(result.seen for result in flag_results if isinstance(result, PassedCheck)):
+                results.append(PassedCheck(f"{key}: {passed}"))
+    return DoctorReport(sample, results)

@@ -8,50 +8,54 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.flags import DIMENSIONS, REPORTED, Contract, Route
-from contracts.lookalikes import most_alike
+from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract, Route
+from contracts.lookalikes import closest_name
 from contracts.route_settings import step_models
-from operations.doctor.findings import Detail, Finding, Result, Share
+from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, SampleShare
 from operations.doctor.sample import FlagSample
-from pipeline.join.facts import Facts
-from sinks.formats.arrays import Coded, times
+from pipeline.join.facts import FactBuilder
+from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.unit_values.attempts import is_answered, is_set
-from unit_metrics.unit_values.fallbacks import is_familiar
-from unit_metrics.unit_values.observing import of_kind
+from unit_metrics.unit_values.fallbacks import is_declared_model
+from unit_metrics.unit_values.observing import filter_by_kind
 
 MAX_EXCLUDED_SHARE: Final = 0.9  # some units are excluded on purpose, but not so many
 MIN_EXPOSURES: Final = 100  # needed before an attribute that no exposure has is reported as missing
 _MAX_SHOWN: Final = 3
 
 
-def check_exposures(flag: FlagSample) -> Iterator[Result]:
+def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
     """Compare exposures with the flag file."""
     contract = flag.contract
-    exposures = of_kind(flag.rows, "exposure")
+    exposures = filter_by_kind(flag.rows, "exposure")
     if not len(exposures):
         return
     marked = _exposures_by_mark(contract, exposures)
-    shares = {mark: Share(len(rows), len(exposures)) for mark, rows in marked.items()}
+    shares = {mark: SampleShare(len(rows), len(exposures)) for mark, rows in marked.items()}
     details = []
     if (share := shares["assignment_unit_mismatch"]).matters:
         [(unit, _)] = Counter(marked["assignment_unit_mismatch"]["assignment_unit"].to_pylist()).most_common(1)
-        details.append(Detail(f"{share} exposures are of a {unit}, the flag file says {contract.assignment_unit}"))
-    if (share := shares["excluded_unit"]).matters and share.some >= MAX_EXCLUDED_SHARE * share.of:
+        details.append(
+            FindingDetail(f"{share} exposures are of a {unit}, the flag file says {contract.assignment_unit}")
+        )
+    if (share := shares["excluded_unit"]).matters and share.part >= MAX_EXCLUDED_SHARE * share.total:
         segments = ", ".join(marked["excluded_unit"]["segments"][0].as_py())
-        details.append(Detail(f"{share} exposures are of segments that do not take part, such as {segments}"))
+        details.append(FindingDetail(f"{share} exposures are of segments that do not take part, such as {segments}"))
     if details:
-        yield Finding("excluded_units", "units are left out of the comparison.", details)
+        yield DoctorFinding("excluded_units", "units are left out of the comparison.", details)
     yield from _check_routes(contract, exposures, marked["route_drift"])
     if len(exposures) >= MIN_EXPOSURES and (missing := [*_missing_attributes(contract, exposures)]):
-        yield Finding("missing_attributes", "exposures lack attributes.", missing)
+        yield DoctorFinding("missing_attributes", "exposures lack attributes.", missing)
 
 
 def _exposures_by_mark(contract: Contract, exposures: pa.Table) -> Mapping[str, pa.Table]:
     """Return the exposures that have each mark, as if each opened a window of its own."""
     indices = np.arange(len(exposures))
-    start = times(exposures["event_time"])
+    start = to_microseconds(exposures["event_time"])
     all_false = np.zeros(len(exposures), np.bool_)
-    facts = Facts(Coded(np.zeros_like(indices), [contract]), start, start + contract.window_us, all_false)
+    facts = FactBuilder(
+        DictionaryColumn(np.zeros_like(indices), [contract]), start, start + contract.window_us, all_false
+    )
     facts.add(exposures, indices, indices, all_false)
     flags = facts.rows(slice(None), exposures, 0, 0)["flags"].combine_chunks()
 
@@ -61,25 +65,25 @@ def _exposures_by_mark(contract: Contract, exposures: pa.Table) -> Mapping[str, 
     return {mark: exposures.take(row.filter(pc.equal(names, mark))) for mark in marks}
 
 
-def _check_routes(contract: Contract, exposures: pa.Table, drifted: pa.Table) -> Iterator[Finding]:
+def _check_routes(contract: Contract, exposures: pa.Table, drifted: pa.Table) -> Iterator[DoctorFinding]:
     """Report route names that never match a reported model, and route drift."""
     unmatched = []
     for variation, route in contract.variations.items():
         models = _answers_by_model(exposures, variation)
         if any(map(route.accepts_model, models)):
             continue
-        unfamiliar = [model for model, _ in models.most_common() if not is_familiar(contract, model)]
+        unfamiliar = [model for model, _ in models.most_common() if not is_declared_model(contract, model)]
         planned = ", ".join(filter(None, (route.model_route, *route.models)))
         unmatched += [
-            Detail(f"{variation}: modelRoute {model} in place of {planned}") for model in unfamiliar[:_MAX_SHOWN]
+            FindingDetail(f"{variation}: modelRoute {model} in place of {planned}") for model in unfamiliar[:_MAX_SHOWN]
         ]
     if unmatched:
-        yield Finding("unmatched_model_names", "model names never match the flag file.", unmatched)
+        yield DoctorFinding("unmatched_model_names", "model names never match the flag file.", unmatched)
 
-    share = Share(len(drifted), len(exposures))
+    share = SampleShare(len(drifted), len(exposures))
     if share.matters:
         seen = f"{share} exposures ran another route than the flag file names."
-        yield Finding("route_drift", seen, [*_describe_drift(contract, drifted)])
+        yield DoctorFinding("route_drift", seen, [*_describe_drift(contract, drifted)])
 
 
 def _answers_by_model(exposures: pa.Table, variation: str) -> Counter[str]:
@@ -89,25 +93,25 @@ def _answers_by_model(exposures: pa.Table, variation: str) -> Counter[str]:
     return Counter(calls["model_route"].filter(pa.array(answered)).drop_null().to_pylist())
 
 
-def _describe_drift(contract: Contract, drifted: pa.Table) -> Iterator[Detail]:
+def _describe_drift(contract: Contract, drifted: pa.Table) -> Iterator[FindingDetail]:
     """Yield the routes that ran instead of the flag file's route, the most frequent first."""
-    ran = zip(*(drifted[name].to_pylist() for name in ("variation", *REPORTED)), strict=True)
+    ran = zip(*(drifted[name].to_pylist() for name in ("variation", *ROUTE_COLUMNS)), strict=True)
     for (variation, *route), count in Counter[tuple[Any, ...]](ran).most_common(_MAX_SHOWN):
         planned = contract.variations[variation]
         reported = Route.reported(*route).parts
         reported["model_route"] = ", ".join(filter(None, [route[0], *step_models(route[-1])]))
         differing = [
-            f"{DIMENSIONS.get(name, name)} {reported[name]} in place of "
+            f"{ROUTE_DIMENSIONS.get(name, name)} {reported[name]} in place of "
             f"{planned.parts.get(name, ', '.join(planned.models))}"
             for name in planned.drift(*route)
         ]
-        yield Detail(f"{variation}, {count:,} exposures: {', '.join(differing)}")
+        yield FindingDetail(f"{variation}, {count:,} exposures: {', '.join(differing)}")
 
 
-def _missing_attributes(contract: Contract, exposures: pa.Table) -> Iterator[Detail]:
+def _missing_attributes(contract: Contract, exposures: pa.Table) -> Iterator[FindingDetail]:
     """Yield the attributes of the flag file that no exposure has."""
     known = {name for pairs in exposures["attributes"].drop_null().to_pylist() for name, _ in pairs}
     for name in contract.attributes or ():
         if name not in known:
-            alike = most_alike(name, known.difference(contract.attributes or ()))
-            yield Detail(f"none has {name}{f', but some have {alike}' if alike else ''}")
+            alike = closest_name(name, known.difference(contract.attributes or ()))
+            yield FindingDetail(f"none has {name}{f', but some have {alike}' if alike else ''}")

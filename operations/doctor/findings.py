@@ -9,18 +9,18 @@ from typing import Any, Final, Literal, NamedTuple
 
 from rich.text import Text
 
-from contracts.text import safe
+from contracts.text import safe_text
 from contracts.times import format_time
 from operations.doctor.sample import TopicsSample
 
-LEAST_RECORDS: Final = 5
-LEAST_SHARE: Final = 0.01
+MIN_FAULTY_RECORDS: Final = 5
+MIN_FAULTY_SHARE: Final = 0.01
 
 _LABEL_WIDTH: Final = 9  # characters
 _STYLES: Final = {"error": "bold red", "warning": "bold yellow"}
 
 
-class Explanation(NamedTuple):
+class FindingExplanation(NamedTuple):
     """How bad a finding is, why it matters, and how to fix it."""
 
     severity: Literal["error", "warning"]
@@ -29,11 +29,11 @@ class Explanation(NamedTuple):
 
 
 _TEXTS: Final = (files("operations.doctor") / "findings.toml").read_text(encoding="utf-8")
-EXPLANATIONS: Final = {name: Explanation(**texts) for name, texts in tomllib.loads(_TEXTS).items()}
+EXPLANATIONS: Final = {name: FindingExplanation(**texts) for name, texts in tomllib.loads(_TEXTS).items()}
 """By the ID of the finding."""
 
 
-class Detail(NamedTuple):
+class FindingDetail(NamedTuple):
     """A line below a finding, with a record that shows it (topic/partition/offset)."""
 
     seen: str
@@ -41,20 +41,20 @@ class Detail(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class DoctorFinding:
     """A problem that a check found, with its figures."""
 
     id: str
     seen: str
-    details: Sequence[Detail] = ()
+    details: Sequence[FindingDetail] = ()
 
     @property
-    def explanation(self) -> Explanation:
+    def explanation(self) -> FindingExplanation:
         return EXPLANATIONS[self.id]
 
 
 @dataclass(frozen=True, slots=True)
-class Fine:
+class PassedCheck:
     """A check that found no problem."""
 
     seen: str
@@ -67,18 +67,18 @@ class NotChecked:
     seen: str
 
 
-Result = Finding | Fine | NotChecked
+CheckResult = DoctorFinding | PassedCheck | NotChecked
 
 
-class Share(NamedTuple):
+class SampleShare(NamedTuple):
     """A number of records, events or units, out of a total."""
 
-    some: int
-    of: int
+    part: int
+    total: int
 
     @property
-    def rest(self) -> "Share":
-        return Share(self.of - self.some, self.of)
+    def complement(self) -> "SampleShare":
+        return SampleShare(self.total - self.part, self.total)
 
     @property
     def matters(self) -> bool:
@@ -87,40 +87,40 @@ class Share(NamedTuple):
         That takes at least 5 faults and 1% of the total, or half of a sample of any size: 10 of 1,000 and 2 of 4
         matter, but 4 of 100 do not. The alerts for refused and misplaced records also use 1%.
         """
-        is_half = self.some > 0 and 2 * self.some >= self.of
-        is_frequent = self.some >= LEAST_RECORDS and self.some >= LEAST_SHARE * self.of
+        is_half = self.part > 0 and 2 * self.part >= self.total
+        is_frequent = self.part >= MIN_FAULTY_RECORDS and self.part >= MIN_FAULTY_SHARE * self.total
         return is_half or is_frequent
 
     def __str__(self) -> str:
         """Return `12 of 1,000 (1.2%)`, or `all 1,000`, or `none of 1,000`."""
-        if self.some in {0, self.of}:
-            return f"all {self.of:,}" if self.some else f"none of {self.of:,}"
-        percent = min(max(100 * self.some / self.of, 0.1), 99.9)
+        if self.part in {0, self.total}:
+            return f"all {self.total:,}" if self.part else f"none of {self.total:,}"
+        percent = min(max(100 * self.part / self.total, 0.1), 99.9)
         digits = 0 if 10 <= percent <= 99 else 1  # noqa: PLR2004 - two digits are enough
-        return f"{self.some:,} of {self.of:,} ({percent:.{digits}f}%)"
+        return f"{self.part:,} of {self.total:,} ({percent:.{digits}f}%)"
 
 
 @dataclass(frozen=True, slots=True)
-class Diagnosis:
+class DoctorReport:
     """A sample, and the results of the checks."""
 
     sample: TopicsSample
-    results: Sequence[Result]
+    results: Sequence[CheckResult]
 
     @property
-    def findings(self) -> list[Finding]:
+    def findings(self) -> list[DoctorFinding]:
         """What is wrong, errors first."""
-        findings = [result for result in self.results if isinstance(result, Finding)]
+        findings = [result for result in self.results if isinstance(result, DoctorFinding)]
         return sorted(findings, key=lambda finding: finding.explanation.severity)
 
-    def seen(self, kind: type[Fine | NotChecked]) -> list[str]:
+    def seen(self, kind: type[PassedCheck | NotChecked]) -> list[str]:
         return [result.seen for result in self.results if isinstance(result, kind)]
 
     def lines(self, width: int) -> Iterator[Text]:
         """Yield the report. Nothing in it can control a terminal, whatever the records hold."""
         yield from _wrap("read", "dim", _describe_sample(self.sample), width)
         yield Text()
-        for label, style, kind in (("ok", "green", Fine), ("unknown", "yellow", NotChecked)):
+        for label, style, kind in (("ok", "green", PassedCheck), ("unknown", "yellow", NotChecked)):
             for seen in self.seen(kind):
                 yield from _wrap(label, style, seen, width)
         for finding in self.findings:
@@ -161,7 +161,7 @@ class Diagnosis:
             "fine": not findings,
             "topics": topics,
             "findings": findings,
-            "ok": self.seen(Fine),
+            "ok": self.seen(PassedCheck),
             "unknown": self.seen(NotChecked),
         }
 
@@ -177,5 +177,5 @@ def _describe_sample(sample: TopicsSample) -> str:
 
 def _wrap(label: str, style: str, text: str, width: int, text_style: str = "") -> Iterator[Text]:
     """Yield the text in indented lines of this width. The first line starts with the label."""
-    for number, line in enumerate(textwrap.wrap(safe(text), width - _LABEL_WIDTH, break_on_hyphens=False)):
+    for number, line in enumerate(textwrap.wrap(safe_text(text), width - _LABEL_WIDTH, break_on_hyphens=False)):
         yield Text.assemble((("" if number else label).ljust(_LABEL_WIDTH), style), (line, text_style))

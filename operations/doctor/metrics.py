@@ -8,14 +8,22 @@ from operator import attrgetter
 from statistics import median
 from typing import Final
 
-from contracts.conditions import OF_GUARDRAILS, Condition
+from contracts.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.figures import duration
 from contracts.flags import Metric
-from contracts.lookalikes import most_alike
+from contracts.lookalikes import closest_name
 from contracts.times import format_time
-from operations.doctor.findings import LEAST_RECORDS, Detail, Finding, Fine, NotChecked, Result, Share
+from operations.doctor.findings import (
+    MIN_FAULTY_RECORDS,
+    CheckResult,
+    DoctorFinding,
+    FindingDetail,
+    NotChecked,
+    PassedCheck,
+    SampleShare,
+)
 from operations.doctor.sample import FlagSample, SampledEvent
-from operations.doctor.variations import are_uneven, by_variation
+from operations.doctor.variations import are_uneven, shares_by_variation
 
 MIN_TRUE_UNITS: Final = 100  # with this many true values and no false value, a service seems to omit false
 MIN_LACKING_SHARE: Final = 0.05  # a smaller share of units may lack a value because of the sample's edges
@@ -23,14 +31,14 @@ MIN_LOG_ODDS: Final = 20.0  # a field has disappeared if the chance of its absen
 _MAX_SHOWN: Final = 3
 
 
-def check_metrics(flag: FlagSample) -> Iterator[Result]:
+def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
     """Check the metrics of a flag that has outcomes."""
     has_outcomes = flag.outcomes or (flag.exposures and flag.topics.outcomes.unit_events)
     if not has_outcomes or not flag.contract.all_metrics:
         return
     age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
     delays = _delays(flag)
-    details: list[Detail] = []
+    details: list[FindingDetail] = []
     unknown: list[str] = []
     for metric in flag.metrics:
         if metric.table:
@@ -51,12 +59,12 @@ def check_metrics(flag: FlagSample) -> Iterator[Result]:
             else:
                 unknown.append(f"whether {metric.name} can be read, as no {metric.event}{has or ' came'} yet")
         if problem:
-            details.append(Detail(f"{metric.name}: {problem}"))
+            details.append(FindingDetail(f"{metric.name}: {problem}"))
     if details:
-        yield Finding("metrics_without_values", "metrics lack values.", details)
+        yield DoctorFinding("metrics_without_values", "metrics lack values.", details)
     yield from map(NotChecked, unknown)
     if not details and not unknown:
-        yield Fine("outcomes have the values of all metrics, in all variations alike")
+        yield PassedCheck("outcomes have the values of all metrics, in all variations alike")
 
 
 def _events_for(metric: Metric, flag: FlagSample) -> list[SampledEvent]:
@@ -78,7 +86,7 @@ def _conditions(metric: Metric) -> list[Condition]:
     """Return a metric's conditions on custom fields."""
     if metric.reads != "guardrail":
         return [*metric.where]
-    return [condition for condition in metric.where if condition.field not in OF_GUARDRAILS]
+    return [condition for condition in metric.where if condition.field not in GUARDRAIL_CONDITION_FIELDS]
 
 
 def _meets(metric: Metric, event: SampledEvent) -> bool:
@@ -88,16 +96,16 @@ def _meets(metric: Metric, event: SampledEvent) -> bool:
 def _check_conditions(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     """Return a problem if `where` names a field that no event has, or a value that events spell differently."""
     named = [event for event in events if event.name == metric.event]
-    for condition in _conditions(metric) if len(named) >= LEAST_RECORDS else ():
+    for condition in _conditions(metric) if len(named) >= MIN_FAULTY_RECORDS else ():
         field = condition.field
         texts = {event.attributes[field] for event in named if field in event.attributes}
         if condition.needs_field and not texts and not any(field in event.values for event in named):
             others = {name for event in named for name in event.values}
             others |= {odd.name for event in named for odd in event.odd}
-            alike = most_alike(field, others)
+            alike = closest_name(field, others)
             return f"no {metric.event} has {field}, which where names{f'; did you mean {alike}?' if alike else ''}"
         for wanted in sorted({*condition.texts} - texts):
-            if alike := most_alike(wanted, texts - {*condition.texts}):
+            if alike := closest_name(wanted, texts - {*condition.texts}):
                 return f"{field} is never {wanted}, as where has it; did you mean {alike}?"
     return None
 
@@ -106,7 +114,7 @@ def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str 
     """Return why workers ignore the field of a metric, if they often do."""
     named = [event for event in events if event.name == metric.event]
     reasons = [odd.why for event in named for odd in event.odd if odd.name == metric.field]
-    share = Share(len(reasons), len(named))
+    share = SampleShare(len(reasons), len(named))
     return f"{metric.field} is {reasons[0]} in {share} outcomes" if share.matters else None
 
 
@@ -117,15 +125,15 @@ def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag:
     if not named:
         used_events = {other_metric.event for other in flag.topics.flags for other_metric in other.metrics}
         names = {event.name for event in events if event.flag or event.name not in used_events}
-        alike = most_alike(metric.event, names - {name for name, _ in used_fields})
+        alike = closest_name(metric.event, names - {name for name, _ in used_fields})
         count = sum(event.name == alike for event in events)
         return f"no {metric.reads} is named {metric.event}, but {count:,} are named {alike}" if alike else None
     if (field := metric.field) is None:
         return None
     lacking = [event for event in named if field not in event.values]
     unused_fields = {name for event in lacking for name in event.values if (metric.event, name) not in used_fields}
-    if alike := most_alike(field, unused_fields):
-        renamed = Share(sum(alike in event.values for event in lacking), len(named))
+    if alike := closest_name(field, unused_fields):
+        renamed = SampleShare(sum(alike in event.values for event in lacking), len(named))
         if renamed.matters:
             return f"{renamed} {metric.event} have {alike} in place of {field}"
     if lacking and len(lacking) < len(named):
@@ -160,7 +168,7 @@ def _check_disappearance(field: str, events: Sequence[SampledEvent]) -> str | No
 
 def _check_field_balance(field: str, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """Return a problem if the variations differ in the share of units that have the field."""
-    shares = by_variation(flag, events, {event.unit for event in events if field in event.values})
+    shares = shares_by_variation(flag, events, {event.unit for event in events if field in event.values})
     counts = ", ".join(f"{name} {share}" for name, share in shares.items())
     return f"the variations differ in how many units have {field}: {counts}" if are_uneven(shares) else None
 
@@ -171,8 +179,8 @@ def _check_omitted_false(metric: Metric, field: str, events: Sequence[SampledEve
         return None
     units = {event.unit for event in events}
     values = {event.unit: event.values[field] for event in events if field in event.values}
-    lacking = Share(len(units - values.keys()), len(units))
-    if len(values) < MIN_TRUE_UNITS or not all(values.values()) or lacking.some < MIN_LACKING_SHARE * lacking.of:
+    lacking = SampleShare(len(units - values.keys()), len(units))
+    if len(values) < MIN_TRUE_UNITS or not all(values.values()) or lacking.part < MIN_LACKING_SHARE * lacking.total:
         return None
     return f"{field} is never false, and {lacking} units lack it: the service seems to leave out false"
 
@@ -182,13 +190,13 @@ def _check_values(metric: Metric, events: Sequence[SampledEvent], delays: Mappin
     if metric.reads != "outcome" or metric.field is None:
         return None
     non_booleans = Counter(value for event in events if (value := event.values[metric.field]) not in {0, 1})
-    if metric.kind == "proportion" and Share(non_booleans.total(), len(events)).matters:
+    if metric.kind == "proportion" and SampleShare(non_booleans.total(), len(events)).matters:
         [(value, count)] = non_booleans.most_common(1)
-        share = Share(count, len(events))
+        share = SampleShare(count, len(events))
         return f"{metric.field} is {value:g} in {share} outcomes, and a proportion needs true or false"
-    known = [delays[event.place] for event in events if event.place in delays]
-    late = Share(sum(delay >= metric.window_us for delay in known), len(known))
-    if late.some < max(LEAST_RECORDS, late.of / 2):
+    known = [delays[event.position] for event in events if event.position in delays]
+    late = SampleShare(sum(delay >= metric.window_us for delay in known), len(known))
+    if late.part < max(MIN_FAULTY_RECORDS, late.total / 2):
         return None
     problem = f"{late} outcomes with {metric.field} come after its window has ended"
     return f"{problem}; half of them take {duration(median(known))} or more"
@@ -204,5 +212,5 @@ def _delays(flag: FlagSample) -> Mapping[str, int]:
         if number := bisect_right(exposed[event.unit], (event.time, math.inf)):
             time, sent = exposed[event.unit][number - 1]
             # A wrong clock distorts either the event times or the record times.
-            delays[event.place] = int(min(event.time - time, event.sent - sent))
+            delays[event.position] = int(min(event.time - time, event.sent - sent))
     return delays

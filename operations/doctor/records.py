@@ -9,11 +9,11 @@ import pyarrow as pa
 
 from contracts.events import MODELS
 from contracts.flags import ContractBook
-from contracts.lookalikes import most_alike
+from contracts.lookalikes import closest_name
 from contracts.placement import crc32_partition, fnv1a_partition, murmur2_partition
-from contracts.text import safe_bytes, shortened
+from contracts.text import safe_bytes, shorten
 from operations.doctor.clocks import wrong_time_unit
-from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
+from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
 from operations.doctor.sample import SampledRefusal, SampledTopic, TopicsSample
 
 MIN_EXPLAINED_SHARE: Final = 0.9
@@ -30,43 +30,43 @@ _REFUSALS: Final = {
 }
 
 
-def check_topics(sample: TopicsSample) -> Iterator[Result]:
+def check_topics(sample: TopicsSample) -> Iterator[CheckResult]:
     """Check that the topics exist, can be read, have records, and have the same number of partitions."""
     for topic in sample.topics:
         if topic.error:
-            yield Finding("unreadable_topic", f"{topic.name}: {topic.error}.")
+            yield DoctorFinding("unreadable_topic", f"{topic.name}: {topic.error}.")
         elif not topic.partitions:
-            yield Finding("missing_topic", f"The topic {topic.name} does not exist.")
+            yield DoctorFinding("missing_topic", f"The topic {topic.name} does not exist.")
         elif topic.stopped:
             yield NotChecked(f"the newest records of {topic.name}, as reading them took too long; raise --time-limit")
         elif not topic.records and topic.kind != "guardrail":
-            yield Finding("empty_topic", f"{topic.name} has no records, or none in the time that was asked for.")
+            yield DoctorFinding("empty_topic", f"{topic.name} has no records, or none in the time that was asked for.")
     counts = {topic.name: topic.partitions for topic in sample.topics if topic.partitions}
     if len(set(counts.values())) > 1:
         numbers = ", ".join(f"{name} has {count}" for name, count in counts.items())
-        yield Finding("unequal_partitions", f"The topics differ in their number of partitions: {numbers}.")
+        yield DoctorFinding("unequal_partitions", f"The topics differ in their number of partitions: {numbers}.")
     elif len(counts) == len(sample.topics):
-        yield Fine(f"all three topics exist, with {sample.exposures.partitions} partitions each")
+        yield PassedCheck(f"all three topics exist, with {sample.exposures.partitions} partitions each")
 
 
-def check_partitioners(sample: TopicsSample) -> Iterator[Result]:
+def check_partitioners(sample: TopicsSample) -> Iterator[CheckResult]:
     """Check that each key is in the partition that Java's partitioner chooses."""
     total = wrong = 0
-    details_by_partitioner = defaultdict[str, list[Detail]](list)
+    details_by_partitioner = defaultdict[str, list[FindingDetail]](list)
     for topic in sample.topics:
-        places = {(event.key, event.partition): event.place for event in topic.events if event.key}
+        places = {(event.key, event.partition): event.position for event in topic.events if event.key}
         chosen = _murmur2((key for key, _ in places), topic.partitions)
         misplaced = [at for at, partition in zip(places, chosen, strict=True) if at[1] != partition]
-        share = Share(len(misplaced), len(places))
-        total += share.of
-        wrong += share.some
+        share = SampleShare(len(misplaced), len(places))
+        total += share.total
+        wrong += share.part
         if share.matters:
-            seen = Detail(f"{topic.name}: {share} keys are in the wrong partition", places[misplaced[0]])
+            seen = FindingDetail(f"{topic.name}: {share} keys are in the wrong partition", places[misplaced[0]])
             details_by_partitioner[_identify_partitioner(misplaced, topic.partitions)].append(seen)
     for partitioner, details in details_by_partitioner.items():
-        yield Finding("wrong_partitioner", f"Keys are placed by {partitioner}.", details)
+        yield DoctorFinding("wrong_partitioner", f"Keys are placed by {partitioner}.", details)
     if total and not details_by_partitioner:
-        yield Fine(f"{Share(wrong, total).rest} keys are in the right partition")
+        yield PassedCheck(f"{SampleShare(wrong, total).complement} keys are in the right partition")
 
 
 def _identify_partitioner(misplaced: Sequence[tuple[bytes | None, int]], partitions: int) -> str:
@@ -92,27 +92,29 @@ def _murmur2(keys: Iterable[bytes | None], partitions: int) -> list[int]:
     return [*map(int, murmur2_partition(pa.array(keys, pa.binary()).view(pa.string()), partitions))]
 
 
-def check_keys(sample: TopicsSample) -> Iterator[Result]:
+def check_keys(sample: TopicsSample) -> Iterator[CheckResult]:
     """Check that the key of each record is its unit ID."""
     total = wrong = 0
     details = []
     for topic in sample.topics:
         mismatched = [event for event in topic.events if event.key != event.unit.encode()]
-        share = Share(len(mismatched), len(topic.events))
-        total += share.of
-        wrong += share.some
+        share = SampleShare(len(mismatched), len(topic.events))
+        total += share.total
+        wrong += share.part
         if share.matters:
             first = mismatched[0]
-            key = "no key" if first.key is None else f"the key {shortened(safe_bytes(first.key), _MAX_KEY_LENGTH)}"
-            unit = shortened(first.unit, _MAX_KEY_LENGTH)
-            details.append(Detail(f"{topic.name}: {share} records, such as {key} for the unit {unit}", first.place))
+            key = "no key" if first.key is None else f"the key {shorten(safe_bytes(first.key), _MAX_KEY_LENGTH)}"
+            unit = shorten(first.unit, _MAX_KEY_LENGTH)
+            details.append(
+                FindingDetail(f"{topic.name}: {share} records, such as {key} for the unit {unit}", first.position)
+            )
     if details:
-        yield Finding("key_is_not_unit_id", "The message key is not the unit ID.", details)
+        yield DoctorFinding("key_is_not_unit_id", "The message key is not the unit ID.", details)
     elif total:
-        yield Fine(f"{Share(wrong, total).rest} records have the unit ID as their key")
+        yield PassedCheck(f"{SampleShare(wrong, total).complement} records have the unit ID as their key")
 
 
-def check_refusals(sample: TopicsSample) -> Iterator[Result]:
+def check_refusals(sample: TopicsSample) -> Iterator[CheckResult]:
     """Check which records workers refuse, and why."""
     routes = {route.model_route for contract in sample.book for route in contract.variations.values()}
     routes |= {refused.route for refused in sample.exposures.refused}
@@ -123,16 +125,16 @@ def check_refusals(sample: TopicsSample) -> Iterator[Result]:
         if counts := [count for finding_id, count, _ in causes if finding_id == finding]:
             details = [detail for finding_id, _, detail in causes if finding_id == finding]
             if len(details) > _MAX_SHOWN:
-                details[_MAX_SHOWN:] = [Detail(f"and {len(details) - _MAX_SHOWN} more causes")]
-            yield Finding(finding, seen.format(Share(sum(counts), total)), details)
+                details[_MAX_SHOWN:] = [FindingDetail(f"and {len(details) - _MAX_SHOWN} more causes")]
+            yield DoctorFinding(finding, seen.format(SampleShare(sum(counts), total)), details)
     if total and not causes:
-        accepted = Share(sum(len(topic.accepted) for topic in sample.topics), total)
-        yield Fine(f"{accepted} records are accepted by workers")
+        accepted = SampleShare(sum(len(topic.accepted) for topic in sample.topics), total)
+        yield PassedCheck(f"{accepted} records are accepted by workers")
 
 
 def _causes(
     topic: SampledTopic, book: ContractBook, routes: Collection[str | None]
-) -> Iterator[tuple[str, int, Detail]]:
+) -> Iterator[tuple[str, int, FindingDetail]]:
     """Yield finding ID, record count and detail for each cause of refusals, for the flags with many refusals."""
     valid = Counter(event.flag for event in topic.events)
     refusals = Counter(refused.flag for refused in topic.refused)
@@ -142,12 +144,14 @@ def _causes(
     for (flag, finding, problem), records in causes.items():
         contract = book.flags.get(flag)
         total = valid[flag] + refusals[flag] if contract else topic.records
-        if Share(refusals[flag], total).matters:
+        if SampleShare(refusals[flag], total).matters:
             named = Counter(refused.variation for refused in records)
             counts = [f"{name} {named[name]:,}" for name in (contract.variations if contract else ()) if named[name]]
-            seen = f"{topic.name}{f', {flag}' if contract else ''}: {Share(len(records), total)} records: {problem}"
+            seen = (
+                f"{topic.name}{f', {flag}' if contract else ''}: {SampleShare(len(records), total)} records: {problem}"
+            )
             by_variation = f"; by variation: {', '.join(counts)}" if counts else ""
-            yield finding, len(records), Detail(seen + by_variation, records[0].place)
+            yield finding, len(records), FindingDetail(seen + by_variation, records[0].position)
 
 
 def _cause(refused: SampledRefusal, book: ContractBook, routes: Collection[str | None]) -> tuple[str, str]:
@@ -159,42 +163,42 @@ def _cause(refused: SampledRefusal, book: ContractBook, routes: Collection[str |
     contract = book.flags.get(refused.flag)
     alike = None
     if refused.reason == "unknown_variation" and refused.variation and contract:
-        alike = most_alike(refused.variation, contract.variations)
+        alike = closest_name(refused.variation, contract.variations)
     elif refused.reason == "unknown_flag":
-        alike = most_alike(refused.flag, book.flags)
+        alike = closest_name(refused.flag, book.flags)
     return "refused_records", f"{refused.reason}, {refused.problem}{f'; did you mean {alike}?' if alike else ''}"
 
 
-def check_fields(sample: TopicsSample) -> Iterator[Result]:
+def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
     """Check that no ignored field is a misspelt or malformed standard field."""
     metric_fields = {metric.field for flag in sample.flags for metric in flag.metrics if metric.table is None}
-    details: list[Detail] = []
+    details: list[FindingDetail] = []
     custom_fields: list[str] = []
     for topic in sample.topics:
         counts = Counter(odd for event in topic.accepted for odd in event.odd)
         known = {str(field.alias) for field in MODELS[topic.kind].model_fields.values()}
         absent = _absent_fields(topic) if counts else set()
         for odd, count in counts.most_common():
-            share = Share(count, len(topic.accepted))
+            share = SampleShare(count, len(topic.accepted))
             if odd.name == _FALLBACK:
                 yield NotChecked(f"whether calls fall back: {share} exposures lack {_FALLBACK}")
             # `check_metrics` reports the fields that metrics read.
             elif share.matters and not (topic.kind == "outcome" and odd.name in metric_fields):
                 is_known = odd.name.partition(".")[0] in known
-                meant = None if is_known else most_alike(odd.name, absent)
+                meant = None if is_known else closest_name(odd.name, absent)
                 if meant or is_known:
                     hint = f"; did you mean {meant}?" if meant else ""
-                    example = next(event.place for event in topic.accepted if odd in event.odd)
+                    example = next(event.position for event in topic.accepted if odd in event.odd)
                     seen = f"{topic.name}: {odd.name} is {odd.why} in {share} events{hint}"
-                    details.append(Detail(seen, example))
+                    details.append(FindingDetail(seen, example))
                 else:
                     custom_fields.append(f"{odd.name} of {topic.name}")
     if details:
-        yield Finding("ignored_fields", "Workers ignore fields that should count.", details)
+        yield DoctorFinding("ignored_fields", "Workers ignore fields that should count.", details)
     if custom_fields:
         more = f" and {len(custom_fields) - _MAX_SHOWN} more" if len(custom_fields) > _MAX_SHOWN else ""
         listed = ", ".join(custom_fields[:_MAX_SHOWN]) + more
-        yield Fine(f"fields of your own are accepted, and ignored until a metric's where names them: {listed}")
+        yield PassedCheck(f"fields of your own are accepted, and ignored until a metric's where names them: {listed}")
 
 
 def _absent_fields(topic: SampledTopic) -> set[str]:

@@ -11,20 +11,20 @@ import numpy as np
 from contracts.durations import HOUR, MINUTE
 from contracts.figures import duration
 from contracts.flag_files import GuardrailRule
-from contracts.lookalikes import most_alike
-from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result
+from contracts.lookalikes import closest_name
+from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck
 from operations.doctor.sample import FlagSample
 from signals.rules.detector import Detector, TimeRange
 from signals.rules.kinds import detectors_of
-from signals.rules.missing_telemetry import MissingTelemetry
-from signals.rules.segment_harm import SegmentHarm
-from signals.rules.severe_issue import SevereIssue
-from signals.rules.thresholds import Threshold
+from signals.rules.missing_telemetry import MissingTelemetryDetector
+from signals.rules.segment_harm import SegmentHarmDetector
+from signals.rules.severe_issue import SevereIssueDetector
+from signals.rules.thresholds import ThresholdDetector
 from signals.statistics.windows import SLOW_STEP, STEP
-from sinks.formats.arrays import lookup
-from unit_metrics.population.silences import SURELY_SOME, has_stopped
-from unit_metrics.unit_values.observations import HASHES, Observations, hash_rows
-from unit_metrics.unit_values.observing import of_kind
+from sinks.formats.arrays import map_lookup
+from unit_metrics.population.silences import MIN_EXPECTED_HITS, has_stopped
+from unit_metrics.unit_values.observations import UNIT_HASH_COUNT, EventArrays, hash_rows
+from unit_metrics.unit_values.observing import filter_by_kind
 
 _MIN_UNITS: Final = 100
 """A sample needs this many units to estimate the traffic that a rule sees."""
@@ -33,72 +33,72 @@ _MIN_UNITS_FOR_SEGMENTS: Final = 1_000
 """A segment that none of this many units has is rare or misspelt."""
 
 
-def check_rules(flag: FlagSample) -> Iterator[Result]:
+def check_rules(flag: FlagSample) -> Iterator[CheckResult]:
     detectors = detectors_of(flag.contract)
-    details = [Detail(problem) for detector in detectors for problem in _find_problems(detector, flag)]
+    details = [FindingDetail(problem) for detector in detectors for problem in _find_problems(detector, flag)]
     unseen = [*_unseen_by_rules(flag)]
     yield from unseen
     if details:
-        yield Finding("unfit_rules", "rollback rules do not fit its traffic.", details)
-    elif detectors and len(flag.first) >= _MIN_UNITS and not unseen:
-        yield Fine("its rollback rules fit its traffic")
+        yield DoctorFinding("unfit_rules", "rollback rules do not fit its traffic.", details)
+    elif detectors and len(flag.first_exposures) >= _MIN_UNITS and not unseen:
+        yield PassedCheck("its rollback rules fit its traffic")
 
 
 def _find_problems(detector: Detector[Any], flag: FlagSample) -> Iterator[str]:
-    has_enough_units = len(flag.first) >= _MIN_UNITS
+    has_enough_units = len(flag.first_exposures) >= _MIN_UNITS
     match detector:
-        case SevereIssue():
+        case SevereIssueDetector():
             yield from _check_guardrails(detector, flag)
-        case SegmentHarm():
+        case SegmentHarmDetector():
             yield from _check_segments(detector, flag)
-        case MissingTelemetry() if has_enough_units:
+        case MissingTelemetryDetector() if has_enough_units:
             yield from _check_silence(detector, _without_outliers(detector.observe(flag.rows)))
-        case Threshold() if has_enough_units:
+        case ThresholdDetector() if has_enough_units:
             yield from _check_threshold(detector, _without_outliers(detector.observe(flag.rows)))
         case _:
             pass
 
 
-def _check_guardrails(detector: SevereIssue, flag: FlagSample) -> Iterator[str]:
+def _check_guardrails(detector: SevereIssueDetector, flag: FlagSample) -> Iterator[str]:
     """Yield a problem for each watched guardrail that no event has, if a reported guardrail has a similar name."""
     reported = Counter(flag.rows["guardrail"].drop_null().to_pylist())
     watched = {name for rule in flag.contract.rollback_rules.values() for name in getattr(rule, "guardrails", ())}
     for guardrail in detector.rule.guardrails:
-        if guardrail not in reported and (alike := most_alike(guardrail, reported.keys() - watched)):
+        if guardrail not in reported and (alike := closest_name(guardrail, reported.keys() - watched)):
             yield f"{detector.name}: none is named {guardrail}, but {reported[alike]:,} are named {alike}"
 
 
-def _check_segments(detector: SegmentHarm, flag: FlagSample) -> Iterator[str]:
+def _check_segments(detector: SegmentHarmDetector, flag: FlagSample) -> Iterator[str]:
     """Yield a problem for each segment that no exposure has, if the sample is large or has a similar segment."""
     rule = detector.rule
-    exposures = of_kind(flag.rows, "exposure")
-    known = {*lookup(exposures["attributes"], rule.attribute).drop_null().to_pylist()}
+    exposures = filter_by_kind(flag.rows, "exposure")
+    known = {*map_lookup(exposures["attributes"], rule.attribute).drop_null().to_pylist()}
     for segment in rule.segments:
-        alike = most_alike(segment, known.difference(rule.segments))
-        if segment not in known and (alike or len(flag.first) >= _MIN_UNITS_FOR_SEGMENTS):
+        alike = closest_name(segment, known.difference(rule.segments))
+        if segment not in known and (alike or len(flag.first_exposures) >= _MIN_UNITS_FOR_SEGMENTS):
             instead = f", but some have {alike}" if alike else ""
             yield f"{detector.name}: no unit has the {rule.attribute} {segment}{instead}"
 
 
-def _check_silence(detector: MissingTelemetry, observations: Observations) -> Iterator[str]:
+def _check_silence(detector: MissingTelemetryDetector, observations: EventArrays) -> Iterator[str]:
     """Yield a problem if too few units have exposures, or outcomes, to notice when they stop."""
     span = detector.rule.for_
     usual_units = math.inf
     for kind in np.unique(observations.label):
         events = observations.at(observations.label == kind)
         if np.ptp(events.time) >= span:
-            units = len(np.unique(events.time // span * HASHES + events.unit))  # a unit counts once per span
+            units = len(np.unique(events.time // span * UNIT_HASH_COUNT + events.unit))  # a unit counts once per span
             usual_units = min(usual_units, units * span / np.ptp(events.time))
 
     if not has_stopped(usual_units):
-        longer = math.ceil(2 * SURELY_SOME / usual_units * span / MINUTE)  # twice as many, as traffic varies
+        longer = math.ceil(2 * MIN_EXPECTED_HITS / usual_units * span / MINUTE)  # twice as many, as traffic varies
         yield (
-            f"{detector.name} needs {SURELY_SOME} units in {duration(span)}, there are about {usual_units:.0f}; "
+            f"{detector.name} needs {MIN_EXPECTED_HITS} units in {duration(span)}, there are about {usual_units:.0f}; "
             f"with for: {longer}m there would be enough"
         )
 
 
-def _check_threshold(detector: Threshold[Any], observations: Observations) -> Iterator[str]:
+def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays) -> Iterator[str]:
     """Yield the variations that have too few units, and control if the rule already fires for it."""
     if not len(observations) or detector.units(observations, 0).delay:  # a sample has few ended metric windows
         return
@@ -110,7 +110,9 @@ def _check_threshold(detector: Threshold[Any], observations: Observations) -> It
     windows = (end - begin) / rule.window
 
     # The whole sample is tested as one window. A unit counts once in each of the rule's windows, as in workers.
-    observations = replace(observations, unit=hash_rows(observations.unit, observations.time // rule.window) % HASHES)
+    observations = replace(
+        observations, unit=hash_rows(observations.unit, observations.time // rule.window) % UNIT_HASH_COUNT
+    )
     until = math.ceil(end / SLOW_STEP) * SLOW_STEP  # means are tested only at these times
     whole = detector.with_rule(window=until - begin, minimum_units=1)
 
@@ -128,7 +130,7 @@ def _check_threshold(detector: Threshold[Any], observations: Observations) -> It
             yield f"{detector.name} already fires for {watch.variation}: {watch.signal(0).summary}"
 
 
-def _without_outliers(observations: Observations) -> Observations:
+def _without_outliers(observations: EventArrays) -> EventArrays:
     """Return the events without the first and last hundredth: some clocks are wrong by years."""
     low, high = np.quantile(observations.time, (0.01, 0.99)) if len(observations) else (0, 0)
     return observations.at((observations.time >= low) & (observations.time <= high))
@@ -137,7 +139,10 @@ def _without_outliers(observations: Observations) -> Observations:
 def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
     """Yield the rules whose events all come without a flag; a severe issue must name its variation."""
     unseen = {
-        event.name for events in flag.topics.without_flag.values() for event in events if event.unit in flag.first
+        event.name
+        for events in flag.topics.without_flag.values()
+        for event in events
+        if event.unit in flag.first_exposures
     }
     unseen -= {event.name for event in (*flag.outcomes, *flag.guardrails)}
     for name, rule in flag.contract.rollback_rules.items():

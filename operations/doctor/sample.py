@@ -13,20 +13,20 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import EVENT, KINDS, Kind
-from contracts.dead_letters import ORIGIN_HEADER, REPLAYED_HEADER, Refusal
+from contracts.dead_letters import ORIGIN_HEADER, REPLAYED_HEADER, RecordRefusal
 from contracts.durations import DAY
 from contracts.errors import KafkaError
 from contracts.flags import Contract, ContractBook, Metric
 from contracts.records import Record
 from contracts.wire_forms import OddField
-from pipeline.decode.decoder import Decoder
-from pipeline.decode.judge import fields_in, names_in
-from pipeline.join.preview import preview
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.decode.judge import extract_fields, extract_names
+from pipeline.join.preview import preview_join
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
 from unit_metrics.query.duplicates import find_duplicates
 
-MOST_RECORDS: Final = 500_000  # read of one topic: about 250 MB in memory
+MAX_TOPIC_RECORDS: Final = 500_000  # read of one topic: about 250 MB in memory
 ANY_FUTURE_US: Final = 100 * 366 * DAY
 """Events up to a century ahead are accepted, so that the check of the clocks sees them."""
 
@@ -53,7 +53,7 @@ _MAP_COLUMNS: Final = ("values", "attributes")
 class SampledEvent(NamedTuple):
     """A valid event. Times are in µs."""
 
-    place: str  # topic/partition/offset
+    position: str  # topic/partition/offset
     partition: int
     key: bytes | None
     sent: int  # the time of the Kafka record, by the producer's or the broker's clock
@@ -80,7 +80,7 @@ class SampledEvent(NamedTuple):
 class SampledRefusal(NamedTuple):
     """A record that workers refuse, with the names in it as far as they can be read."""
 
-    place: str
+    position: str
     reason: str
     problem: str
     sent: int  # the raw timestamp of the Kafka record, which should be in ms
@@ -183,7 +183,7 @@ class FlagSample:
     """All these events as the join reads them, in the order of the topics."""
 
     @cached_property
-    def first(self) -> Mapping[str, SampledEvent]:
+    def first_exposures(self) -> Mapping[str, SampledEvent]:
         """The first exposure of each unit."""
         return {event.unit: event for event in reversed(self.exposures)}
 
@@ -195,7 +195,7 @@ class FlagSample:
     def ids_of(self, metric: Metric) -> set[str]:
         """Return the IDs that a metric's events can join: the exposed units, or the values of its `unit` attribute."""
         if metric.unit is None:
-            return set(self.first)
+            return set(self.first_exposures)
         exposures = self.rows.filter(pc.equal(self.rows["kind"], "exposure"))
         return set(pc.map_lookup(exposures["attributes"], metric.unit, "first").drop_null().to_pylist())
 
@@ -223,7 +223,7 @@ def _by_flag(events: Iterable[SampledEvent]) -> defaultdict[str, list[SampledEve
 
 
 @dataclass(frozen=True, slots=True)
-class Extent:
+class SampleLimits:
     """How much to read: the newest records of each partition, or all since a time."""
 
     newest: int
@@ -232,7 +232,9 @@ class Extent:
     seconds: float = 30.0
 
 
-def take_sample(reader: TopicReader, settings: Settings, book: ContractBook, extent: Extent, now: int) -> TopicsSample:
+def take_sample(
+    reader: TopicReader, settings: Settings, book: ContractBook, extent: SampleLimits, now: int
+) -> TopicsSample:
     """Read the topics of the settings; `now` is the clock's time in µs.
 
     A topic that is missing or cannot be read is part of the sample.
@@ -241,7 +243,7 @@ def take_sample(reader: TopicReader, settings: Settings, book: ContractBook, ext
     topics = [SampledTopic(kind, name) for kind, name in zip(KINDS, settings.topics, strict=True)]
     # The end of the exposures is looked up last, so that the exposure of every outcome lies before it.
     spans = {topic.name: _spans_to_read(reader, topic, extent) for topic in reversed(topics)}
-    decoder = Decoder(book, settings.max_value_bytes, ANY_FUTURE_US)
+    decoder = BatchDecoder(book, settings.max_value_bytes, ANY_FUTURE_US)
     for number, topic in enumerate(topics, 1):
         deadline = began + extent.seconds * number / len(topics)
         try:
@@ -260,7 +262,7 @@ def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> No
     if any(topic.events for topic in topics):
         rows = pa.Table.from_batches([batch for topic in topics for batch in topic.columns])
         # The sample does not keep the bytes of records; the join only compares them.
-        joined = preview(rows.append_column("value", rows["checksum"].cast(pa.string()).cast(pa.binary())), book)
+        joined = preview_join(rows.append_column("value", rows["checksum"].cast(pa.string()).cast(pa.binary())), book)
         results = zip(joined.is_duplicate.tolist(), joined.is_mismatched.tolist(), joined.crosses.tolist(), strict=True)
         for topic in topics:
             topic.events = [
@@ -275,7 +277,9 @@ def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> No
             topic.unit_events = [event._replace(is_duplicate=is_duplicate) for event, is_duplicate in pairs]
 
 
-def _spans_to_read(reader: TopicReader, topic: SampledTopic, extent: Extent) -> Mapping[tuple[str, int], OffsetSpan]:
+def _spans_to_read(
+    reader: TopicReader, topic: SampledTopic, extent: SampleLimits
+) -> Mapping[tuple[str, int], OffsetSpan]:
     try:
         available = reader.spans(topic.name)
     except KafkaError as error:
@@ -293,7 +297,7 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
     reader: TopicReader,
     topic: SampledTopic,
     spans: Mapping[tuple[str, int], OffsetSpan],
-    decoder: Decoder,
+    decoder: BatchDecoder,
     now: int,
     deadline: float,
 ) -> None:
@@ -306,12 +310,12 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
             record.offset: record for record in records if not any(name in _COPY_HEADERS for name, _ in record.headers)
         }
         decoded = decoder.decode(topic.kind, topic.name, [*originals.values()], now)
-        topic.events += _events(topic, partition, originals, decoded.odd, decoded.events)
-        topic.unit_events += _events(topic, partition, originals, decoded.odd, decoded.unit_events)
+        topic.events += _events(topic, partition, originals, decoded.odd_fields, decoded.events)
+        topic.unit_events += _events(topic, partition, originals, decoded.odd_fields, decoded.unit_events)
         topic.refused += [_sampled_refusal(topic, partition, refusal, decoder.book) for refusal in decoded.refused]
         topic.columns.append(decoded.events.drop_columns(_RAW_COLUMNS))
         topic.unit_columns.append(decoded.unit_events.drop_columns(_RAW_COLUMNS))
-        if time.monotonic() > deadline or topic.records >= MOST_RECORDS:
+        if time.monotonic() > deadline or topic.records >= MAX_TOPIC_RECORDS:
             topic.stopped = True
             break
     beginnings = (max(times[: len(times) // _LEADING_DIVISOR + 1]) for times in sent.values() if times)
@@ -339,18 +343,18 @@ def _events(
         yield SampledEvent(*(*record_fields, *cells, dict(values or ()), dict(attributes or ())))
 
 
-def _sampled_refusal(topic: SampledTopic, partition: int, refusal: Refusal, book: ContractBook) -> SampledRefusal:
+def _sampled_refusal(topic: SampledTopic, partition: int, refusal: RecordRefusal, book: ContractBook) -> SampledRefusal:
     record = refusal.record
-    fields = fields_in(record, book)
+    fields = extract_fields(record, book)
     texts = {name: text for name, text in fields.items() if isinstance(text, str)}
     experiment = book.experiments.get(texts.get("experimentKey", ""))
     return SampledRefusal(
-        place=f"{topic.name}/{partition}/{record.offset}",
+        position=f"{topic.name}/{partition}/{record.offset}",
         reason=refusal.reason,
         problem=refusal.message,
         sent=record.timestamp,
         flag=texts.get("flagKey", experiment.flag_key if experiment else ""),
-        unit=names_in(record, book).unit,
+        unit=extract_names(record, book).unit,
         variation=texts.get("variation"),
         route=texts.get("modelRoute"),
         timestamp=fields.get("timestamp"),

@@ -7,8 +7,16 @@ from typing import Final
 
 from contracts.events import HEARTBEAT_EVENT
 from contracts.flags import Metric
-from contracts.text import shortened
-from operations.doctor.findings import LEAST_RECORDS, Detail, Finding, Fine, NotChecked, Result, Share
+from contracts.text import shorten
+from operations.doctor.findings import (
+    MIN_FAULTY_RECORDS,
+    CheckResult,
+    DoctorFinding,
+    FindingDetail,
+    NotChecked,
+    PassedCheck,
+    SampleShare,
+)
 from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
 
 # A unit ID with this number and this share of a flag's exposures must stand for several units.
@@ -19,12 +27,14 @@ _MAX_SHOWN_LENGTH: Final = 40  # characters of an ID
 _LONG_ID_LENGTH: Final = 16  # characters of an ID that stays unique without its punctuation, as a UUID does
 
 
-def check_shared_ids(flag: FlagSample) -> Iterator[Result]:
+def check_shared_ids(flag: FlagSample) -> Iterator[CheckResult]:
     """Check that units differ in their IDs."""
     if (shared := shared_id(flag.exposures)) is not None:
-        places = [event.place for event in flag.exposures if event.unit == shared]
-        seen = f"{Share(len(places), len(flag.exposures))} exposures are of one unit."
-        yield Finding("shared_unit_id", seen, [Detail(f"its ID is {shortened(shared, _MAX_SHOWN_LENGTH)}", places[0])])
+        places = [event.position for event in flag.exposures if event.unit == shared]
+        seen = f"{SampleShare(len(places), len(flag.exposures))} exposures are of one unit."
+        yield DoctorFinding(
+            "shared_unit_id", seen, [FindingDetail(f"its ID is {shorten(shared, _MAX_SHOWN_LENGTH)}", places[0])]
+        )
 
 
 def shared_id(exposures: Sequence[SampledEvent]) -> str | None:
@@ -33,17 +43,17 @@ def shared_id(exposures: Sequence[SampledEvent]) -> str | None:
     return unit if count >= max(MIN_SHARED_ID_EXPOSURES, MIN_SHARED_ID_SHARE * len(exposures)) else None
 
 
-def check_event_ids(sample: TopicsSample) -> Iterator[Result]:
+def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
     """Check that the events of a unit differ in their IDs."""
     details = []
     for topic in sample.topics:
         events = [event for event in topic.accepted if event.event_id is not None]
         counted = {content for event in events if not event.is_duplicate for content in _fingerprints(event)}
         reused = sum(event.is_duplicate and counted.isdisjoint(_fingerprints(event)) for event in events)
-        if (share := Share(reused, len(events))).matters:
-            details.append(Detail(f"{topic.name}: {share} events have the ID of an earlier one"))
+        if (share := SampleShare(reused, len(events))).matters:
+            details.append(FindingDetail(f"{topic.name}: {share} events have the ID of an earlier one"))
     if details:
-        yield Finding("reused_event_id", "Different events of a unit have the same eventId.", details)
+        yield DoctorFinding("reused_event_id", "Different events of a unit have the same eventId.", details)
 
 
 def _fingerprints(event: SampledEvent) -> tuple[object, object]:
@@ -51,16 +61,16 @@ def _fingerprints(event: SampledEvent) -> tuple[object, object]:
     return (event.unit, event.checksum), (event.flag, event.unit, event.name, event.time, *sorted(event.values.items()))
 
 
-def check_unit_events(sample: TopicsSample) -> Iterator[Result]:
+def check_unit_events(sample: TopicsSample) -> Iterator[CheckResult]:
     """Name the events without a flag that no metric reads."""
     read = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.metrics}
     sent = {(topic.kind, event.name) for topic in sample.topics for event in topic.unit_events}
     sent.discard(("outcome", HEARTBEAT_EVENT))
     if unread := sorted(name for _, name in sent - read):
-        yield Fine(f"some events name no flag, and no metric reads them: {', '.join(unread)}")
+        yield PassedCheck(f"some events name no flag, and no metric reads them: {', '.join(unread)}")
 
 
-def check_sources(flag: FlagSample) -> Iterator[Result]:
+def check_sources(flag: FlagSample) -> Iterator[CheckResult]:
     """Check for each metric that some of its events without a flag have the ID of an exposed unit.
 
     Most of their units may never be exposed.
@@ -71,25 +81,29 @@ def check_sources(flag: FlagSample) -> Iterator[Result]:
             yield _check_source(flag, metric, units)
 
 
-def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> Result:
+def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> CheckResult:
     exposed = flag.ids_of(metric)
     seen = f"{len(units):,} units have {metric.event} without a flag"
     if known := units & exposed:
-        return Fine(f"{seen}, {len(known):,} of them were exposed")
+        return PassedCheck(f"{seen}, {len(known):,} of them were exposed")
 
     unmatched = f"{seen}, and none of them is the {metric.unit or 'unitId'} of an exposure."
     if any(units & other.ids_of(metric) for other in flag.topics.flags):
         return NotChecked(f"whether {metric.event} joins, as all of its units were exposed to other flags")
-    if renamed := written_otherwise(units, exposed):
+    if renamed := match_id_variants(units, exposed):
         unit, other_form = min(renamed.items())
-        return Finding("unknown_units", unmatched, [Detail(f"such as {unit}; exposures have {other_form}")])
+        return DoctorFinding(
+            "unknown_units", unmatched, [FindingDetail(f"such as {unit}; exposures have {other_form}")]
+        )
     exposures = flag.topics.exposures
-    if len(units) >= LEAST_RECORDS and exposures.complete and exposures.begins < 0:
-        return Finding("unknown_units", unmatched, [Detail(f"such as {shortened(min(units), _MAX_SHOWN_LENGTH)}")])
+    if len(units) >= MIN_FAULTY_RECORDS and exposures.complete and exposures.begins < 0:
+        return DoctorFinding(
+            "unknown_units", unmatched, [FindingDetail(f"such as {shorten(min(units), _MAX_SHOWN_LENGTH)}")]
+        )
     return NotChecked(f"whether units of {metric.event} were exposed, perhaps before this sample")
 
 
-def written_otherwise(units: Collection[str], known: Collection[str]) -> dict[str, str]:
+def match_id_variants(units: Collection[str], known: Collection[str]) -> dict[str, str]:
     """Map each unit ID to the known ID of which it is another form, such as `1` to `conv_1`, or without hyphens."""
     by_full_id = {_normalized_suffixes(unit)[0]: unit for unit in known}
     by_suffix = {ending: unit for unit in known for ending in _normalized_suffixes(unit)}

@@ -11,11 +11,11 @@ from typing import Final
 
 from contracts.durations import HOUR
 from contracts.figures import percent
-from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
+from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
 from operations.doctor.requests import last_attempts
 from operations.doctor.sample import FlagSample, SampledEvent
-from operations.doctor.units import shared_id, written_otherwise
-from readout.statistics import differ, split_p_value
+from operations.doctor.units import match_id_variants, shared_id
+from readout.statistics import proportions_differ, split_p_value
 
 SIGNIFICANCE_LEVEL: Final = 1e-6  # for differences between variations, and for the split
 MIN_UNITS: Final = 100  # units of a flag before its variations are compared
@@ -34,24 +34,26 @@ MIN_RENAMED_UNITS: Final = 5
 MIN_SILENT_UNITS: Final = 300
 """If none of this many exposed units has an outcome, that is not chance, even if usually only 2% have an outcome."""
 
-SharesByVariation = Mapping[str, Share]
+SharesByVariation = Mapping[str, SampleShare]
 
 
-def check_variations(flag: FlagSample) -> Iterator[Result]:
+def check_variations(flag: FlagSample) -> Iterator[CheckResult]:
     """Run the checks of this module; one cause is reported once."""
     exposures = _check_exposures(flag) if flag.outcomes else None
     if exposures is not None:
         yield exposures
-    if flag.first and shared_id(flag.exposures) is None:
+    if flag.first_exposures and shared_id(flag.exposures) is None:
         yield _check_switches(flag)
     refused = sum(refused.flag == flag.contract.flag_key for refused in flag.topics.exposures.refused)
-    is_missing = isinstance(exposures, Finding)
-    is_lost = is_missing or Share(refused, len(flag.exposures)).matters
+    is_missing = isinstance(exposures, DoctorFinding)
+    is_lost = is_missing or SampleShare(refused, len(flag.exposures)).matters
     single = None if is_lost else _check_single_variation(flag)
     if single is not None:
         yield single
-    if len(flag.first) < MIN_UNITS:
-        yield NotChecked(f"whether its variations differ: {len(flag.first)} units were exposed, {MIN_UNITS} are needed")
+    if len(flag.first_exposures) < MIN_UNITS:
+        yield NotChecked(
+            f"whether its variations differ: {len(flag.first_exposures)} units were exposed, {MIN_UNITS} are needed"
+        )
         return
     outcomes = flag.topics.outcomes
     by_unit = outcomes.unit_events and not flag.outcomes  # all may come from systems that do not know the flag
@@ -65,99 +67,113 @@ def check_variations(flag: FlagSample) -> Iterator[Result]:
         yield _check_split(flag)
 
 
-def check_early_traffic(flag: FlagSample) -> Iterator[Result]:
+def check_early_traffic(flag: FlagSample) -> Iterator[CheckResult]:
     """Check that no candidate is served while the release still awaits its first live state."""
     contract = flag.contract
     if contract.control is None or any(event.time >= contract.live_since for event in flag.exposures):
         return
     if early := [event for event in flag.exposures if event.variation in contract.candidates]:
         names = " and ".join(sorted({event.variation for event in early}))
-        yield Finding("early_traffic", f"{len(early):,} exposures of {names} are from before the first live state.")
+        yield DoctorFinding(
+            "early_traffic", f"{len(early):,} exposures of {names} are from before the first live state."
+        )
 
 
-def _check_exposures(flag: FlagSample) -> Result:
+def _check_exposures(flag: FlagSample) -> CheckResult:
     """Check that units with outcomes have exposures."""
     topic = flag.topics.exposures
-    missing = {event.unit for event in flag.outcomes} - flag.first.keys() - {refused.unit for refused in topic.refused}
+    missing = (
+        {event.unit for event in flag.outcomes}
+        - flag.first_exposures.keys()
+        - {refused.unit for refused in topic.refused}
+    )
     # An outcome may come late for the window of its exposure, but not two windows later.
     certain_since = topic.begins + 2 * flag.contract.window_us if topic.complete else math.inf
-    shares = by_variation(flag, (event for event in flag.outcomes if event.sent >= certain_since), missing)
+    shares = shares_by_variation(flag, (event for event in flag.outcomes if event.sent >= certain_since), missing)
     total = _total(shares)
-    renamed = written_otherwise(missing, flag.first.keys())
+    renamed = match_id_variants(missing, flag.first_exposures.keys())
     likely_since = topic.begins + usual_delay(flag)
-    compared = by_variation(flag, (event for event in flag.outcomes if event.sent >= likely_since), missing)
+    compared = shares_by_variation(flag, (event for event in flag.outcomes if event.sent >= likely_since), missing)
     if len(renamed) >= max(MIN_RENAMED_UNITS, len(missing) / 2):
         unit, other = next(iter(renamed.items()))
         seen = f"units have other IDs in outcomes than in exposures, such as {unit} and {other}."
-    elif 0 < total.some == total.of or total.some >= max(10, MIN_UNEXPOSED_SHARE * total.of):
+    elif 0 < total.part == total.total or total.part >= max(10, MIN_UNEXPOSED_SHARE * total.total):
         seen = f"{total} units with outcomes have no exposure."
     elif are_uneven(compared):
         shares = compared
         seen = "the variations differ in how many units with outcomes have no exposure."
-    elif total.of:
-        return Fine(f"{total.rest} units with outcomes have an exposure")
+    elif total.total:
+        return PassedCheck(f"{total.complement} units with outcomes have an exposure")
     else:
         hours = 2 * flag.contract.window_us // HOUR + 1
         return NotChecked(f"whether all outcomes have an exposure; run: evidence doctor --since {hours}h")
-    return Finding("outcomes_without_exposures", seen, _details(shares))
+    return DoctorFinding("outcomes_without_exposures", seen, _details(shares))
 
 
-def _check_outcomes(flag: FlagSample) -> Result:
+def _check_outcomes(flag: FlagSample) -> CheckResult:
     """Check that exposed units have outcomes, in all variations alike."""
     topic = flag.topics.outcomes
-    silent = flag.first.keys() - {event.unit for event in flag.outcomes} - {refused.unit for refused in topic.refused}
-    exposures = [event for event in flag.first.values() if event.sent >= topic.begins]
+    silent = (
+        flag.first_exposures.keys()
+        - {event.unit for event in flag.outcomes}
+        - {refused.unit for refused in topic.refused}
+    )
+    exposures = [event for event in flag.first_exposures.values() if event.sent >= topic.begins]
     ended = [event for event in exposures if event.time + flag.contract.window_us <= flag.topics.now]
     # Units that were exposed shortly before the end may have their outcomes after it.
     settled = max((event.sent for event in topic.events), default=0) - usual_delay(flag)
-    shares = by_variation(flag, (event for event in exposures if event.sent <= settled), silent)
+    shares = shares_by_variation(flag, (event for event in exposures if event.sent <= settled), silent)
     if topic.complete and len(ended) >= MIN_SILENT_UNITS and silent.issuperset(event.unit for event in ended):
-        shares = by_variation(flag, ended, silent)
+        shares = shares_by_variation(flag, ended, silent)
         seen = f"none of {len(ended):,} exposed units has an outcome."
     elif are_uneven(shares):
         seen = "the variations differ in how many exposed units have no outcome."
     elif shares:
-        return Fine(f"outcomes were sent for {_total(shares).rest} exposed units, in all variations alike")
+        return PassedCheck(f"outcomes were sent for {_total(shares).complement} exposed units, in all variations alike")
     else:
         hours = flag.contract.window_us // HOUR + 1
         return NotChecked(f"whether exposed units have outcomes; run: evidence doctor --since {hours}h")
-    return Finding("exposures_without_outcomes", seen, _details(shares))
+    return DoctorFinding("exposures_without_outcomes", seen, _details(shares))
 
 
 def usual_delay(flag: FlagSample) -> float:
     """Return twice the 99th percentile of the time to a unit's first outcome, in µs; infinite without outcomes."""
-    first_outcomes = {event.unit: event.sent for event in reversed(flag.outcomes) if event.unit in flag.first}
-    delays = sorted(sent - flag.first[unit].sent for unit, sent in first_outcomes.items())
+    first_outcomes = {event.unit: event.sent for event in reversed(flag.outcomes) if event.unit in flag.first_exposures}
+    delays = sorted(sent - flag.first_exposures[unit].sent for unit, sent in first_outcomes.items())
     return 2 * delays[len(delays) * 99 // 100] if delays else math.inf
 
 
-def _check_failures(flag: FlagSample) -> Result:
+def _check_failures(flag: FlagSample) -> CheckResult:
     """Check that requests fail equally often in all variations."""
     failed = {event.unit for event in flag.exposures if event.fallback}
     failed |= {event.unit for event in last_attempts(flag.exposures) if event.failed}
-    shares = by_variation(flag, flag.exposures, failed)
+    shares = shares_by_variation(flag, flag.exposures, failed)
     if are_uneven(shares):
         summary = "the variations differ in how many units had a failed call or a fallback."
-        return Finding("failures_differ", summary, _details(shares))
+        return DoctorFinding("failures_differ", summary, _details(shares))
     total = _total(shares)
-    return Fine(f"{total} units had a failed call or a fallback{', in all variations alike' if total.some else ''}")
+    return PassedCheck(
+        f"{total} units had a failed call or a fallback{', in all variations alike' if total.part else ''}"
+    )
 
 
-def _check_switches(flag: FlagSample) -> Result:
+def _check_switches(flag: FlagSample) -> CheckResult:
     """Check that units keep their variation."""
-    crossed = {event.unit: event.place for event in flag.exposures if event.crosses}  # an example by unit
-    renamed = {event.unit: event.place for event in flag.outcomes if event.is_mismatched}
-    switched = Share(len(crossed | renamed), len(flag.first))
+    crossed = {event.unit: event.position for event in flag.exposures if event.crosses}  # an example by unit
+    renamed = {event.unit: event.position for event in flag.outcomes if event.is_mismatched}
+    switched = SampleShare(len(crossed | renamed), len(flag.first_exposures))
     if not switched.matters:
-        return Fine(f"{switched.rest} units keep their variation")
+        return PassedCheck(f"{switched.complement} units keep their variation")
     seen = {"were exposed to two variations": crossed, "have an outcome that names another variation": renamed}
     details = [
-        Detail(f"{len(units):,} {problem}", next(iter(units.values()))) for problem, units in seen.items() if units
+        FindingDetail(f"{len(units):,} {problem}", next(iter(units.values())))
+        for problem, units in seen.items()
+        if units
     ]
-    return Finding("switched_variation", f"{switched} units change their variation.", details)
+    return DoctorFinding("switched_variation", f"{switched} units change their variation.", details)
 
 
-def _check_single_variation(flag: FlagSample) -> Finding | None:
+def _check_single_variation(flag: FlagSample) -> DoctorFinding | None:
     """Check that the test exposes more than one variation."""
     units = _count_test_units(flag)
     if len(units) != 1 or not flag.contract.fact_metrics:
@@ -165,11 +181,13 @@ def _check_single_variation(flag: FlagSample) -> Finding | None:
     [(name, count)] = units.items()
     expected = flag.allocation.get(name, 0) / sum(flag.allocation.values()) if flag.allocation else 0.5
     return (
-        None if expected**count > SIGNIFICANCE_LEVEL else Finding("uneven_split", f"all {count:,} units are in {name}.")
+        None
+        if expected**count > SIGNIFICANCE_LEVEL
+        else DoctorFinding("uneven_split", f"all {count:,} units are in {name}.")
     )
 
 
-def _check_split(flag: FlagSample) -> Result:
+def _check_split(flag: FlagSample) -> CheckResult:
     """Check for a sample ratio mismatch: a split that is significantly off the flag file's allocation.
 
     A variation must also miss its share by 5% of that share, so a planned 50% passes between 47.5% and 52.5%.
@@ -186,45 +204,51 @@ def _check_split(flag: FlagSample) -> Result:
         and split_p_value([units[name] for name in shares], [*shares.values()], concentration=100) < SIGNIFICANCE_LEVEL
     ):
         details = [
-            Detail(f"{name}: {Share(units[name], total)} units, {percent(share)} expected")
+            FindingDetail(f"{name}: {SampleShare(units[name], total)} units, {percent(share)} expected")
             for name, share in shares.items()
         ]
-        return Finding("uneven_split", "the units are not split as the flag file says.", details)
-    return Fine(f"{total:,} units are split as the flag file says")
+        return DoctorFinding("uneven_split", "the units are not split as the flag file says.", details)
+    return PassedCheck(f"{total:,} units are split as the flag file says")
 
 
 def _count_test_units(flag: FlagSample) -> Counter[str]:
     """Count by variation the units that were first exposed in the state ab, to which the allocation applies."""
     contract = flag.contract
     return Counter(
-        event.variation for event in flag.first.values() if not contract.states or contract.state_at(event.time) == "ab"
+        event.variation
+        for event in flag.first_exposures.values()
+        if not contract.states or contract.state_at(event.time) == "ab"
     )
 
 
-def by_variation(flag: FlagSample, events: Iterable[SampledEvent], counted: Collection[str]) -> SharesByVariation:
+def shares_by_variation(
+    flag: FlagSample, events: Iterable[SampledEvent], counted: Collection[str]
+) -> SharesByVariation:
     """Return, by variation, the share of the events' units that are in `counted`."""
     units = defaultdict[str, set[str]](set)
     for event in events:
-        variation = event.variation or flag.first.get(event.unit, event).variation  # events without a flag have none
+        variation = (
+            event.variation or flag.first_exposures.get(event.unit, event).variation
+        )  # events without a flag have none
         if variation and (not flag.allocation or variation in flag.allocation):
             units[variation].add(event.unit)
-    return {name: Share(len(ids.intersection(counted)), len(ids)) for name, ids in sorted(units.items())}
+    return {name: SampleShare(len(ids.intersection(counted)), len(ids)) for name, ids in sorted(units.items())}
 
 
 def are_uneven(shares: SharesByVariation) -> bool:
     """Return whether the variations' shares differ significantly, and by at least 5 percentage points."""
-    rates = [share.some / share.of for share in shares.values()]
+    rates = [share.part / share.total for share in shares.values()]
     if max(rates, default=0) - min(rates, default=0) < MIN_DIFFERENCE:
         return False
 
-    counts = [share.some for share in shares.values()]
-    totals = [share.of for share in shares.values()]
-    return differ(counts, totals, SIGNIFICANCE_LEVEL)
+    counts = [share.part for share in shares.values()]
+    totals = [share.total for share in shares.values()]
+    return proportions_differ(counts, totals, SIGNIFICANCE_LEVEL)
 
 
-def _total(shares: SharesByVariation) -> Share:
-    return Share(sum(share.some for share in shares.values()), sum(share.of for share in shares.values()))
+def _total(shares: SharesByVariation) -> SampleShare:
+    return SampleShare(sum(share.part for share in shares.values()), sum(share.total for share in shares.values()))
 
 
-def _details(shares: SharesByVariation) -> list[Detail]:
-    return [Detail(f"{name}: {share} units") for name, share in shares.items()]
+def _details(shares: SharesByVariation) -> list[FindingDetail]:
+    return [FindingDetail(f"{name}: {share} units") for name, share in shares.items()]

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 
-class Columns(NamedTuple):
+class EvaluationColumns(NamedTuple):
     """The names of the columns that the gate reads."""
 
     scores: Mapping[str, str]
@@ -15,7 +15,7 @@ class Columns(NamedTuple):
     """If `variation` or `error` is None, a column with that name is used if it exists."""
 
 
-class Answer(NamedTuple):
+class EvaluationAnswer(NamedTuple):
     """One repeat of one case."""
 
     case: str

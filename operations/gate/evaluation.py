@@ -8,7 +8,7 @@ from pathlib import PurePath
 
 from contracts.errors import UnreadableTable
 from contracts.flags import Contract
-from operations.gate.answers import Answer, Columns
+from operations.gate.answers import EvaluationAnswer, EvaluationColumns
 from operations.gate.inspect_logs import is_inspect_log, read_log
 from operations.gate.tables import read_table
 from readout.gate.results import Evaluation
@@ -16,7 +16,7 @@ from unit_metrics.files.listing import DataFile, find_files
 from unit_metrics.files.text import cite
 
 
-def read_evaluation(contract: Contract, arguments: Iterable[str], columns: Columns) -> Evaluation:
+def read_evaluation(contract: Contract, arguments: Iterable[str], columns: EvaluationColumns) -> Evaluation:
     """Read paths or patterns, each of which may begin with `VARIATION=`. Raises UnreadableTable."""
     evaluation: dict[str, dict[str, dict[str, list[float | None]]]] = {}
     for variation, answer in _read_answers(contract, arguments, columns):
@@ -33,7 +33,9 @@ def read_evaluation(contract: Contract, arguments: Iterable[str], columns: Colum
     return evaluation
 
 
-def _read_answers(contract: Contract, arguments: Iterable[str], columns: Columns) -> Iterator[tuple[str, Answer]]:
+def _read_answers(
+    contract: Contract, arguments: Iterable[str], columns: EvaluationColumns
+) -> Iterator[tuple[str, EvaluationAnswer]]:
     for argument in arguments:
         stated_variation, _, path = argument.partition("=")
         if not (path and stated_variation in contract.variations):

@@ -12,7 +12,7 @@ from zipfile import BadZipFile, ZipFile, ZipInfo
 import cramjam
 
 from contracts.errors import UnreadableTable
-from operations.gate.answers import Answer, Columns
+from operations.gate.answers import EvaluationAnswer, EvaluationColumns
 from unit_metrics.files.json_rows import is_json
 from unit_metrics.files.listing import DataFile
 from unit_metrics.files.text import cite, read_pieces
@@ -36,7 +36,7 @@ def is_inspect_log(file: DataFile) -> bool:
         return bool(_LOG_START.match("".join(islice(pieces, 2))))
 
 
-def read_log(file: DataFile, columns: Columns) -> list[Answer]:
+def read_log(file: DataFile, columns: EvaluationColumns) -> list[EvaluationAnswer]:
     """Return an answer for each planned sample and epoch. Raises UnreadableTable."""
     try:
         log = _read_archive(file) if file.name.endswith(".eval") else json.loads("".join(read_pieces(file)))
@@ -46,7 +46,7 @@ def read_log(file: DataFile, columns: Columns) -> list[Answer]:
         raise UnreadableTable(f"{problem}; let the evaluation finish, and log its samples") from None
 
 
-def _answers(file: str, log: Json, columns: Columns) -> Iterator[Answer]:
+def _answers(file: str, log: Json, columns: EvaluationColumns) -> Iterator[EvaluationAnswer]:
     task = log["eval"]
     epochs = range(1, (task.get("config", {}).get("epochs") or 1) + 1)
     planned = task.get("dataset", {}).get("sample_ids") or ()
@@ -62,7 +62,7 @@ def _answers(file: str, log: Json, columns: Columns) -> Iterator[Answer]:
 
     for (case, _), sample in values.items():
         scores = {name: _parse_score(file, source, sample.get(source)) for name, source in columns.scores.items()}
-        yield Answer(f"{task['task']}/{case}", task["model"], scores)
+        yield EvaluationAnswer(f"{task['task']}/{case}", task["model"], scores)
 
 
 def _values(sample: Json) -> dict[str, object]:

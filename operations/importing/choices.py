@@ -11,7 +11,7 @@ from contracts.flag_files import Goal
 from unit_metrics.files.cells import DateOrder
 
 ColumnRole = Literal["unit", "variation", "time", "model", "failed"]
-PerUnit = Literal["sum", "mean", "any", "all", "first", "last", "max", "min"]
+UnitAggregate = Literal["sum", "mean", "any", "all", "first", "last", "max", "min"]
 """How several values of one unit are aggregated."""
 
 _MAX_COMMANDS: Final = 4
@@ -24,7 +24,7 @@ class MetricChoice:
 
     column: str
     goal: Goal | None = None
-    aggregate: PerUnit | None = None
+    aggregate: UnitAggregate | None = None
     value: str | None = None
     """The text that counts as yes; all others count as no."""
 
@@ -35,8 +35,8 @@ class MetricChoice:
             rest, _, word = text.rpartition(":")
             if rest and goal is None and word in get_args(Goal):
                 goal = cast("Goal", word)
-            elif rest and aggregate is None and word in get_args(PerUnit):
-                aggregate = cast("PerUnit", word)
+            elif rest and aggregate is None and word in get_args(UnitAggregate):
+                aggregate = cast("UnitAggregate", word)
             else:
                 break
             text = rest
@@ -53,7 +53,7 @@ class MetricChoice:
 
 
 @dataclass(frozen=True, slots=True)
-class Choices:
+class ImportChoices:
     """The options that say what the data means."""
 
     columns: Mapping[ColumnRole, str] = field(default_factory=dict)
@@ -80,7 +80,7 @@ class Choices:
             for column, listed in values.items()
         ]
 
-    def titles(self) -> list[str]:
+    def required_columns(self) -> list[str]:
         """Return the columns that a table must have."""
         named = [*self.columns.values(), *self.attributes, *(condition.field for condition in self.conditions())]
         return named + [metric.column for metric in self.metrics]
@@ -100,7 +100,7 @@ class Choices:
         if self.single_look:
             yield "--single-look"
 
-    def answered(self, answer: "Answer") -> Self:
+    def with_answer(self, answer: "ImportAnswer") -> Self:
         """Return the options with an answer added."""
         change = answer.change
         metrics = {metric.field: metric for metric in self.metrics or answer.assumed_metrics}
@@ -126,21 +126,21 @@ class Choices:
         )
 
 
-class Answer(NamedTuple):
+class ImportAnswer(NamedTuple):
     """The options that one answer adds."""
 
-    change: Choices
+    change: ImportChoices
     assumed_metrics: Sequence[MetricChoice] = ()
 
     def __str__(self) -> str:
         return shlex.join(self.change.arguments())
 
 
-class Question(NamedTuple):
+class ImportQuestion(NamedTuple):
     """A question for the user, which the data cannot answer."""
 
     text: str
-    answers: Sequence[Answer]
+    answers: Sequence[ImportAnswer]
     severity: Literal["unused", "open", "unfit"] = "open"
     """`unused` blocks "Expand", and `open` blocks any recommendation. `unfit` blocks the import."""
     takes_several: bool = False
@@ -152,16 +152,16 @@ class Question(NamedTuple):
         return f"{self.text} Answer with {' or '.join(map(str, self.answers))}." if self.answers else self.text
 
 
-def settling_choices(choices: Choices, questions: Sequence[Question]) -> list[Choices]:
+def choices_per_answer(choices: ImportChoices, questions: Sequence[ImportQuestion]) -> list[ImportChoices]:
     """Return the options for each answer to the first question. Answering further questions would be a guess."""
     answers = next((question.answers for question in questions if question.answers), ())
-    return [choices.answered(answer) for answer in answers[:_MAX_COMMANDS]]
+    return [choices.with_answer(answer) for answer in answers[:_MAX_COMMANDS]]
 
 
-def combine(answers: Sequence[Answer]) -> Answer:
+def combine_answers(answers: Sequence[ImportAnswer]) -> ImportAnswer:
     """Merge answers that each name a metric into one answer."""
     named = tuple(metric for answer in answers for metric in answer.change.metrics)
-    return Answer(Choices(metrics=named), [*named, *answers[0].assumed_metrics])
+    return ImportAnswer(ImportChoices(metrics=named), [*named, *answers[0].assumed_metrics])
 
 
 def parse_condition(text: str) -> tuple[str, str]:

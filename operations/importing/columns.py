@@ -11,24 +11,24 @@ from contracts.errors import UnreadableTable
 from contracts.events import Outcome
 from contracts.flag_files import Goal
 from operations.importing import names
-from operations.importing.choices import Answer, Choices, ColumnRole, MetricChoice, Question
-from operations.importing.names import own_name, snake_case
+from operations.importing.choices import ColumnRole, ImportAnswer, ImportChoices, ImportQuestion, MetricChoice
+from operations.importing.names import leaf_name, snake_case
 from sinks.sql_text import literal
-from unit_metrics.files.cells import ID, NUMBER, TIME, Meaning, time_in_order
-from unit_metrics.files.sheets import Column, Reading, Sheet
+from unit_metrics.files.cells import ID, NUMBER, TIME, CellType, time_in_order
+from unit_metrics.files.sheets import DataSheet, ParsedColumn, SheetColumn
 from unit_metrics.files.text import cite
-from unit_metrics.query.conditions import is_among
+from unit_metrics.query.conditions import cell_matches_sql
 
-MOST_VARIATIONS: Final = 20
+MAX_VARIATIONS: Final = 20
 
 _SAMPLE_ROWS: Final = 1_000
 _FILE_NAME: Final = r"regexp_replace(parse_filename(file), '\.\w+(\.gz|\.zst)?$', '')"
 
 
-class Number(NamedTuple):
+class NumericColumn(NamedTuple):
     """A column that metrics can read."""
 
-    reading: Reading
+    reading: ParsedColumn
     goal: Goal | None = None
     """The goal that its values imply, as `PASS` and `FAIL` do."""
 
@@ -37,13 +37,13 @@ class Number(NamedTuple):
 class TableLayout:
     """A table, and the meaning of its columns."""
 
-    sheet: Sheet
-    roles: Mapping[ColumnRole, Reading]
-    numbers: Mapping[str, Number]
+    sheet: DataSheet
+    roles: Mapping[ColumnRole, ParsedColumn]
+    numbers: Mapping[str, NumericColumn]
     """By their name in outcomes."""
-    ignored: Collection[Column]
+    ignored: Collection[SheetColumn]
     """The columns that the user has told the import to ignore."""
-    questions: Sequence[Question]
+    questions: Sequence[ImportQuestion]
 
     def value(self, role: ColumnRole, otherwise: str = "NULL") -> str:
         """Return a role's value in SQL."""
@@ -55,7 +55,7 @@ class TableLayout:
         return self.value("variation", _FILE_NAME)
 
     @property
-    def others(self) -> list[Column]:
+    def other_columns(self) -> list[SheetColumn]:
         """The columns that have no role, and are not ignored."""
         taken = {*self.ignored, *(reading.column for reading in self.roles.values())}
         return [column for column in self.sheet.columns if column not in taken]
@@ -68,7 +68,9 @@ class TableLayout:
         return Counter(dict(self.sheet.select(f"{self.variation} AS name, count(*)", clauses)))
 
 
-def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variations: Collection[str]) -> TableLayout:
+def find_layout(
+    sheet: DataSheet, choices: ImportChoices, fields: Collection[str], variations: Collection[str]
+) -> TableLayout:
     """Interpret a table. An existing flag file gives `fields`, which must be numbers, and `variations`."""
     sheet = _filter_rows(sheet, choices.conditions())
     ignored = {column for column in sheet.columns if snake_case(column.title) in map(snake_case, choices.ignored)}
@@ -76,7 +78,7 @@ def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variati
     reserved = ignored | {sheet.column(metric.column) for metric in choices.metrics}
     columns = {role: sheet.column(title) for role, title in choices.columns.items()}
 
-    def available_for(role: ColumnRole) -> list[Column]:
+    def available_for(role: ColumnRole) -> list[SheetColumn]:
         taken = [column for other, column in columns.items() if {role, other} != {"model", "variation"}]
         return [column for column in sheet.columns if column not in reserved and column not in taken]
 
@@ -87,8 +89,10 @@ def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variati
         if role == "variation":
             candidates, is_certain = _variation_columns(sheet, available_for(role), choices.control, variations)
             if candidates and not is_certain:
-                answers = [Answer(Choices({role: column.title})) for column in candidates]
-                questions.append(Question(f"Is {cite(candidates[0].title)} the variation that was assigned?", answers))
+                answers = [ImportAnswer(ImportChoices({role: column.title})) for column in candidates]
+                questions.append(
+                    ImportQuestion(f"Is {cite(candidates[0].title)} the variation that was assigned?", answers)
+                )
         else:
             candidates = [*_role_columns(sheet, available_for(role), role)]
         if role == "time":
@@ -101,41 +105,43 @@ def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variati
     return TableLayout(sheet, roles, dict(_numeric_columns(sheet, others, choices.metrics, fields)), ignored, questions)
 
 
-def read_number(sheet: Sheet, title: str) -> Reading:
+def read_number(sheet: DataSheet, title: str) -> ParsedColumn:
     """Read a column of numbers, or of words such as `PASS` and `FAIL`, in which every cell must fit."""
     column = sheet.column(title)
     words = None if _mostly_fits(sheet, column, NUMBER) else _read_words(sheet, column)
     return sheet.read(title, words.reading.meaning if words else NUMBER)
 
 
-def frequent_values(sheet: Sheet, column: Column, limit: int) -> list[str]:
+def frequent_values(sheet: DataSheet, column: SheetColumn, limit: int) -> list[str]:
     clauses = f"WHERE value IS NOT NULL GROUP BY value ORDER BY count(*) DESC, value LIMIT {limit}"
     return [value for (value,) in sheet.select(f"{column.text} AS value", clauses)]
 
 
-def _time_question(candidates: Sequence[Column]) -> Iterator[Question]:
+def _time_question(candidates: Sequence[SheetColumn]) -> Iterator[ImportQuestion]:
     """Ask which of several time columns to use, unless only the first column has a clear name, such as `timestamp`."""
     distinct = [*dict.fromkeys(candidates)]
     if len(distinct) > 1 and _columns_matching(distinct, names.CERTAIN_ROLES["time"][:1]) != distinct[:1]:
-        answers = [Answer(Choices({"time": column.title})) for column in distinct]
-        yield Question("Which column says when a row happened in the test?", answers)
+        answers = [ImportAnswer(ImportChoices({"time": column.title})) for column in distinct]
+        yield ImportQuestion("Which column says when a row happened in the test?", answers)
 
 
-def _filter_rows(sheet: Sheet, conditions: Sequence[Condition]) -> Sheet:
+def _filter_rows(sheet: DataSheet, conditions: Sequence[Condition]) -> DataSheet:
     if not conditions:
         return sheet
-    is_wanted = " AND ".join(f"({is_among(sheet.column(condition.field).text, condition)})" for condition in conditions)
+    is_wanted = " AND ".join(
+        f"({cell_matches_sql(sheet.column(condition.field).text, condition)})" for condition in conditions
+    )
     return replace(sheet, rows=f"(FROM {sheet.rows} WHERE {is_wanted})")
 
 
-def _columns_matching(columns: Iterable[Column], patterns: Iterable[str]) -> list[Column]:
-    return [column for pattern in patterns for column in columns if re.fullmatch(pattern, own_name(column.title))]
+def _columns_matching(columns: Iterable[SheetColumn], patterns: Iterable[str]) -> list[SheetColumn]:
+    return [column for pattern in patterns for column in columns if re.fullmatch(pattern, leaf_name(column.title))]
 
 
-def _role_columns(sheet: Sheet, columns: Sequence[Column], role: ColumnRole) -> Iterator[Column]:
+def _role_columns(sheet: DataSheet, columns: Sequence[SheetColumn], role: ColumnRole) -> Iterator[SheetColumn]:
     """Yield the columns that have a role's name, and values that fit it."""
     for column in _columns_matching(columns, names.CERTAIN_ROLES[role]):
-        name = own_name(column.title)
+        name = leaf_name(column.title)
         if role == "time" and name.endswith(("time", "day", "hour", "week")):  # it may be a duration or a weekday
             is_period = name.endswith(("hour", "week"))
             is_fit = _mostly_fits(sheet, column, TIME) or not (is_period or _mostly_fits(sheet, column, NUMBER))
@@ -153,8 +159,8 @@ def _role_columns(sheet: Sheet, columns: Sequence[Column], role: ColumnRole) -> 
 
 
 def _variation_columns(
-    sheet: Sheet, columns: Sequence[Column], control: str | None, variations: Collection[str]
-) -> tuple[list[Column], bool]:
+    sheet: DataSheet, columns: Sequence[SheetColumn], control: str | None, variations: Collection[str]
+) -> tuple[list[SheetColumn], bool]:
     """Return the columns that may be the variation, the most likely first, and whether the first is certain."""
     certain = _columns_matching(columns, names.CERTAIN_ROLES["variation"])
     if len(certain) == 1:
@@ -164,9 +170,9 @@ def _variation_columns(
     known = {*map(snake_case, filter(None, (control, "control", *variations)))}
     with_control = []
     for column in certain or columns:
-        values = frequent_values(sheet, column, MOST_VARIATIONS + 1)
+        values = frequent_values(sheet, column, MAX_VARIATIONS + 1)
         is_named = not known.isdisjoint(map(snake_case, values))
-        if len(values) <= MOST_VARIATIONS and (is_named or (candidates == [column] and names.control_of(values))):
+        if len(values) <= MAX_VARIATIONS and (is_named or (candidates == [column] and names.control_of(values))):
             with_control.append(column)
 
     likely = with_control or candidates
@@ -174,7 +180,7 @@ def _variation_columns(
     return likely, is_same and bool(with_control or certain or variations)
 
 
-def _are_equivalent(sheet: Sheet, column: Column, other: Column) -> bool:
+def _are_equivalent(sheet: DataSheet, column: SheetColumn, other: SheetColumn) -> bool:
     """Return whether two columns split the rows alike, as an ID and a name do."""
     [counts] = sheet.select(
         ", ".join(f"count(DISTINCT ({cells}))" for cells in (column.text, other.text, f"{column.text}, {other.text}"))
@@ -182,7 +188,7 @@ def _are_equivalent(sheet: Sheet, column: Column, other: Column) -> bool:
     return len({*counts}) == 1
 
 
-def _read_role(sheet: Sheet, column: Column, role: ColumnRole, choices: Choices) -> Reading:
+def _read_role(sheet: DataSheet, column: SheetColumn, role: ColumnRole, choices: ImportChoices) -> ParsedColumn:
     if role == "unit":
         return sheet.interpret(column, ID)
     if role != "time":
@@ -197,15 +203,15 @@ def _read_role(sheet: Sheet, column: Column, role: ColumnRole, choices: Choices)
         ) from None
 
 
-def _read_text(column: Column) -> Reading:
+def _read_text(column: SheetColumn) -> ParsedColumn:
     """Read a column as text. 1.0 becomes 1, and a word such as `none` is kept instead of becoming null."""
     [exact] = ID.notations(column.text, "VARCHAR").values()
-    return Reading(column, ID, f"coalesce({exact}, {column.text})", 0)
+    return ParsedColumn(column, ID, f"coalesce({exact}, {column.text})", 0)
 
 
 def _numeric_columns(
-    sheet: Sheet, columns: Sequence[Column], metrics: Sequence[MetricChoice], fields: Collection[str]
-) -> Iterator[tuple[str, Number]]:
+    sheet: DataSheet, columns: Sequence[SheetColumn], metrics: Sequence[MetricChoice], fields: Collection[str]
+) -> Iterator[tuple[str, NumericColumn]]:
     wanted = {snake_case(name) for name in (*fields, *(metric.column for metric in metrics if metric.value is None))}
     for column in columns:
         name = snake_case(column.title)
@@ -216,7 +222,7 @@ def _numeric_columns(
             yield column.title, words
         elif is_number or name in wanted:
             try:
-                yield column.title, Number(sheet.interpret(sheet.column(column.title), NUMBER))
+                yield column.title, NumericColumn(sheet.interpret(sheet.column(column.title), NUMBER))
             except UnreadableTable:
                 if name in wanted or not wanted:
                     raise
@@ -228,10 +234,10 @@ def _numeric_columns(
             if not sheet.select("1", f"WHERE {is_yes} LIMIT 1"):
                 values = ", ".join(map(cite, frequent_values(sheet, column, 5)))
                 raise UnreadableTable(f"no row has {cite(metric.value)} in {cite(column.title)}; it has {values}")
-            yield metric.field, Number(Reading(column, NUMBER, f"({is_yes})::DOUBLE", 0))
+            yield metric.field, NumericColumn(ParsedColumn(column, NUMBER, f"({is_yes})::DOUBLE", 0))
 
 
-def _read_words(sheet: Sheet, column: Column) -> Number | None:
+def _read_words(sheet: DataSheet, column: SheetColumn) -> NumericColumn | None:
     """Read a column whose two most frequent words stand for yes and no. Other words are bad cells."""
     if column.sql_type != "VARCHAR":
         return None
@@ -242,16 +248,16 @@ def _read_words(sheet: Sheet, column: Column) -> Number | None:
         return None
     yes, no, goal = pair
     value = f"CASE {word} WHEN '{yes}' THEN 1.0 WHEN '{no}' THEN 0.0 END::DOUBLE"
-    meaning = Meaning(f"{yes} or {no}", "one of these", lambda _cell, _type: {"words": value})
-    return Number(sheet.interpret(column, meaning), goal)
+    meaning = CellType(f"{yes} or {no}", "one of these", lambda _cell, _type: {"words": value})
+    return NumericColumn(sheet.interpret(column, meaning), goal)
 
 
-def _mostly_fits(sheet: Sheet, column: Column, meaning: Meaning) -> bool:
+def _mostly_fits(sheet: DataSheet, column: SheetColumn, meaning: CellType) -> bool:
     notations = sheet.notations(column, meaning)
     return bool(notations) and _holds_for_most(sheet, column, f"coalesce({', '.join(notations.values())}) IS NOT NULL")
 
 
-def _holds_for_most(sheet: Sheet, column: Column, condition: str) -> bool:
+def _holds_for_most(sheet: DataSheet, column: SheetColumn, condition: str) -> bool:
     sample = replace(sheet, rows=f"(FROM {sheet.rows} WHERE {column.cell} IS NOT NULL LIMIT {_SAMPLE_ROWS})")
     [(is_true,)] = sample.select(f"2 * count_if({condition}) > count(*)")
     return bool(is_true)

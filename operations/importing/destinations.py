@@ -14,10 +14,10 @@ from contracts.errors import WrongLake
 from contracts.flags import ContractBook
 from contracts.records import Record
 from operations.demo.publish import publish
-from operations.demo.traffic import Message
-from operations.importing.spool import Overlap, Spool
+from operations.demo.traffic import SyntheticMessage
+from operations.importing.spool import EventSpool, ImportOverlap
 from operations.local_worker import NO_TOPIC, LocalWorker
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.flags_in_use import FlagsInUse
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topics import create_topics, describe_topics
@@ -25,13 +25,13 @@ from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import LAKE_FILE, newest_manifests
 from sinks.storage import open_storage
-from unit_metrics.files.delimited import BadRow, Reject
+from unit_metrics.files.delimited import BadRow, BadRowHandler
 from unit_metrics.views import connect
 
 if TYPE_CHECKING:
     from pipeline.runtime.kafka.producer import OutgoingRecord
 
-Batches = Iterable[tuple[Kind, pa.RecordBatch]]
+EventBatches = Iterable[tuple[Kind, pa.RecordBatch]]
 """Batches of one kind of event, with the columns file, line, unit_id and value."""
 
 _PARTITIONS: Final = 12
@@ -48,7 +48,7 @@ _EVENTS: Final = """
 """
 
 
-class Topics:
+class KafkaDestination:
     """The configured Kafka topics. Workers drop duplicates, and turn refused records into dead letters."""
 
     def __init__(self, settings: Settings) -> None:
@@ -56,7 +56,7 @@ class Topics:
         self._settings = settings
         self._topics_exist = describe_topics(settings).keys() >= {*settings.topics}
 
-    def write(self, batches: Batches, book: ContractBook, reject: Reject) -> None:
+    def write(self, batches: EventBatches, book: ContractBook, reject: BadRowHandler) -> None:
         """Publish with the current time as record time, since Kafka would expire old records at once."""
         settings = self._settings
         if not self._topics_exist:
@@ -66,14 +66,14 @@ class Topics:
         topics: dict[str, str] = dict(zip(KINDS, settings.topics, strict=True))
         publish(settings.librdkafka(), topics, self._messages(batches, book, reject))
 
-    def _messages(self, batches: Batches, book: ContractBook, reject: Reject) -> Iterator[Message]:
-        decoder = Decoder(book, self._settings.max_value_bytes, self._settings.max_future)
+    def _messages(self, batches: EventBatches, book: ContractBook, reject: BadRowHandler) -> Iterator[SyntheticMessage]:
+        decoder = BatchDecoder(book, self._settings.max_value_bytes, self._settings.max_future)
         for kind, rows in batches:
             records = _records(rows, 0)
             for refusal in decoder.decode(kind, kind, records, Clock().now()).refused:
                 reject(_bad_row(rows, refusal.record.offset, refusal.message))
             for record in records:
-                yield Message(kind, record.key or b"", record.value, record.timestamp)
+                yield SyntheticMessage(kind, record.key or b"", record.value, record.timestamp)
 
     def _is_new_to_workers(self, book: ContractBook) -> bool:
         """Return whether workers have used the lake and lack a flag, whose events they would refuse."""
@@ -94,13 +94,13 @@ class LocalLake:
             fix = "leave out --local, or set EVIDENCE_LAKE to a new folder"
             raise WrongLake(f"the lake {settings.lake} is written from Kafka; {fix}")
 
-    def drop_known(self, spool: Spool) -> Overlap:
+    def drop_known(self, spool: EventSpool) -> ImportOverlap:
         if self.is_empty:
-            return Overlap()
+            return ImportOverlap()
         with closing(connect(self._settings.lake)) as lake:
             return spool.drop_known(lake.sql(_EVENTS).to_arrow_reader(100_000))
 
-    def flags_with(self, moments: pa.Table) -> set[str]:
+    def flags_with_exposures(self, moments: pa.Table) -> set[str]:
         """Return the flags that have an exposure with the same unit_id and time as a row of `moments`."""
         if self.is_empty:
             return set()
@@ -111,7 +111,7 @@ class LocalLake:
             )
             return {flag for (flag,) in lake.sql(query).fetchall()}
 
-    def write(self, batches: Batches, _book: ContractBook, reject: Reject) -> None:
+    def write(self, batches: EventBatches, _book: ContractBook, reject: BadRowHandler) -> None:
         """Store the events and close all windows. Bad records go only to the tables `refused` and `unjoined`."""
         sent: list[OutgoingRecord] = []
         worker = LocalWorker(

@@ -13,13 +13,13 @@ from statistics import NormalDist
 from typing import Final, NamedTuple
 
 from contracts.figures import amount
-from operations.importing.columns import MOST_VARIATIONS, frequent_values
-from operations.importing.names import IDENTIFIER, own_name
+from operations.importing.columns import MAX_VARIATIONS, frequent_values
+from operations.importing.names import IDENTIFIER, leaf_name
 from sinks.sql_text import literal
-from unit_metrics.files.sheets import Column, Sheet
+from unit_metrics.files.sheets import DataSheet, SheetColumn
 from unit_metrics.files.text import cite
 
-CHANCE: Final = 0.003
+FALSE_POSITIVE_RATE: Final = 0.003
 """The probability that a column is reported as differing although it does not: three standard errors."""
 
 _MAX_ROWS: Final = 200_000  # texts are compared on a sample of this size, which shows any relevant difference
@@ -41,14 +41,14 @@ class _VariationMoments(NamedTuple):
     variance: float
 
 
-class Differences:
+class ColumnDifferences:
     """Compares a table's columns between variations. It needs the columns `unit` and `arm`; each unit counts once."""
 
-    def __init__(self, rows: Sheet) -> None:
+    def __init__(self, rows: DataSheet) -> None:
         self._rows = rows
 
     @cached_property
-    def _sample(self) -> Sheet:
+    def _sample(self) -> DataSheet:
         rows = self._rows
         [(count,)] = rows.select("count(*)")
         if count < _MAX_ROWS:
@@ -68,13 +68,13 @@ class Differences:
             ],
         )
 
-    def in_text(self, column: Column) -> str | None:
+    def in_text(self, column: SheetColumn) -> str | None:
         """Say how any column differs; None if that may be chance."""
-        if IDENTIFIER.fullmatch(own_name(column.title)):  # its values follow the order of the file
+        if IDENTIFIER.fullmatch(leaf_name(column.title)):  # its values follow the order of the file
             return _describe_difference(self._sample, [_presence(column.text)])
 
-        values = frequent_values(self._sample, column, MOST_VARIATIONS + 1)
-        measures = [_share(column, value, is_category=len(values) <= MOST_VARIATIONS) for value in values]
+        values = frequent_values(self._sample, column, MAX_VARIATIONS + 1)
+        measures = [_share(column, value, is_category=len(values) <= MAX_VARIATIONS) for value in values]
         number = rf"try_cast(regexp_extract({column.text}, '\d{{1,15}}(\.\d+)?') AS DOUBLE)"
         length = _Measure(f"avg(length({column.text}))", lambda mean: f"{mean:,.1f} characters")
         return _describe_difference(
@@ -82,13 +82,13 @@ class Differences:
         )
 
 
-def _describe_difference(sheet: Sheet, measures: Sequence[_Measure]) -> str | None:
+def _describe_difference(sheet: DataSheet, measures: Sequence[_Measure]) -> str | None:
     cells = ", ".join(f"{measure.per_unit} AS m{number}" for number, measure in enumerate(measures))
     units = replace(sheet, rows=f"(SELECT arm, {cells} FROM {sheet.rows} GROUP BY arm, unit)")
     figures = ", ".join(f"[count(m{n}), avg(m{n}), var_pop(m{n})]" for n in range(len(measures)))
     rows = units.select(f"arm, {figures}", "GROUP BY arm ORDER BY arm")
     tests = len(measures) * max(len(rows) - 1, 1)
-    critical_z = -NormalDist().inv_cdf(CHANCE / 2 / tests)
+    critical_z = -NormalDist().inv_cdf(FALSE_POSITIVE_RATE / 2 / tests)
 
     description = None
     for index, measure in enumerate(measures, 1):
@@ -105,7 +105,7 @@ def _presence(value: str) -> _Measure:
     return _Measure(f"avg(({value} IS NOT NULL)::INT)", lambda share: f"{share:.1%} filled")
 
 
-def _share(column: Column, value: str, *, is_category: bool) -> _Measure:
+def _share(column: SheetColumn, value: str, *, is_category: bool) -> _Measure:
     """Return the share of one value. Only categories are quoted: other values may be IDs or prompts."""
     per_unit = f"avg(({column.text} IS NOT DISTINCT FROM {literal(value)})::INT)"
     return _Measure(per_unit, (lambda share: f"{share:.1%} {cite(value)}") if is_category else None)

@@ -21,11 +21,11 @@ from contracts.flags import ContractBook
 from contracts.mapping import SourceMapping, mark_unreadable
 from contracts.record_paths import Fields
 from contracts.source_files import EVENT_FIELDS
-from contracts.times import EARLIEST, to_datetime
-from contracts.versions import DELETED, RESERVED, SEQUENCE
-from contracts.wire_forms import standardized
-from operations.importing.spool import SkippedRow, Spool, Spooled
-from operations.importing.starter import FieldProfile, Profile
+from contracts.times import MIN_TIME, to_datetime
+from contracts.versions import DELETED_MARKER, MARKER_PREFIX, SEQUENCE_MARKER
+from contracts.wire_forms import standardize
+from operations.importing.spool import EventSpool, SkippedRow, SpooledEvent
+from operations.importing.starter import FieldProfile, FlagProfile
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects
 from unit_metrics.files.listing import DataFile
@@ -45,12 +45,12 @@ def has_events(file: DataFile) -> bool:
 class EventReader:
     """Spools events, and notes what a starter flag file would need to know."""
 
-    def __init__(self, spool: Spool, book: ContractBook, skip: Callable[[SkippedRow, str | None], None]) -> None:
+    def __init__(self, spool: EventSpool, book: ContractBook, skip: Callable[[SkippedRow, str | None], None]) -> None:
         """`skip` gets each row that gives no event, with its flag if it names one."""
         self._spool = spool
         self._skip = skip
         self._flag_of = {experiment: contract.flag_key for experiment, contract in book.experiments.items()}
-        self._profiles: dict[tuple[str | None, str | None], Profile] = defaultdict(Profile)
+        self._profiles: dict[tuple[str | None, str | None], FlagProfile] = defaultdict(FlagProfile)
 
     def read(self, file: DataFile) -> None:
         rows = read_objects(file, lambda row: self._skip(SkippedRow(row), None))
@@ -63,11 +63,11 @@ class EventReader:
         """Map records, given with their lines. Events without an ID get `prefix` and the line."""
         self._spool.add(filter(None, self._map_records(file, records, mapping, prefix)))
 
-    def profiles(self) -> dict[str, Profile]:
+    def profiles(self) -> dict[str, FlagProfile]:
         """Return the profile of each flag that events name. Outcomes without a flag count for every flag."""
         flag_of = {experiment: flag for flag, experiment in self._profiles if flag and experiment} | self._flag_of
-        merged: dict[str, Profile] = defaultdict(Profile)
-        unflagged = self._profiles.get((None, None), Profile())
+        merged: dict[str, FlagProfile] = defaultdict(FlagProfile)
+        unflagged = self._profiles.get((None, None), FlagProfile())
         repeated = self._spool.repeated_events()
         for (flag, experiment), part in self._profiles.items():
             if key := flag or flag_of.get(experiment or "", experiment):
@@ -83,8 +83,8 @@ class EventReader:
 
     def _map_records(
         self, file: str, records: Iterable[tuple[int, Fields]], mapping: SourceMapping, prefix: str
-    ) -> Iterator[Spooled | None]:
-        latest = to_datetime(EARLIEST)
+    ) -> Iterator[SpooledEvent | None]:
+        latest = to_datetime(MIN_TIME)
         for line, record in records:
             events, problem, _ = mapping.apply(record, f"{prefix}/{line}", 0, line)
             if problem:
@@ -93,7 +93,7 @@ class EventReader:
                 mark_unreadable(event)
                 kind = event.kind
                 fields = event.fields
-                if DELETED in fields:  # its time does not matter, and often is not known
+                if DELETED_MARKER in fields:  # its time does not matter, and often is not known
                     fields["timestamp"] = latest
                 latest = max(latest, fields["timestamp"])
                 if not fields["timestamp"].timestamp():  # unlike Kafka records, rows have no fallback time
@@ -101,11 +101,11 @@ class EventReader:
                 value = msgspec.json.encode(fields)
                 yield self._accept(file, line, kind, msgspec.json.decode(value), value)
 
-    def _accept(self, file: str, line: int, kind: Kind, fields: Mapping[str, Any], value: bytes) -> Spooled | None:
+    def _accept(self, file: str, line: int, kind: Kind, fields: Mapping[str, Any], value: bytes) -> SpooledEvent | None:
         try:
             event = _validate(kind, fields)
         except ValueError as error:
-            named = {name: as_text(text) for name, text in standardized(kind, fields)[0].items()}
+            named = {name: as_text(text) for name, text in standardize(kind, fields)[0].items()}
             flag = named.get("flagKey") or self._flag_of.get(named.get("experimentKey") or "")
             self._skip(SkippedRow(BadRow(file, line, str(error)), kind, named.get("variation")), flag)
             return None
@@ -115,14 +115,14 @@ class EventReader:
             profile.variations[event.variation] += 1
         elif type(event) is Outcome:
             for name, number in event.metrics.items():
-                if not name.startswith(RESERVED):
+                if not name.startswith(MARKER_PREFIX):
                     profile.fields.setdefault((event.event, name), FieldProfile()).is_binary &= number in {0, 1}
 
         flag = event.flag_key or self._flag_of.get(event.experiment_key or "")
         identity = event.event_id or f"{zlib.crc32(value)}@{event.timestamp}"
-        if SEQUENCE in fields:
-            identity += f"@{fields[SEQUENCE]}"
-        return Spooled(file, line, kind, flag, event.event, event.unit_id, event.timestamp, identity, value)
+        if SEQUENCE_MARKER in fields:
+            identity += f"@{fields[SEQUENCE_MARKER]}"
+        return SpooledEvent(file, line, kind, flag, event.event, event.unit_id, event.timestamp, identity, value)
 
 
 def _validate(kind: Kind, fields: Mapping[str, Any]) -> Event:
@@ -131,7 +131,7 @@ def _validate(kind: Kind, fields: Mapping[str, Any]) -> Event:
         event = MODELS[kind].model_validate(fields)
     except ValidationError:
         try:
-            event = MODELS[kind].model_validate(standardized(kind, fields)[0])
+            event = MODELS[kind].model_validate(standardize(kind, fields)[0])
         except ValidationError as invalid:
             problem = invalid.errors()[0]
             raise ValueError(f"invalid {kind}: {'.'.join(map(str, problem['loc']))}: {problem['msg']}") from None

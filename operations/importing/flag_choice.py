@@ -9,23 +9,23 @@ import pyarrow as pa
 
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import Contract, ContractBook
-from contracts.limits import MESSAGE_LENGTH
-from contracts.text import shortened
-from operations.importing.choices import Choices
+from contracts.limits import MAX_MESSAGE_LENGTH
+from contracts.text import shorten
+from operations.importing.choices import ImportChoices
 from operations.importing.destinations import LocalLake
 from operations.importing.history import choices_of
 from operations.importing.names import snake_case
-from operations.importing.plan import read_under
+from operations.importing.plan import interpret_tables
 from operations.importing.starter import is_starter
 from operations.importing.tables import TableImport
 from sinks.imports import ImportRecord
-from unit_metrics.files.sheets import Sheet
+from unit_metrics.files.sheets import DataSheet
 
 _SAMPLE_ROWS: Final = 10_000  # rows that are looked for in the lake
 
 
 @dataclass(frozen=True, slots=True)
-class FlagChoice:
+class FlagChooser:
     """Chooses among the existing flags, or names a new flag."""
 
     book: ContractBook
@@ -43,7 +43,7 @@ class FlagChoice:
             raise SettingsError(f"{file} is another flag's file; choose a different --flag")
         return file
 
-    def for_tables(self, sheets: Sequence[Sheet], choices: Choices, started: Sequence[Contract]) -> str:
+    def for_tables(self, sheets: Sequence[DataSheet], choices: ImportChoices, started: Sequence[Contract]) -> str:
         """Return an existing flag's key, or a new key from the file name. `started` are this import's new flags."""
         for record in reversed(self.same_content):
             if record.flags and choices_of(record).where == choices.where:
@@ -58,19 +58,19 @@ class FlagChoice:
             contract.flag_key for contract in (*self.book, *started) if self._belongs(sheets, contract, choices)
         )
         if len({*keys}) > 1:
-            listed = shortened(", ".join(keys), MESSAGE_LENGTH)
+            listed = shorten(", ".join(keys), MAX_MESSAGE_LENGTH)
             raise SettingsError(f"the data fits several flags ({listed}); name one, or a new one, with --flag")
         return keys[0] if keys else derived_key
 
-    def _belongs(self, sheets: Sequence[Sheet], contract: Contract, choices: Choices) -> bool:
+    def _belongs(self, sheets: Sequence[DataSheet], contract: Contract, choices: ImportChoices) -> bool:
         try:
-            tables = read_under(sheets, contract, choices)
+            tables = interpret_tables(sheets, contract, choices)
         except UnreadableTable:
             return False
-        if not any(table.is_exposed for table in tables):  # outcomes of known units, unless each file is a variation
+        if not any(table.has_exposures for table in tables):  # outcomes of known units, unless each file is a variation
             if not all({"unit", "time"} <= table.layout.roles.keys() for table in tables):
                 return False
-            return len(tables) == 1 or (not is_starter(contract) and bool(tables[0].read_numbers))
+            return len(tables) == 1 or (not is_starter(contract) and bool(tables[0].metric_columns))
 
         counts = [(table, table.layout.variation_counts(_SAMPLE_ROWS)) for table in tables]
         matching = sum(count for table, rows in counts for name, count in rows.items() if name in table.variations)
@@ -78,12 +78,12 @@ class FlagChoice:
             return False
         if is_starter(contract):  # another test may well have the same columns and variations
             return not choices.where and any(self._repeats_rows(table) for table in tables)
-        return any(table.read_numbers or not table.layout.numbers for table in tables)
+        return any(table.metric_columns or not table.layout.numbers for table in tables)
 
     def _repeats_rows(self, table: TableImport) -> bool:
         layout = table.layout
-        if self.lake is None or not {"unit", "time"} <= layout.roles.keys() or not table.read_numbers:
+        if self.lake is None or not {"unit", "time"} <= layout.roles.keys() or not table.metric_columns:
             return False
         columns = f"{layout.value('unit')} AS unit_id, epoch_us({layout.value('time')}) AS time"
         moments = pa.Table.from_batches(layout.sheet.batches(columns, f"ORDER BY hash(unit_id) LIMIT {_SAMPLE_ROWS}"))
-        return table.contract.flag_key in self.lake.flags_with(moments)
+        return table.contract.flag_key in self.lake.flags_with_exposures(moments)

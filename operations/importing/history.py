@@ -8,15 +8,15 @@ from pathlib import Path
 import msgspec
 
 from contracts.errors import SettingsError, UnreadableTable
-from operations.importing.choices import Choices
-from operations.importing.spool import Overlap
+from operations.importing.choices import ImportChoices
+from operations.importing.spool import ImportOverlap
 from sinks.imports import ImportRecord
 from sinks.storage import is_bucket
 from unit_metrics.files.listing import DataFile, find_files
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class ImportHistory:
     """The earlier imports of a lake, compared with the files of a new import."""
 
     lake: str
@@ -31,7 +31,7 @@ class History:
     def of_flags(self, flags: Collection[str]) -> list[ImportRecord]:
         return [record for record in self.records if not {*record.flags}.isdisjoint(flags)]
 
-    def last_time(self, flag_key: str | None) -> ImportRecord | None:
+    def latest_of_same_files(self, flag_key: str | None) -> ImportRecord | None:
         """Return the newest import of files with these names or this content."""
         for record in reversed(self.records):
             is_same = record.files.keys() == self.files.keys() or record in self.same_content
@@ -39,12 +39,12 @@ class History:
                 return record
         return None
 
-    def read_otherwise(self, flags: Collection[str], choices: Choices) -> list[ImportRecord]:
+    def with_other_options(self, flags: Collection[str], choices: ImportChoices) -> list[ImportRecord]:
         """Return the imports of this content into these flags that had other options."""
         same_content = [record for record in self.of_flags(flags) if record in self.same_content]
         return same_content if any(choices_of(record) != choices for record in same_content) else []
 
-    def restated_by(self, record: ImportRecord, overlap: Overlap) -> list[ImportRecord]:
+    def restated_by(self, record: ImportRecord, overlap: ImportOverlap) -> list[ImportRecord]:
         """Return the imports that `record` replaces as a corrected or later export. Raises SettingsError if unsure."""
         same_name = [
             earlier
@@ -57,7 +57,7 @@ class History:
         covered = [earlier for earlier in same_name if first <= earlier.span[0] and earlier.span[1] <= last]
         has_changed_rows = overlap.restated or bool(same_name and overlap.omitted)
 
-        if covered and (has_changed_rows or self.obstacle(covered) is None):
+        if covered and (has_changed_rows or self.rebuild_obstacle(covered) is None):
             return covered
         if has_changed_rows:
             raise SettingsError(
@@ -66,7 +66,7 @@ class History:
             )
         return []
 
-    def obstacle(self, outdated: Sequence[ImportRecord]) -> str | None:
+    def rebuild_obstacle(self, outdated: Sequence[ImportRecord]) -> str | None:
         """Return why the lake cannot be rebuilt without the outdated imports; None if it can."""
         if is_bucket(self.lake):
             return "the lake is in a bucket"
@@ -81,7 +81,7 @@ class History:
         return None
 
 
-def fingerprints(files: Sequence[DataFile]) -> dict[str, str]:
+def file_digests(files: Sequence[DataFile]) -> dict[str, str]:
     """Return the SHA-256 of each file, by its absolute path or URL."""
     digests = {}
     for file in files:
@@ -93,12 +93,12 @@ def fingerprints(files: Sequence[DataFile]) -> dict[str, str]:
     return digests
 
 
-def choices_of(record: ImportRecord) -> Choices:
-    return msgspec.convert(record.options, Choices)
+def choices_of(record: ImportRecord) -> ImportChoices:
+    return msgspec.convert(record.options, ImportChoices)
 
 
 def _is_unchanged(name: str, digest: str) -> bool:
     try:
-        return [*fingerprints(find_files(name)).values()] == [digest]
+        return [*file_digests(find_files(name)).values()] == [digest]
     except UnreadableTable:
         return False

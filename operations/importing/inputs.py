@@ -12,24 +12,24 @@ from contracts.flags import ContractBook
 from contracts.mapping import SourceMapping
 from contracts.record_paths import Fields
 from contracts.source_files import read_source_file
-from operations.importing.choices import Choices
+from operations.importing.choices import ImportChoices
 from operations.importing.events import EventReader, has_events
-from operations.importing.spool import SkippedRow, Spool
-from pipeline.flag_directory import texts_at
+from operations.importing.spool import EventSpool, SkippedRow
+from pipeline.flag_directory import read_flag_texts
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects
 from unit_metrics.files.listing import DataFile
-from unit_metrics.files.sheets import Sheet, read_sheets
+from unit_metrics.files.sheets import DataSheet, read_sheets
 from unit_metrics.query.session import configure
 
 
-class Inputs:
+class ImportInputs:
     """The content of all files."""
 
     def __init__(
         self,
         connection: duckdb.DuckDBPyConnection,
-        spool: Spool,
+        spool: EventSpool,
         book: ContractBook,
         skip: Callable[[SkippedRow, str | None], None],
         note: Callable[[str], None],
@@ -38,12 +38,12 @@ class Inputs:
         self._events = EventReader(spool, book, skip)
         self._skip = skip
         self._note = note
-        self.sheets: list[Sheet] = []
+        self.sheets: list[DataSheet] = []
         """The tables that have rows."""
         self.profiles = self._events.profiles()
         """A summary of each flag's events."""
 
-    def read(self, files: Sequence[DataFile], choices: Choices, digests: Sequence[str]) -> None:
+    def read(self, files: Sequence[DataFile], choices: ImportChoices, digests: Sequence[str]) -> None:
         """Read the files. `digests` has the SHA-256 of each file."""
         if choices.source is not None:
             self._map(files, _load_mapping(choices.source), digests)
@@ -52,10 +52,10 @@ class Inputs:
             for file in events:
                 self._note(f"Reading events from {file.name}")
                 self._events.read(file)
-            self.sheets = self._read_sheets([file for file in files if file not in events], choices.titles())
+            self.sheets = self._read_sheets([file for file in files if file not in events], choices.required_columns())
         self.profiles = self._events.profiles()
 
-    def _read_sheets(self, files: Sequence[DataFile], titles: Sequence[str]) -> list[Sheet]:
+    def _read_sheets(self, files: Sequence[DataFile], titles: Sequence[str]) -> list[DataSheet]:
         sheets = read_sheets(self._connection, files, titles, keep_others=True, reject=self._reject)
         return [sheet for sheet in sheets if sheet.select("line", "LIMIT 1")]
 
@@ -81,7 +81,7 @@ class Inputs:
 
 def _load_mapping(path: str) -> SourceMapping:
     """Read a source file, which needs no topic here."""
-    file, text = next(iter(texts_at([Path(path)]).items()))
+    file, text = next(iter(read_flag_texts([Path(path)]).items()))
     if isinstance(text, ContractError):
         raise text
     has_topic = any(line.startswith("topic:") for line in text.splitlines())

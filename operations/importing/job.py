@@ -14,18 +14,18 @@ import pyarrow as pa
 from contracts.columns import Kind
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import ContractBook
-from contracts.limits import MESSAGE_LENGTH
-from contracts.text import shortened
+from contracts.limits import MAX_MESSAGE_LENGTH
+from contracts.text import shorten
 from operations.importing import replacing
-from operations.importing.choices import Answer, Choices, Question, settling_choices
-from operations.importing.destinations import LocalLake, Topics
-from operations.importing.flag_choice import FlagChoice
-from operations.importing.history import History, choices_of, fingerprints
-from operations.importing.inputs import Inputs
-from operations.importing.plan import Plan, plan_for_flag, plan_new_flag
-from operations.importing.spool import Overlap, SkippedRow, Spool, Spooled
-from operations.importing.starter import has_guesses, is_unedited, save, write_starter
-from pipeline.flag_directory import contracts_at
+from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, choices_per_answer
+from operations.importing.destinations import KafkaDestination, LocalLake
+from operations.importing.flag_choice import FlagChooser
+from operations.importing.history import ImportHistory, choices_of, file_digests
+from operations.importing.inputs import ImportInputs
+from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
+from operations.importing.spool import EventSpool, ImportOverlap, SkippedRow, SpooledEvent
+from operations.importing.starter import generate_starter, has_guesses, is_unedited, save_starter
+from pipeline.flag_directory import load_contracts
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import
@@ -46,7 +46,7 @@ class ImportRequest:
     paths: Sequence[str]
     local: bool = False
     flag_key: str | None = None
-    choices: Choices = field(default_factory=Choices)
+    choices: ImportChoices = field(default_factory=ImportChoices)
     replaces: bool = False
     """Whether it replaces all earlier imports of its flag."""
 
@@ -57,12 +57,12 @@ class ImportRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Dialogue:
+class ImportDialogue:
     """How an import talks to its user."""
 
     note: Callable[[str], None] = lambda _: None
     """Says how the data is read."""
-    ask: Callable[[Question], Answer | None] = lambda _: None
+    ask: Callable[[ImportQuestion], ImportAnswer | None] = lambda _: None
     """Returns None to leave this question and all further questions open."""
     progress: Callable[[], AbstractContextManager[Progress]] = lambda: nullcontext(lambda _done, _all: None)
 
@@ -83,11 +83,11 @@ class ImportResult:
     """The files of earlier imports whose events are gone."""
 
 
-class Import:
+class ImportJob:
     """One run of the command."""
 
     def __init__(
-        self, settings: Settings, request: ImportRequest, dialogue: Dialogue, *, is_rebuild: bool = False
+        self, settings: Settings, request: ImportRequest, dialogue: ImportDialogue, *, is_rebuild: bool = False
     ) -> None:
         """Raise an error now if the destination cannot be used. In a rebuild, starter files are written anew."""
         self._settings = settings
@@ -103,10 +103,10 @@ class Import:
 
         self._files = [*dict.fromkeys(file for path in request.paths for file in find_files(path))]
         self._lake = LocalLake(settings) if request.local else None
-        self._destination = self._lake or Topics(settings)
+        self._destination = self._lake or KafkaDestination(settings)
         records = read_imports(self._lake.storage) if self._lake else []
-        self._history = History(settings.lake, records, fingerprints(self._files))
-        self._book = contracts_at(settings.flags, may_be_empty=True) if settings.flags.exists() else ContractBook()
+        self._history = ImportHistory(settings.lake, records, file_digests(self._files))
+        self._book = load_contracts(settings.flags, may_be_empty=True) if settings.flags.exists() else ContractBook()
         self._skipped: dict[tuple[str, int], tuple[SkippedRow, str | None]] = {}
         self._result = ImportResult()
 
@@ -114,20 +114,20 @@ class Import:
         self._inherit_options()
         with scratch_database() as connection:
             connection.execute(f"SET memory_limit = '{_SCRATCH_MEMORY_LIMIT}'; SET threads = 2")
-            spool = Spool(connection)
-            inputs = Inputs(connection, spool, self._book, self._skip, self._dialogue.note)
+            spool = EventSpool(connection)
+            inputs = ImportInputs(connection, spool, self._book, self._skip, self._dialogue.note)
             inputs.read(self._files, self._request.choices, [*self._history.files.values()])
-            flag_choice = FlagChoice(self._book, self._settings.flags, self._lake, self._history.same_content)
+            flag_choice = FlagChooser(self._book, self._settings.flags, self._lake, self._history.same_content)
             plan = self._resolve_questions(inputs, flag_choice)
 
             flags = self._result.flags
-            outdated = self._history.read_otherwise(flags, self._request.choices)
+            outdated = self._history.with_other_options(flags, self._request.choices)
             if self._request.replaces:
                 outdated = self._history.of_flags(flags)
             if not outdated:
                 self._spool(plan, spool)
                 record = self._record(spool.span())
-                overlap = self._lake.drop_known(spool) if self._lake else Overlap()
+                overlap = self._lake.drop_known(spool) if self._lake else ImportOverlap()
                 outdated = self._history.restated_by(record, overlap)
             if not outdated:
                 self._result.known_events = overlap.known
@@ -140,8 +140,8 @@ class Import:
     def _inherit_options(self) -> None:
         """If the user gave no options, use the options of the last import of these files."""
         requested = self._request.choices
-        has_options = replace(requested, single_look=False) != Choices()
-        record = self._history.last_time(self._request.flag_key)
+        has_options = replace(requested, single_look=False) != ImportChoices()
+        record = self._history.latest_of_same_files(self._request.flag_key)
         if record is None or has_options or self._request.replaces or self._is_rebuild:
             return
 
@@ -151,15 +151,15 @@ class Import:
         choices = replace(choices, single_look=choices.single_look or requested.single_look)
         self._request = replace(_request_of(record), paths=self._request.paths, choices=choices)
 
-    def _resolve_questions(self, inputs: Inputs, flag_choice: FlagChoice) -> Plan:
+    def _resolve_questions(self, inputs: ImportInputs, flag_choice: FlagChooser) -> ImportPlan:
         """Ask questions until the user stops answering. Raises an error if an open question blocks the import."""
         plan = self._plan(inputs, flag_choice)
         while plan.questions and plan.questions[0].answers and (answer := self._dialogue.ask(plan.questions[0])):
-            self._request = replace(self._request, choices=self._request.choices.answered(answer))
+            self._request = replace(self._request, choices=self._request.choices.with_answer(answer))
             plan = self._plan(inputs, flag_choice)
 
         questions = plan.questions
-        settling = settling_choices(self._request.choices, questions)
+        settling = choices_per_answer(self._request.choices, questions)
         texts = [*map(str, questions)]
         if len(texts) > 1:
             texts[-1] += " Each command below gives one answer to the first question; add your answers to the others."
@@ -180,13 +180,13 @@ class Import:
             raise SettingsError(f"nothing is published while a question is open. {questions[0]}")
         return plan
 
-    def _plan(self, inputs: Inputs, flag_choice: FlagChoice) -> Plan:
+    def _plan(self, inputs: ImportInputs, flag_choice: FlagChooser) -> ImportPlan:
         choices = self._request.choices
-        plan = Plan()
+        plan = ImportPlan()
         self._result.flags = []
         for flag_key, profile in inputs.profiles.items():
             if self._needs_starter(flag_key) and len(profile.variations) > 1:  # a misspelt key gets no file
-                plan.starters.append(write_starter(flag_key, profile, choices, flag_choice.file_of(flag_key)))
+                plan.starters.append(generate_starter(flag_key, profile, choices, flag_choice.file_of(flag_key)))
                 plan.questions += plan.starters[-1].questions
             elif flag_key not in self._book.flags:
                 continue
@@ -201,7 +201,7 @@ class Import:
         else:
             tables = plan_new_flag(inputs.sheets, flag_key, flag_choice.file_of(flag_key), choices)
         self._result.flags = [*dict.fromkeys([*self._result.flags, flag_key])]
-        return Plan(tables.tables, plan.starters + tables.starters, tables.questions + plan.questions)
+        return ImportPlan(tables.tables, plan.starters + tables.starters, tables.questions + plan.questions)
 
     def _needs_starter(self, flag_key: str) -> bool:
         """Return whether a flag has no file, or a starter that this import should write again."""
@@ -213,13 +213,18 @@ class Import:
         earlier = self._history.of_flags([flag_key])
         if earlier and not self._request.replaces:
             return earlier[0] in self._history.same_content
-        return self._is_rebuild or self._request.replaces or has_guesses(contract) or self._request.choices != Choices()
+        return (
+            self._is_rebuild
+            or self._request.replaces
+            or has_guesses(contract)
+            or self._request.choices != ImportChoices()
+        )
 
     # Writing
 
     def _rebuild(self, outdated: Sequence[ImportRecord]) -> ImportResult:
         """Import all files of the lake again, with this import in place of the outdated imports."""
-        if obstacle := self._history.obstacle(outdated):
+        if obstacle := self._history.rebuild_obstacle(outdated):
             raise SettingsError(
                 f"the earlier import cannot be replaced, as {obstacle}; set EVIDENCE_LAKE and EVIDENCE_FLAGS to new "
                 "folders, or name a new flag with --flag"
@@ -231,10 +236,10 @@ class Import:
                 settings = self._settings.model_copy(update={"lake": lake})
                 for record in self._history.records:
                     if record is outdated[0]:
-                        without_questions = replace(self._dialogue, ask=Dialogue().ask)
-                        result = Import(settings, request, without_questions, is_rebuild=True).run()
+                        without_questions = replace(self._dialogue, ask=ImportDialogue().ask)
+                        result = ImportJob(settings, request, without_questions, is_rebuild=True).run()
                     elif record not in outdated:
-                        Import(settings, _request_of(record), Dialogue(), is_rebuild=True).run()
+                        ImportJob(settings, _request_of(record), ImportDialogue(), is_rebuild=True).run()
         except BaseException:
             for contract in starters:
                 Path(contract.file).write_text(contract.text, encoding="utf-8")
@@ -242,7 +247,7 @@ class Import:
         result.replaced = sorted({name for record in outdated for name in record.files})
         return result
 
-    def _spool(self, plan: Plan, spool: Spool) -> None:
+    def _spool(self, plan: ImportPlan, spool: EventSpool) -> None:
         for table in plan.tables:
             table.spool(spool, lambda row: self._skip(row, self._result.flags[-1]), self._result.bad_cells.append)
         if not spool.count():
@@ -257,7 +262,7 @@ class Import:
 
         spool.add(self._stand_ins())
 
-    def _stand_ins(self) -> Iterator[Spooled]:
+    def _stand_ins(self) -> Iterator[SpooledEvent]:
         """Yield a stand-in for each skipped row. A row that names no flag counts against all flags of the import."""
         for row, flag in self._skipped.values():
             flags = [flag] if flag else self._result.flags
@@ -273,7 +278,9 @@ class Import:
             findings=self._result.findings,
         )
 
-    def _write(self, plan: Plan, spool: Spool, record: ImportRecord, scratch: duckdb.DuckDBPyConnection) -> None:
+    def _write(
+        self, plan: ImportPlan, spool: EventSpool, record: ImportRecord, scratch: duckdb.DuckDBPyConnection
+    ) -> None:
         for table in plan.tables:
             self._dialogue.note("\n".join(table.describe()))
         book = {**self._book.flags}
@@ -282,7 +289,7 @@ class Import:
             if flag_key not in book and not self._lake:
                 self._check_unknown_to_workers(flag_key)
             if book.get(flag_key) != starter.contract or self._is_rebuild:
-                self._dialogue.note(save(starter))
+                self._dialogue.note(save_starter(starter))
             book[flag_key] = starter.contract
         if not plan.starters and (self._request.choices.control or self._request.choices.metrics) and plan.tables:
             self._dialogue.note(
@@ -308,7 +315,7 @@ class Import:
         self._result.events = total - len(refused)
         bad_rows = {row[:2]: row for row in (*refused, *(skipped.row for skipped, _ in self._skipped.values()))}
         self._result.bad_rows = sorted(
-            row._replace(reason=shortened(row.reason, MESSAGE_LENGTH)) for row in bad_rows.values()
+            row._replace(reason=shorten(row.reason, MAX_MESSAGE_LENGTH)) for row in bad_rows.values()
         )
         self._result.bad_cells.sort()
 

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from contracts.flag_files import Goal
-from operations.importing.choices import ColumnRole, PerUnit
+from operations.importing.choices import ColumnRole, UnitAggregate
 
 CERTAIN_ROLES: Final[Mapping[ColumnRole, tuple[str, ...]]] = {
     "unit": (
@@ -55,22 +55,22 @@ _VERDICTS: Final = (
 _ANSWERS: Final = (("yes", "no"), ("y", "n"), ("true", "false"), ("on", "off"), ("up", "down"))
 
 
-class Sense(NamedTuple):
+class MetricDefaults(NamedTuple):
     """The goal and aggregate that the name of a metric implies."""
 
     goal: Goal | None = None
-    aggregate: PerUnit | None = None
+    aggregate: UnitAggregate | None = None
 
 
-_DEFAULTS_BY_NAME: Final[Mapping[str, Sense]] = {
-    "(re)?solved|converted|conversion|purchased|retained": Sense("increase", "any"),
-    "success|successful|succeeded|correct|accepted|clicked|helpful|pass|passed|thumbs_up": Sense("increase"),
-    "retention|accuracy|rating|csat": Sense("increase", "mean"),
-    "revenue": Sense("increase", "sum"),
-    "escalated|reopened|churned|refunded|unsafe": Sense("decrease", "any"),
-    "cost|spend": Sense("decrease", "sum"),
-    "latency|ttft|response_time": Sense("decrease", "mean"),
-    "(input_|output_|prompt_|completion_)?tokens": Sense(None, "sum"),
+_DEFAULTS_BY_NAME: Final[Mapping[str, MetricDefaults]] = {
+    "(re)?solved|converted|conversion|purchased|retained": MetricDefaults("increase", "any"),
+    "success|successful|succeeded|correct|accepted|clicked|helpful|pass|passed|thumbs_up": MetricDefaults("increase"),
+    "retention|accuracy|rating|csat": MetricDefaults("increase", "mean"),
+    "revenue": MetricDefaults("increase", "sum"),
+    "escalated|reopened|churned|refunded|unsafe": MetricDefaults("decrease", "any"),
+    "cost|spend": MetricDefaults("decrease", "sum"),
+    "latency|ttft|response_time": MetricDefaults("decrease", "mean"),
+    "(input_|output_|prompt_|completion_)?tokens": MetricDefaults(None, "sum"),
 }
 _PREFIXES: Final = "((is|was|total|estimated|user|response|answer|end_to_end|e2e)_)*"
 _SUFFIXES: Final = r"(_(in_)?(usd|eur|cents|ms|s|sec|seconds|\d+d?))*"
@@ -82,17 +82,17 @@ def snake_case(title: str) -> str:
     return re.sub(r"[\W_]+", "_", words).strip("_")
 
 
-def own_name(title: str) -> str:
+def leaf_name(title: str) -> str:
     """Return the name of a column in snake case. For a nested field, return only the last part of its path."""
     return snake_case(title.rpartition(".")[2] if re.fullmatch(r"\w+(\.[^\W\d]\w+)+", title) else title)
 
 
-def sense_of(title: str) -> Sense:
+def metric_defaults(title: str) -> MetricDefaults:
     """Return what a name implies. With any unknown word, as in `cost_savings` or `not_solved`, it implies nothing."""
     for words, defaults in _DEFAULTS_BY_NAME.items():
-        if match := re.fullmatch(f"{_PREFIXES}(?:{words}){_PER}{_SUFFIXES}", own_name(title)):
-            return Sense(defaults.goal) if match["per"] else defaults
-    return Sense()
+        if match := re.fullmatch(f"{_PREFIXES}(?:{words}){_PER}{_SUFFIXES}", leaf_name(title)):
+            return MetricDefaults(defaults.goal) if match["per"] else defaults
+    return MetricDefaults()
 
 
 def control_of(variations: Collection[str]) -> str | None:

@@ -11,14 +11,20 @@ from typing import TYPE_CHECKING, Final
 from contracts.errors import UnreadableTable
 from contracts.flags import Contract
 from operations.importing import names
-from operations.importing.choices import Answer, Choices, MetricChoice, Question
+from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, MetricChoice
 from operations.importing.columns import TableLayout, find_layout, frequent_values
-from operations.importing.differences import Differences
-from operations.importing.shape import Shape
-from operations.importing.starter import FieldProfile, Profile, Starter, write_starter
-from operations.importing.tables import OUTCOME, TableImport, outcome_metrics
-from operations.importing.variations import count_variations, lookup, match_variations, no_variation, respell
-from unit_metrics.files.sheets import Column, Sheet
+from operations.importing.differences import ColumnDifferences
+from operations.importing.shape import TableShape
+from operations.importing.starter import FieldProfile, FlagProfile, StarterFile, generate_starter
+from operations.importing.tables import IMPORTED_OUTCOME, TableImport, outcome_metrics
+from operations.importing.variations import (
+    count_variations,
+    match_variations,
+    no_variation_error,
+    respell,
+    variation_sql,
+)
+from unit_metrics.files.sheets import DataSheet, SheetColumn
 from unit_metrics.files.text import cite
 
 if TYPE_CHECKING:
@@ -32,26 +38,26 @@ _NAMES_A_VARIATION: Final = re.compile(
 
 
 @dataclass(slots=True)
-class Plan:
+class ImportPlan:
     """What an import would write. Nothing may be written if a question is `unfit`."""
 
     tables: list[TableImport] = field(default_factory=list)
-    starters: list[Starter] = field(default_factory=list)
-    questions: list[Question] = field(default_factory=list)
+    starters: list[StarterFile] = field(default_factory=list)
+    questions: list[ImportQuestion] = field(default_factory=list)
 
 
-def read_under(sheets: Sequence[Sheet], contract: Contract, choices: Choices) -> list[TableImport]:
+def interpret_tables(sheets: Sequence[DataSheet], contract: Contract, choices: ImportChoices) -> list[TableImport]:
     """Interpret tables by a flag file that exists."""
     fields = [metric.field or metric.name for metric in outcome_metrics(contract)]
     layouts = [find_layout(sheet, choices, fields, contract.variations) for sheet in sheets]
     return [TableImport(layout, contract, match_variations(layout, contract), choices.attributes) for layout in layouts]
 
 
-def plan_for_flag(sheets: Sequence[Sheet], contract: Contract, choices: Choices) -> Plan:
+def plan_for_flag(sheets: Sequence[DataSheet], contract: Contract, choices: ImportChoices) -> ImportPlan:
     """Plan the import of tables into a flag that has a file."""
-    tables = read_under(sheets, contract, choices)
+    tables = interpret_tables(sheets, contract, choices)
     for table in tables:
-        if table.is_exposed and not table.variations:
+        if table.has_exposures and not table.variations:
             known = ", ".join(contract.variations)
             raise UnreadableTable(
                 f"{table.layout.sheet.name} has none of the variations of the flag {contract.flag_key} ({known}); "
@@ -59,28 +65,28 @@ def plan_for_flag(sheets: Sequence[Sheet], contract: Contract, choices: Choices)
             )
     questions = [question for table in tables for question in table.layout.questions]
     for table in tables:
-        if table.is_exposed:
-            shape = Shape(table.layout, table.variation, choices)
+        if table.has_exposures:
+            shape = TableShape(table.layout, table.variation, choices)
             questions += shape.questions()
             questions += _unused_columns(table, shape, None)
-    return Plan(tables, [], _prioritize(questions))
+    return ImportPlan(tables, [], _prioritize(questions))
 
 
-def plan_new_flag(sheets: Sequence[Sheet], flag_key: str, file: Path, choices: Choices) -> Plan:
+def plan_new_flag(sheets: Sequence[DataSheet], flag_key: str, file: Path, choices: ImportChoices) -> ImportPlan:
     """Plan the import of tables with a starter flag file."""
     layouts = [find_layout(sheet, choices, (), ()) for sheet in sheets]
-    profile = Profile(count_variations(layouts))
+    profile = FlagProfile(count_variations(layouts))
     if not profile.variations:
         titles = ", ".join(
             cite(reading.column.title) for role, reading in layouts[0].roles.items() if role in _KEY_ROLES
         )
         raise UnreadableTable(f"no row of {sheets[0].name} has values in all of {titles}; name other columns")
     if len(profile.variations) == 1 and "variation" not in layouts[0].roles:
-        raise no_variation(layouts[0])
+        raise no_variation_error(layouts[0])
 
     spellings = [respell(layout, profile.variations) for layout in layouts]
     shapes = [
-        Shape(layout, lookup(layout.variation, spelt), choices)
+        TableShape(layout, variation_sql(layout.variation, spelt), choices)
         for layout, spelt in zip(layouts, spellings, strict=True)
     ]
     questions = [question for layout in layouts for question in layout.questions]
@@ -88,35 +94,35 @@ def plan_new_flag(sheets: Sequence[Sheet], flag_key: str, file: Path, choices: C
         questions += shape.questions()
         _add_to_profile(profile, shape)
     if any(question.severity == "unfit" for question in questions):
-        return Plan(questions=_prioritize(questions))
+        return ImportPlan(questions=_prioritize(questions))
 
-    starter = write_starter(flag_key, profile, choices, file)
+    starter = generate_starter(flag_key, profile, choices, file)
     questions += starter.questions
     tables = []
     for shape in shapes:
         variations = match_variations(shape.layout, starter.contract)
         tables.append(TableImport(shape.layout, starter.contract, variations, choices.attributes))
         questions += _unused_columns(tables[-1], shape, starter.metrics)
-    return Plan(tables, [starter], _prioritize(questions))
+    return ImportPlan(tables, [starter], _prioritize(questions))
 
 
-def _prioritize(questions: Sequence[Question]) -> list[Question]:
+def _prioritize(questions: Sequence[ImportQuestion]) -> list[ImportQuestion]:
     """Return the distinct questions, the most severe first. If the table is unfit, return only that question."""
     unfit = [question for question in questions if question.severity == "unfit"]
     distinct = {question.text: question for question in unfit[:1] or questions}
     return sorted(distinct.values(), key=lambda question: question.severity == "unused")
 
 
-def _add_to_profile(profile: Profile, shape: Shape) -> None:
+def _add_to_profile(profile: FlagProfile, shape: TableShape) -> None:
     layout = shape.layout
     rows = shape.rows
     has_several = "unit" in layout.roles and bool(rows.select("1", "GROUP BY unit HAVING count(*) > 1 LIMIT 1"))
-    differences = Differences(rows)
+    differences = ColumnDifferences(rows)
     for name, number in layout.numbers.items():
         value = number.reading.value
-        difference = partial(differences.in_number, value) if shape.arms > 1 else None
+        difference = partial(differences.in_number, value) if shape.variation_count > 1 else None
         field_profile = profile.fields.setdefault(
-            (OUTCOME, name), FieldProfile(goal=number.goal, difference=difference)
+            (IMPORTED_OUTCOME, name), FieldProfile(goal=number.goal, difference=difference)
         )
         field_profile.is_binary &= not rows.select("1", f"WHERE {value} NOT IN (0, 1) LIMIT 1")
         if has_several:
@@ -130,40 +136,42 @@ def _add_to_profile(profile: Profile, shape: Shape) -> None:
         profile.span = max(profile.span, span or 0)
 
 
-def _unused_columns(table: TableImport, shape: Shape, metrics: Sequence[MetricChoice] | None) -> Iterator[Question]:
+def _unused_columns(
+    table: TableImport, shape: TableShape, metrics: Sequence[MetricChoice] | None
+) -> Iterator[ImportQuestion]:
     """Yield questions about unused columns that differ. `metrics` are a starter file's; None for the user's file."""
     numbers = {number.reading.column: number.reading.value for number in table.layout.numbers.values()}
-    differences = Differences(shape.rows)
+    differences = ColumnDifferences(shape.rows)
     questions = {}
-    for column in table.unused if shape.arms > 1 else ():
-        if _NAMES_A_VARIATION.fullmatch(names.own_name(column.title)) and shape.is_per_arm(column):
+    for column in table.unused_columns if shape.variation_count > 1 else ():
+        if _NAMES_A_VARIATION.fullmatch(names.leaf_name(column.title)) and shape.is_variation_alias(column):
             continue
         difference = differences.in_number(numbers[column]) if column in numbers else differences.in_text(column)
         if difference is None:
             continue
         text = f"The column {cite(column.title)} is not used, but differs between the variations: {difference}."
-        answers = [Answer(Choices(ignored=(column.title,)))]
+        answers = [ImportAnswer(ImportChoices(ignored=(column.title,)))]
         if metrics is None:
             text += f" To use it, add a metric to {table.contract.file}."
         else:
             uses = _possible_metrics(table.layout, column, is_number=column in numbers)
-            answers += [Answer(Choices(metrics=(metric,)), metrics) for metric in uses]
-        questions[column.title] = Question(text, answers, "unused")
+            answers += [ImportAnswer(ImportChoices(metrics=(metric,)), metrics) for metric in uses]
+        questions[column.title] = ImportQuestion(text, answers, "unused")
 
     if len(questions) <= _MAX_UNUSED_QUESTIONS:
         yield from questions.values()
         return
     titles = ", ".join(map(cite, questions))
     text = f"The columns {titles} are not used, but differ between the variations."
-    answers = [Answer(Choices(ignored=tuple(questions)))]
+    answers = [ImportAnswer(ImportChoices(ignored=tuple(questions)))]
     if metrics is None:
         text += f" To use one, add a metric to {table.contract.file}."
     elif outcomes := tuple(MetricChoice(column.title) for column in numbers if column.title in questions):
-        answers.append(Answer(Choices(metrics=outcomes), metrics))
-    yield Question(text, answers, "unused")
+        answers.append(ImportAnswer(ImportChoices(metrics=outcomes), metrics))
+    yield ImportQuestion(text, answers, "unused")
 
 
-def _possible_metrics(layout: TableLayout, column: Column, *, is_number: bool) -> list[MetricChoice]:
+def _possible_metrics(layout: TableLayout, column: SheetColumn, *, is_number: bool) -> list[MetricChoice]:
     """Return the metrics that a column could be: a number, or the share of its most frequent word."""
     goals: Sequence[Goal] = ("decrease", "increase")
     if is_number:

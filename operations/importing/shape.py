@@ -10,11 +10,11 @@ from functools import cached_property
 from typing import Any, Final
 
 from operations.importing import names
-from operations.importing.choices import Answer, Choices, Question
+from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion
 from operations.importing.columns import TableLayout, frequent_values
-from operations.importing.differences import CHANCE
-from operations.importing.names import own_name
-from unit_metrics.files.sheets import Column, Sheet
+from operations.importing.differences import FALSE_POSITIVE_RATE
+from operations.importing.names import leaf_name
+from unit_metrics.files.sheets import DataSheet, SheetColumn
 from unit_metrics.files.text import cite
 
 _NEARLY_ALL: Final = 0.9
@@ -24,14 +24,14 @@ _MAX_ANSWERS: Final = 10
 
 
 @dataclass(frozen=True)
-class Shape:
+class TableShape:
     """Checks the design of a table's test. `variation` is the SQL for a row's variation, in its canonical spelling."""
 
     layout: TableLayout
     variation: str
-    choices: Choices
+    choices: ImportChoices
 
-    def questions(self) -> Iterator[Question]:
+    def questions(self) -> Iterator[ImportQuestion]:
         """Yield a question for each problem that prevents comparing the rows as they are."""
         for check in (
             self._check_single_experiment,
@@ -45,48 +45,48 @@ class Shape:
         yield from self._check_clusters()
 
     @cached_property
-    def rows(self) -> Sheet:
+    def rows(self) -> DataSheet:
         """The rows with the added columns `unit` and `arm`, which is the variation."""
         unit = self.layout.value("unit", "file || line")
         rows = f"SELECT *, {unit} AS unit, {self.variation} AS arm FROM {self.layout.sheet.rows}"
         return replace(self.layout.sheet, rows=f"({rows} WHERE unit IS NOT NULL AND arm IS NOT NULL)")
 
     @cached_property
-    def arms(self) -> int:
+    def variation_count(self) -> int:
         [(count,)] = self.rows.select("count(DISTINCT arm)")
         return int(count)
 
     @cached_property
-    def _label_columns(self) -> list[Column]:
+    def _label_columns(self) -> list[SheetColumn]:
         """The columns that may hold IDs or categories: texts, and whole numbers of unknown meaning."""
         numbers = {number.reading.column: number for number in self.layout.numbers.values()}
         metrics = {self.layout.sheet.column(metric.column) for metric in self.choices.metrics}
 
-        def may_be_label(column: Column) -> bool:
+        def may_be_label(column: SheetColumn) -> bool:
             if column not in numbers:
                 return True
-            return not any(names.sense_of(column.title)) and self._is_whole(numbers[column].reading.value)
+            return not any(names.metric_defaults(column.title)) and self._is_whole(numbers[column].reading.value)
 
-        return [column for column in self.layout.others if column not in metrics and may_be_label(column)]
+        return [column for column in self.layout.other_columns if column not in metrics and may_be_label(column)]
 
     def _is_whole(self, value: str) -> bool:
         return not self.rows.select("1", f"WHERE {value} <> round({value}) LIMIT 1")
 
-    def _check_single_experiment(self) -> Iterator[Question]:
-        for column in self.layout.others:
-            if names.EXPERIMENT.fullmatch(own_name(column.title)) and not self.is_per_arm(column):
+    def _check_single_experiment(self) -> Iterator[ImportQuestion]:
+        for column in self.layout.other_columns:
+            if names.EXPERIMENT.fullmatch(leaf_name(column.title)) and not self.is_variation_alias(column):
                 values = frequent_values(self.rows, column, _MAX_ANSWERS)
                 if len(values) > 1:
-                    answers = [Answer(Choices(where=((column.title, value),))) for value in values]
+                    answers = [ImportAnswer(ImportChoices(where=((column.title, value),))) for value in values]
                     text = f"The column {cite(column.title)} names several experiments. Which one is to be imported?"
-                    yield Question(text, [*answers, Answer(Choices(ignored=(column.title,)))])
+                    yield ImportQuestion(text, [*answers, ImportAnswer(ImportChoices(ignored=(column.title,)))])
 
-    def is_per_arm(self, column: Column) -> bool:
+    def is_variation_alias(self, column: SheetColumn) -> bool:
         """Return whether a column only has another name for each variation, as in the exports of evaluation tools."""
         [(values, pairs)] = self.rows.select(f"count(DISTINCT {column.text}), count(DISTINCT ({column.text}, arm))")
-        return bool(values == pairs == self.arms)
+        return bool(values == pairs == self.variation_count)
 
-    def _check_crossovers(self) -> Iterator[Question]:
+    def _check_crossovers(self) -> Iterator[ImportQuestion]:
         unit = self.layout.roles.get("unit")
         if unit is None:
             return
@@ -94,54 +94,54 @@ class Shape:
             "SELECT min(arm) <> max(arm) AS is_crossing FROM {rows} GROUP BY unit", "avg(is_crossing::INT)"
         )
         if (share or 0) > 0.5:  # noqa: PLR2004 - most
-            yield Question(
+            yield ImportQuestion(
                 f"{share:.0%} of the values of {cite(unit.column.title)} occur in several variations, so they were not "
                 "assigned to one. If all variations answered the same inputs, that needs a paired test: use "
                 "evidence gate. If something else was assigned, name it with --unit, or use --rows-are-units.",
                 (),
             )
 
-    def _check_aggregated_rows(self) -> Iterator[Question]:
+    def _check_aggregated_rows(self) -> Iterator[ImportQuestion]:
         unit = self.layout.roles.get("unit")
         is_unit_declared = self.choices.rows_are_units or "unit" in self.choices.columns
-        if is_unit_declared or (unit and own_name(unit.column.title) != "id"):  # totals may be numbered too
+        if is_unit_declared or (unit and leaf_name(unit.column.title) != "id"):  # totals may be numbered too
             return
         advice = "so rows look like totals of many units. Export one row per unit or call instead, unless each is one."
-        answers = [Answer(Choices(rows_are_units=True))]
+        answers = [ImportAnswer(ImportChoices(rows_are_units=True))]
 
         for title in self.layout.numbers:
-            if names.COUNT_OF_UNITS.fullmatch(own_name(title)):
-                yield Question(f"There is a column {cite(title)}, {advice}", answers)
+            if names.COUNT_OF_UNITS.fullmatch(leaf_name(title)):
+                yield ImportQuestion(f"There is a column {cite(title)}, {advice}", answers)
         time = self.layout.roles.get("time")
         if time and self._is_whole(f"epoch({time.value}) / 60") and self._is_balanced(time.value):
-            yield Question(
+            yield ImportQuestion(
                 f"Each {cite(time.column.title)} has the same few rows for every variation, {advice}", answers
             )
 
-    def _check_paired_design(self) -> Iterator[Question]:
+    def _check_paired_design(self) -> Iterator[ImportQuestion]:
         for column in self._label_columns:
             if self._is_balanced(column.text):
-                yield Question(
+                yield ImportQuestion(
                     f"Each value of {cite(column.title)} occurs equally often in every variation, as if all had "
                     "answered the same inputs. That needs a paired test: use evidence gate. If the column means "
                     "nothing, ignore it.",
-                    [Answer(Choices(ignored=(column.title,)))],
+                    [ImportAnswer(ImportChoices(ignored=(column.title,)))],
                 )
 
     def _is_balanced(self, value: str) -> bool:
         """Return whether nearly every value has the same few rows in each variation, which random assignment avoids."""
         cells = f"SELECT {value} AS value, count(*) AS n FROM {{rows}} WHERE value IS NOT NULL GROUP BY value, arm"
-        is_even = f"count(*) = {self.arms} AND min(n) = max(n) AND max(n) <= {_MAX_REPEATS}"
+        is_even = f"count(*) = {self.variation_count} AND min(n) = max(n) AND max(n) <= {_MAX_REPEATS}"
         values = f"SELECT {is_even} AS is_even FROM ({cells}) GROUP BY value"
         [(count, share)] = self._aggregate(values, "count(*), avg(is_even::INT)")
-        return self.arms > 1 and count >= _MIN_VALUES and share >= _NEARLY_ALL
+        return self.variation_count > 1 and count >= _MIN_VALUES and share >= _NEARLY_ALL
 
-    def _check_clusters(self) -> Iterator[Question]:
+    def _check_clusters(self) -> Iterator[ImportQuestion]:
         """Ask about signs of cluster randomization: a column whose values each have several units in one variation.
 
         If 20 accounts were assigned and have 50 rows each, the sample size is 20, not 1,000.
         """
-        for column in self._label_columns if self.arms > 1 else ():
+        for column in self._label_columns if self.variation_count > 1 else ():
             values = f"""
                 SELECT min(arm) = max(arm) AS is_pure, min(unit) <> max(unit) AS is_shared FROM {{rows}}
                 WHERE {column.cell} IS NOT NULL GROUP BY {column.cell}"""
@@ -152,10 +152,13 @@ class Shape:
                 and pure_count >= _NEARLY_ALL * shared
                 and self._is_beyond_chance(pure_count)
             ):
-                yield Question(
+                yield ImportQuestion(
                     f"Each of the {count:,} values of {cite(column.title)} has its rows in one variation. If those "
                     "were assigned, they are the units, and counting rows would overstate the evidence.",
-                    [Answer(Choices({"unit": column.title})), Answer(Choices(ignored=(column.title,)))],
+                    [
+                        ImportAnswer(ImportChoices({"unit": column.title})),
+                        ImportAnswer(ImportChoices(ignored=(column.title,))),
+                    ],
                 )
 
     def _is_beyond_chance(self, pure_values: int) -> bool:
@@ -167,7 +170,7 @@ class Shape:
         [(match_probability,)] = self._aggregate(
             "SELECT count(*) / sum(count(*)) OVER () AS share FROM {rows} GROUP BY arm", "sum(share * share)"
         )
-        return bool(match_probability < _NEARLY_ALL**2 and match_probability**pure_values < CHANCE)
+        return bool(match_probability < _NEARLY_ALL**2 and match_probability**pure_values < FALSE_POSITIVE_RATE)
 
     def _aggregate(self, query: str, columns: str) -> list[tuple[Any, ...]]:
         """Aggregate the result of a query, in which `{rows}` stands for the table."""

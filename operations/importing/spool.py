@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import KINDS, Kind
-from contracts.times import EARLIEST, LATEST, format_time
+from contracts.times import MAX_TIME, MIN_TIME, format_time
 from unit_metrics.files.delimited import BadRow
 
 _SCHEMA: Final = pa.schema(
@@ -34,7 +34,7 @@ _BATCH_ROWS: Final = 20_000
 _KEY: Final = "md5_number(concat_ws('/', kind, flag_key, unit_id, identity))"
 
 
-class Spooled(NamedTuple):
+class SpooledEvent(NamedTuple):
     """An event, and the row that it comes from."""
 
     file: str
@@ -59,17 +59,17 @@ class SkippedRow(NamedTuple):
     unit_id: str | None = None
     time: int | None = None
 
-    def stand_in(self, flag_key: str) -> Spooled:
+    def stand_in(self, flag_key: str) -> SpooledEvent:
         """Return a record without an event name. Workers refuse it, so the row counts against the Evidence proof."""
         file, line, _ = self.row
         unit_id = self.unit_id or f"skipped-row-{zlib.crc32(Path(file).name.encode(errors='replace')):08x}-{line}"
-        time = self.time if self.time and EARLIEST <= self.time <= LATEST else None
+        time = self.time if self.time and MIN_TIME <= self.time <= MAX_TIME else None
         timestamp = time and format_time(time, "microseconds")
         fields = {"flagKey": flag_key, "variation": self.variation, "unitId": unit_id, "timestamp": timestamp}
-        return Spooled(file, line, self.kind, flag_key, None, unit_id, time, None, msgspec.json.encode(fields))
+        return SpooledEvent(file, line, self.kind, flag_key, None, unit_id, time, None, msgspec.json.encode(fields))
 
 
-class Overlap(NamedTuple):
+class ImportOverlap(NamedTuple):
     """How the events of an import overlap with the events in a lake."""
 
     known: int = 0
@@ -80,14 +80,14 @@ class Overlap(NamedTuple):
     """Whether the import has other values for rows that the lake has."""
 
 
-class Spool:
+class EventSpool:
     """The table `spool`, in which each row is a `SpooledEvent`."""
 
     def __init__(self, connection: duckdb.DuckDBPyConnection) -> None:
         self._connection = connection
         connection.from_arrow(_SCHEMA.empty_table()).create("spool")
 
-    def add(self, events: Iterable[Spooled]) -> None:
+    def add(self, events: Iterable[SpooledEvent]) -> None:
         """Add events; the iterator must not be reading from the same connection."""
         rows = iter(events)
         while batch := [*islice(rows, _BATCH_ROWS)]:
@@ -137,7 +137,7 @@ class Spool:
             ORDER BY ALL LIMIT 1"""
         return next(iter(self._connection.sql(query).fetchall()), None)
 
-    def drop_known(self, lake_events: pa.RecordBatchReader) -> Overlap:
+    def drop_known(self, lake_events: pa.RecordBatchReader) -> ImportOverlap:
         """Drop the events that a lake has. `lake_events` has kind, flag_key, event, unit_id, time and identity."""
         sql = self._connection.sql
         first, last = self.span()
@@ -158,7 +158,7 @@ class Spool:
         of_same_unit = self.count("(event, time, unit_id) IN (SELECT event, time, unit_id FROM omitted)")
         known = before - new
         is_restated = bool(at_same_time and known > 0) or 2 * of_same_unit > new
-        return Overlap(known, omitted, is_restated)
+        return ImportOverlap(known, omitted, is_restated)
 
     def batches(self) -> Iterator[tuple[Kind, pa.RecordBatch]]:
         """Yield all events by time, since a running worker closes windows as event time advances."""

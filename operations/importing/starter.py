@@ -16,12 +16,12 @@ from contracts.errors import SettingsError
 from contracts.figures import duration
 from contracts.flag_files import Goal
 from contracts.flags import Contract, load_contract
-from contracts.limits import MESSAGE_LENGTH, QUOTED_LENGTH
+from contracts.limits import MAX_MESSAGE_LENGTH, MAX_QUOTED_LENGTH
 from contracts.lookalikes import hidden_in_name
-from contracts.text import safe, shortened
-from operations.importing.choices import Answer, Choices, MetricChoice, PerUnit, Question
-from operations.importing.columns import MOST_VARIATIONS
-from operations.importing.names import control_of, sense_of, snake_case
+from contracts.text import safe_text, shorten
+from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, MetricChoice, UnitAggregate
+from operations.importing.columns import MAX_VARIATIONS
+from operations.importing.names import control_of, metric_defaults, snake_case
 from unit_metrics.files.text import cite
 
 _WINDOWS: Final = ("1h", "24h", "7d", "30d", "90d")
@@ -46,7 +46,7 @@ class FieldProfile:
 
 
 @dataclass(slots=True)
-class Profile:
+class FlagProfile:
     """A summary of one flag's imported data."""
 
     variations: Counter[str] = field(default_factory=Counter)
@@ -57,11 +57,11 @@ class Profile:
     experiment_key: str | None = None
 
 
-class Starter(NamedTuple):
+class StarterFile(NamedTuple):
     """A generated flag file that is not saved yet. It has a guess for each open question."""
 
     contract: Contract
-    questions: Sequence[Question]
+    questions: Sequence[ImportQuestion]
     metrics: Sequence[MetricChoice]
     """Its metrics as options."""
 
@@ -77,12 +77,12 @@ class _Metric:
 
     @property
     def goal(self) -> Goal | None:
-        return self.choice.goal or self.profile.goal or sense_of(self.name).goal
+        return self.choice.goal or self.profile.goal or metric_defaults(self.name).goal
 
     @property
-    def aggregate(self) -> PerUnit | None:
+    def aggregate(self) -> UnitAggregate | None:
         profile = self.profile
-        implied = sense_of(self.name).aggregate
+        implied = metric_defaults(self.name).aggregate
         if self.choice.aggregate:
             return self.choice.aggregate
         if profile.is_binary and implied != "sum" and (implied == "any" or not profile.varies):
@@ -108,15 +108,15 @@ class _Metric:
         return {"event": self.event, "field": self.name, **shape}
 
 
-def write_starter(flag_key: str, profile: Profile, choices: Choices, file: Path) -> Starter:
+def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices, file: Path) -> StarterFile:
     """Return the contract for a new file, without saving it."""
     variations = sorted(name for name in profile.variations if not hidden_in_name(name))  # other rows are skipped
-    if not 1 < len(variations) <= MOST_VARIATIONS:
+    if not 1 < len(variations) <= MAX_VARIATIONS:
         for name in profile.variations.keys() - variations if len(variations) <= 1 else ():
             raise SettingsError(f"the variation {cite(name)} {hidden_in_name(name)}")
-        listed = shortened(", ".join(variations), QUOTED_LENGTH) or "none"
+        listed = shorten(", ".join(variations), MAX_QUOTED_LENGTH) or "none"
         raise SettingsError(
-            f"a test needs 2 to {MOST_VARIATIONS} variations, and the data has {listed}; check --variation"
+            f"a test needs 2 to {MAX_VARIATIONS} variations, and the data has {listed}; check --variation"
         )
 
     metrics = _choose_metrics(profile, choices)
@@ -130,7 +130,9 @@ def write_starter(flag_key: str, profile: Profile, choices: Choices, file: Path)
         control = by_size[0]
         questions.insert(
             sum(question.takes_several for question in questions),
-            Question("Which variation is the control?", [Answer(Choices(control=name)) for name in by_size]),
+            ImportQuestion(
+                "Which variation is the control?", [ImportAnswer(ImportChoices(control=name)) for name in by_size]
+            ),
         )
 
     experiment: dict[str, Any] = {"key": profile.experiment_key or f"{flag_key}_test", "control": control}
@@ -140,12 +142,12 @@ def write_starter(flag_key: str, profile: Profile, choices: Choices, file: Path)
     flag = {"key": flag_key, "type": "json", "variations": {name: {} for name in variations}}
 
     text = io.StringIO()
-    text.writelines(f"{_OPEN_QUESTION_PREFIX}{safe(question.text)}\n" for question in questions)
+    text.writelines(f"{_OPEN_QUESTION_PREFIX}{safe_text(question.text)}\n" for question in questions)
     yaml = YAML()
     yaml.default_flow_style = None
     yaml.width = 1_000
     yaml.dump({"flag": flag, "experiment": experiment}, text)
-    return Starter(load_contract(_add_checksum_header(text.getvalue()), str(file), is_new=True), questions, options)
+    return StarterFile(load_contract(_add_checksum_header(text.getvalue()), str(file), is_new=True), questions, options)
 
 
 def is_starter(contract: Contract) -> bool:
@@ -161,7 +163,7 @@ def has_guesses(contract: Contract) -> bool:
     return is_unedited(contract) and f"\n{_OPEN_QUESTION_PREFIX}" in contract.text
 
 
-def save(starter: Starter) -> str:
+def save_starter(starter: StarterFile) -> str:
     """Write the file, and return a summary for the user."""
     contract = starter.contract
     file = Path(contract.file)
@@ -200,7 +202,7 @@ def _chosen_control(chosen: str | None, variations: Sequence[str]) -> str | None
     raise SettingsError(f"--control {chosen} is not a variation; use one of {', '.join(map(cite, variations))}")
 
 
-def _choose_metrics(profile: Profile, choices: Choices) -> list[_Metric]:
+def _choose_metrics(profile: FlagProfile, choices: ImportChoices) -> list[_Metric]:
     """Return the fields to compare, the primary metric first. By default, that is a field that should increase."""
     ignored = {*map(snake_case, choices.ignored)}
     metrics = []
@@ -223,17 +225,17 @@ def _choose_metrics(profile: Profile, choices: Choices) -> list[_Metric]:
     return metrics
 
 
-def _outcome_question(metrics: Sequence[_Metric]) -> Question:
+def _outcome_question(metrics: Sequence[_Metric]) -> ImportQuestion:
     """Ask which columns to compare. Columns with a known goal and aggregate, such as a cost, stay as guardrails."""
     settled = [metric.choice for metric in metrics if metric.goal and metric.aggregate]
     likely = sorted(metrics, key=lambda metric: not (metric.goal or metric.may_differ))
-    answers = [Answer(Choices(metrics=(metric.choice,)), [metric.choice, *settled]) for metric in likely]
-    columns = shortened(", ".join(cite(metric.name) for metric in likely), MESSAGE_LENGTH)
+    answers = [ImportAnswer(ImportChoices(metrics=(metric.choice,)), [metric.choice, *settled]) for metric in likely]
+    columns = shorten(", ".join(cite(metric.name) for metric in likely), MAX_MESSAGE_LENGTH)
     text = f"Which columns are outcomes: {columns}? Answer with --metric COLUMN for each, the primary one first."
-    return Question(text, answers, takes_several=True)
+    return ImportQuestion(text, answers, takes_several=True)
 
 
-def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice]) -> Iterator[Question]:
+def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice]) -> Iterator[ImportQuestion]:
     """Yield the open questions about metrics.
 
     A column's goal is not asked for if the column shows no difference and the primary metric measures success.
@@ -247,18 +249,20 @@ def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice
         value = metric.choice.value
         if metric.goal is None:
             goals: Sequence[Goal] = ("increase", "decrease") if value else ("decrease", "increase")
-            changes = [Choices(metrics=(MetricChoice(column, goal, None, value),)) for goal in goals]
-            changes += [Choices(ignored=(column,))] if len(metrics) > 1 else []
+            changes = [ImportChoices(metrics=(MetricChoice(column, goal, None, value),)) for goal in goals]
+            changes += [ImportChoices(ignored=(column,))] if len(metrics) > 1 else []
             figures = f" It differs: {metric.difference}." if metric.difference else ""
             text = f"Should {cite(metric.name)} decrease or increase?{figures}"
-            yield Question(text, [Answer(change, options) for change in changes])
+            yield ImportQuestion(text, [ImportAnswer(change, options) for change in changes])
         if metric.aggregate is None:
-            aggregates: Sequence[PerUnit] = (
+            aggregates: Sequence[UnitAggregate] = (
                 ("mean", "any", "all", "last") if metric.profile.is_binary else ("sum", "mean", "max", "last")
             )
-            changes = [Choices(metrics=(MetricChoice(column, None, aggregate, value),)) for aggregate in aggregates]
+            changes = [
+                ImportChoices(metrics=(MetricChoice(column, None, aggregate, value),)) for aggregate in aggregates
+            ]
             text = f"A unit has several rows. How do their values of {cite(metric.name)} combine?"
-            yield Question(text, [Answer(change, options) for change in changes])
+            yield ImportQuestion(text, [ImportAnswer(change, options) for change in changes])
 
 
 def _experiment_fields(metrics: Sequence[_Metric], span: int, *, is_settled: bool) -> dict[str, Any]:

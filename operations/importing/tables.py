@@ -13,21 +13,21 @@ from typing import Final
 
 from contracts.columns import Kind
 from contracts.flags import Contract, Metric, unit_kind
-from contracts.limits import MESSAGE_LENGTH
-from contracts.source_files import ATTRIBUTE, EventEntry
-from contracts.text import shortened
+from contracts.limits import MAX_MESSAGE_LENGTH
+from contracts.source_files import ATTRIBUTE_PREFIX, EventEntry
+from contracts.text import shorten
 from contracts.times import format_time, parse_time
 from operations.importing.columns import TableLayout
 from operations.importing.names import NO_FAILURE, snake_case
-from operations.importing.spool import SkippedRow, Spool
-from operations.importing.variations import lookup, no_variation
+from operations.importing.spool import EventSpool, SkippedRow
+from operations.importing.variations import no_variation_error, variation_sql
 from sinks.sql_text import literal
 from unit_metrics.files.cells import END_OF_DAY, is_midnight
-from unit_metrics.files.delimited import BadRow, Reject
-from unit_metrics.files.sheets import Column
+from unit_metrics.files.delimited import BadRow, BadRowHandler
+from unit_metrics.files.sheets import SheetColumn
 from unit_metrics.files.text import cite
 
-OUTCOME: Final = "imported_outcome"
+IMPORTED_OUTCOME: Final = "imported_outcome"
 
 _EXPOSURE: Final = "imported_exposure"
 _UNDATED: Final = parse_time("2026-01-01T00:00:00Z")  # fixed, so that a repeated import has the same events
@@ -50,22 +50,22 @@ class TableImport:
     attributes: Sequence[str]
 
     @property
-    def is_exposed(self) -> bool:
+    def has_exposures(self) -> bool:
         """Whether its rows say what was assigned; otherwise they are outcomes of known units."""
         return "variation" in self.layout.roles or bool(self.variations)
 
     @property
     def variation(self) -> str:
         """A row's variation in SQL; NULL if the flag has none of that name."""
-        return lookup(self.layout.variation, self.variations)
+        return variation_sql(self.layout.variation, self.variations)
 
     @cached_property
-    def read_numbers(self) -> set[str]:
+    def metric_columns(self) -> set[str]:
         """The names of the numeric columns that metrics read."""
         return set(filter(None, map(self._column_of, outcome_metrics(self.contract))))
 
     @cached_property
-    def attribute_columns(self) -> dict[str, Column]:
+    def attribute_columns(self) -> dict[str, SheetColumn]:
         units = filter(None, (metric.unit for metric in self.contract.all_metrics))
         conditions = (condition.field for metric in outcome_metrics(self.contract) for condition in metric.where)
         names = {
@@ -79,11 +79,11 @@ class TableImport:
         }
 
     @property
-    def unused(self) -> list[Column]:
+    def unused_columns(self) -> list[SheetColumn]:
         """The columns that are neither read by a metric nor an attribute."""
-        used = {self.layout.numbers[name].reading.column for name in self.read_numbers}
+        used = {self.layout.numbers[name].reading.column for name in self.metric_columns}
         used.update(self.attribute_columns.values())
-        return [column for column in self.layout.others if column not in used]
+        return [column for column in self.layout.other_columns if column not in used]
 
     def describe(self) -> Iterator[str]:
         """Say how the table is read."""
@@ -95,26 +95,26 @@ class TableImport:
         if "time" not in roles:
             yield f"  no time column (--time): all rows are dated {format_time(self._default_time)[:10]}"
         if "variation" not in roles:
-            meaning = "the file's name is the variation" if self.is_exposed else "rows are outcomes of known units"
+            meaning = "the file's name is the variation" if self.has_exposures else "rows are outcomes of known units"
             yield f"  no variation column (--variation): {meaning}"
         if respelt := [f"{cite(name)} is {known}" for name, known in self.variations.items() if name != known]:
-            yield f"  variations: {shortened(', '.join(respelt), MESSAGE_LENGTH)}"
-        if unused := [column.title for column in self.unused if column.title]:
-            yield f"  unused columns (--metric, --attribute): {shortened(', '.join(unused), MESSAGE_LENGTH)}"
+            yield f"  variations: {shorten(', '.join(respelt), MAX_MESSAGE_LENGTH)}"
+        if unused := [column.title for column in self.unused_columns if column.title]:
+            yield f"  unused columns (--metric, --attribute): {shorten(', '.join(unused), MAX_MESSAGE_LENGTH)}"
         if without_column := [
             metric.name for metric in outcome_metrics(self.contract) if self._column_of(metric) is None
         ]:
             yield f"  no column for the metrics: {', '.join(without_column)}"
 
-    def spool(self, spool: Spool, skip: Skip, lose_cell: Reject) -> None:
+    def spool(self, spool: EventSpool, skip: Skip, lose_cell: BadRowHandler) -> None:
         """Add the events. A row is skipped if its unit, variation or time is bad; a bad number only loses its value."""
-        if not self.is_exposed and not {"unit", "time"} <= self.layout.roles.keys():
-            raise no_variation(self.layout)
+        if not self.has_exposures and not {"unit", "time"} <= self.layout.roles.keys():
+            raise no_variation_error(self.layout)
 
         is_good = " AND ".join(["true", *self._skip_rows(skip)])
         self._report_bad_cells(is_good, lose_cell)
         self._parse_rows(is_good)
-        if self.is_exposed:
+        if self.has_exposures:
             spool.add_query(self._events_query(self._exposure_entry(), "true"))
         for event, fields in self._outcome_fields().items():
             entry = self._entry("outcome", event, fields | self._condition_fields(event))
@@ -139,10 +139,10 @@ class TableImport:
         """Report the bad rows, and yield conditions that exclude them."""
         layout = self.layout
         known = f"{self.variation}, {layout.value('unit')}::VARCHAR, epoch_us({layout.value('time')}::TIMESTAMPTZ)"
-        kind: Kind = "exposure" if self.is_exposed else "outcome"
+        kind: Kind = "exposure" if self.has_exposures else "outcome"
         for role in ("unit", "time", "variation"):
             reading = layout.roles.get(role)
-            if role == "variation" and self.is_exposed:
+            if role == "variation" and self.has_exposures:
                 cell = layout.variation
                 is_bad = f"{self.variation} IS NULL"
             elif reading is not None:
@@ -157,18 +157,18 @@ class TableImport:
                     elif reading is None or role == "variation":
                         reason = f"the flag {self.contract.flag_key} has no variation {cite(text)}"
                     else:
-                        reason = reading.complaint(text)
+                        reason = reading.explain_misfit(text)
                     skip(SkippedRow(BadRow(file, line, reason), kind, *names))
             yield f"NOT ({is_bad})"
 
-    def _report_bad_cells(self, is_good: str, lose_cell: Reject) -> None:
-        for name in sorted(self.read_numbers):
+    def _report_bad_cells(self, is_good: str, lose_cell: BadRowHandler) -> None:
+        for name in sorted(self.metric_columns):
             reading = self.layout.numbers[name].reading
             cell = reading.column.cell
             is_lost = f"WHERE {is_good} AND {cell} IS NOT NULL AND {reading.value} IS NULL"
             for batch in self.layout.sheet.batches(f"file, line, {cell}::VARCHAR", is_lost) if reading.misfits else ():
                 for file, line, text in zip(*batch.to_pydict().values(), strict=True):
-                    lose_cell(BadRow(file, line, reading.complaint(text)))
+                    lose_cell(BadRow(file, line, reading.explain_misfit(text)))
 
     def _parse_rows(self, is_good: str) -> None:
         """Create the table `parsed`. A row's ID is a hash of its values, numbered among equal rows of its file."""
@@ -176,7 +176,7 @@ class TableImport:
         failed = f"coalesce(NOT regexp_full_match(lower({layout.value('failed')}), '{NO_FAILURE}'), false)"
         columns = [
             f"{layout.value('unit')}::VARCHAR AS unit",
-            f"{layout.variation if self.is_exposed else 'NULL::VARCHAR'} AS named",
+            f"{layout.variation if self.has_exposures else 'NULL::VARCHAR'} AS named",
             f"{self.variation} AS variation",
             f"epoch_us({self._time_sql()}) AS time",
             f"nullif({layout.value('model')}::VARCHAR, {self.variation}) AS model",
@@ -204,7 +204,7 @@ class TableImport:
     def _time_sql(self) -> str:
         """Return a row's time. A separate outcome with only a date gets the end of that day, after its exposure."""
         time = self.layout.value("time", f"make_timestamptz({self._default_time})")
-        if self.is_exposed or self._has_times_of_day():
+        if self.has_exposures or self._has_times_of_day():
             return time
         return f"{time} + {END_OF_DAY}"
 
@@ -216,7 +216,7 @@ class TableImport:
 
     def _exposure_entry(self) -> EventEntry:
         """Return the entry for exposures. They have `modelRoute` and `failed` only if the table has such columns."""
-        fields = {f"{ATTRIBUTE}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns)}
+        fields = {f"{ATTRIBUTE_PREFIX}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns)}
         if "model" in self.layout.roles:
             fields["modelRoute"] = "model"
         if "failed" in self.layout.roles:
@@ -232,15 +232,19 @@ class TableImport:
             if name := self._column_of(metric):
                 events.setdefault(metric.event, {})[metric.field or metric.name] = self._cells[name]
         for name, cell in self._cells.items():
-            if name not in self.read_numbers:
-                events.setdefault(OUTCOME, {})[name] = cell
+            if name not in self.metric_columns:
+                events.setdefault(IMPORTED_OUTCOME, {})[name] = cell
         return events
 
     def _condition_fields(self, event: str) -> dict[str, str]:
         """Return the columns that the conditions of an outcome's metrics read, as its attributes."""
         metrics = [metric for metric in outcome_metrics(self.contract) if metric.event == event]
         named = {condition.field for metric in metrics for condition in metric.where}
-        return {f"{ATTRIBUTE}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns) if name in named}
+        return {
+            f"{ATTRIBUTE_PREFIX}{name}": f"a{index}"
+            for index, name in enumerate(self.attribute_columns)
+            if name in named
+        }
 
     def _has_outcome_sql(self, event: str, fields: Mapping[str, str]) -> str:
         """Return the condition for rows with this outcome. If a metric counts the event itself, 0 means no event."""
@@ -252,7 +256,7 @@ class TableImport:
     def _entry(self, kind: Kind, event: str, fields: Mapping[str, str], **constants: str) -> EventEntry:
         paths = {**fields, "eventId": "identity", "unitId": "unit_id", "timestamp": "moment"}
         constants["event"] = event
-        if self.is_exposed:
+        if self.has_exposures:
             paths["variation"] = "variation"
             constants["flagKey"] = self.contract.flag_key
         return EventEntry.model_construct(kind=kind, set=constants, fields={**paths})
@@ -260,8 +264,10 @@ class TableImport:
     def _events_query(self, entry: EventEntry, condition: str) -> str:
         """Return a query of the entry's events, with the columns of the spool."""
         event = str(entry.set["event"])
-        flag_key = literal(self.contract.flag_key) if self.is_exposed else "NULL"
-        identity = "row_id" if event in {_EXPOSURE, OUTCOME} else f"row_id || '-' || left(md5({literal(event)}), 8)"
+        flag_key = literal(self.contract.flag_key) if self.has_exposures else "NULL"
+        identity = (
+            "row_id" if event in {_EXPOSURE, IMPORTED_OUTCOME} else f"row_id || '-' || left(md5({literal(event)}), 8)"
+        )
         return f"""
             SELECT file, line, {literal(entry.kind)}, {flag_key}, {literal(event)}, unit_id, time, identity,
                 encode({_event_json(entry)})
@@ -280,8 +286,8 @@ def _event_json(entry: EventEntry) -> str:
     fields: dict[str, str] = {}
     attributes: dict[str, str] = {}
     for name, value in values.items():
-        target = attributes if name.startswith(ATTRIBUTE) else fields
-        target[name.removeprefix(ATTRIBUTE)] = f"to_json({value})"
+        target = attributes if name.startswith(ATTRIBUTE_PREFIX) else fields
+        target[name.removeprefix(ATTRIBUTE_PREFIX)] = f"to_json({value})"
     if attributes:
         fields["attributes"] = f"nullif({_json_object(attributes)}, '{{}}')"
     return _json_object(fields)

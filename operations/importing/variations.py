@@ -6,13 +6,13 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from contracts.errors import UnreadableTable
-from contracts.flags import Contract, serving
-from contracts.limits import MESSAGE_LENGTH
-from contracts.text import shortened
+from contracts.flags import Contract, variations_serving
+from contracts.limits import MAX_MESSAGE_LENGTH
+from contracts.text import shorten
 from operations.importing.columns import TableLayout
 from sinks.sql_text import literal
 
-MOST_NAMES: Final = 1_000
+MAX_NAMES: Final = 1_000
 
 _STRAY_SHARE: Final = 0.01
 _STRAY_ROWS: Final = 10
@@ -23,7 +23,7 @@ def count_variations(layouts: Iterable[TableLayout]) -> Counter[str]:
 
     A name with under 1% of the rows and under ten rows is not a variation. Its rows are skipped, and count as missing.
     """
-    rows = sum((layout.variation_counts(MOST_NAMES) for layout in layouts), Counter[str]())
+    rows = sum((layout.variation_counts(MAX_NAMES) for layout in layouts), Counter[str]())
     spellings: dict[str, str] = {}
     merged = Counter[str]()
     for name, count in rows.most_common():
@@ -37,10 +37,10 @@ def match_variations(layout: TableLayout, contract: Contract) -> dict[str, str]:
     """Map the names in a table to the flag's variations. A name may also be a variation's value or model."""
     routes = contract.variations
     variations = {}
-    for name in layout.variation_counts(MOST_NAMES):
+    for name in layout.variation_counts(MAX_NAMES):
         respelt = [key for key in routes if _normalize(key) == _normalize(name)]
         by_model = [key for key, route in routes.items() if route.model_pattern and route.accepts_model(name)]
-        matches = [name] if name in routes else serving(contract, name) or respelt or by_model
+        matches = [name] if name in routes else variations_serving(contract, name) or respelt or by_model
         if len(matches) == 1:
             variations[name] = matches[0]
     return variations
@@ -49,17 +49,17 @@ def match_variations(layout: TableLayout, contract: Contract) -> dict[str, str]:
 def respell(layout: TableLayout, variations: Iterable[str]) -> dict[str, str]:
     """Map the spellings in a table to these variations."""
     known = {_normalize(name): name for name in variations}
-    return {name: known[_normalize(name)] for name in layout.variation_counts(MOST_NAMES) if _normalize(name) in known}
+    return {name: known[_normalize(name)] for name in layout.variation_counts(MAX_NAMES) if _normalize(name) in known}
 
 
-def lookup(name: str, variations: Mapping[str, str]) -> str:
+def variation_sql(name: str, variations: Mapping[str, str]) -> str:
     """Return SQL that maps the expression `name` to its variation, or to NULL."""
     cases = [f"WHEN {literal(key)} THEN {literal(value)}" for key, value in variations.items()]
     return f"CASE {name} {' '.join(cases)} END" if cases else "NULL::VARCHAR"
 
 
-def no_variation(layout: TableLayout) -> UnreadableTable:
-    titles = shortened(", ".join(column.title for column in layout.sheet.columns), MESSAGE_LENGTH)
+def no_variation_error(layout: TableLayout) -> UnreadableTable:
+    titles = shorten(", ".join(column.title for column in layout.sheet.columns), MAX_MESSAGE_LENGTH)
     fix = "name it with --variation, or import one file per variation"
     return UnreadableTable(f"{layout.sheet.name} has no column for the variation among: {titles}; {fix}")
 

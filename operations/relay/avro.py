@@ -9,7 +9,7 @@ from typing import Any, Final
 import fastavro
 from fastavro.read import LOGICAL_READERS
 
-from contracts.record_paths import TYPE
+from contracts.record_paths import TYPE_FIELD
 
 _TYPE_PREFIX: Final = "evidence-"  # keeps our logical types apart, since fastavro registers them for the whole process
 
@@ -37,7 +37,7 @@ def _adapt(node: dict[str, Any]) -> dict[str, Any]:
         node["logicalType"] = f"{_TYPE_PREFIX}{node['logicalType']}"
     if node.get("type") == "record" and "fields" in node:
         constant = {"type": "null", "logicalType": f"{_TYPE_PREFIX}name", "text": node["name"].rpartition(".")[2]}
-        node["fields"].append({"name": TYPE, "type": constant})  # null takes no bytes
+        node["fields"].append({"name": TYPE_FIELD, "type": constant})  # null takes no bytes
     return node
 
 

@@ -14,7 +14,7 @@ from confluent_kafka import Message
 
 from contracts.columns import KINDS, Kind
 from contracts.mapping import MappedEvent
-from contracts.versions import DELETED, SEQUENCE, VERSION
+from contracts.versions import DELETED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
 from pipeline.runtime.kafka.ranges import read_ranges
 from pipeline.runtime.kafka.topics import offsets_since, topic_offsets
 from pipeline.runtime.settings import Settings
@@ -32,7 +32,7 @@ _TABLES: Final = """
 _NUMBERED: Final = re.compile(r"#\d+$")
 
 
-class Corrections:
+class RetryCorrections:
     """The published events, in a temporary database that has no name in the file system."""
 
     def __init__(self, now: int) -> None:
@@ -81,9 +81,9 @@ class Corrections:
             event = MappedEvent("outcome", msgspec.json.decode(value))
             if event.flag:
                 self.uncorrected += 1
-            elif DELETED not in event.fields:
-                version = event.fields[VERSION] if SEQUENCE in event.fields else self._now
-                yield MappedEvent("outcome", event.fields | {VERSION: version, DELETED: True})
+            elif DELETED_MARKER not in event.fields:
+                version = event.fields[VERSION_MARKER] if SEQUENCE_MARKER in event.fields else self._now
+                yield MappedEvent("outcome", event.fields | {VERSION_MARKER: version, DELETED_MARKER: True})
 
     def _add(self, kind: Kind, message: Message) -> None:
         try:
@@ -96,7 +96,7 @@ class Corrections:
 
         source = (dict(message.headers() or ()).get(SOURCE_HEADER) or b"").decode(errors="replace")
         stem = None if source else _NUMBERED.sub("", event_id)
-        conflict = "REPLACE" if VERSION in event.fields else "IGNORE"
+        conflict = "REPLACE" if VERSION_MARKER in event.fields else "IGNORE"
         row = (_id_scope(event), event_id, stem, source, message.value())
         self._database.execute(f"INSERT OR {conflict} INTO published VALUES (?, ?, ?, ?, ?, 0)", row)  # noqa: S608 - our own word
 
@@ -104,7 +104,7 @@ class Corrections:
         """Yield the published forms of an event: first by its ID, then by the IDs that version 0.3.0 used."""
         event_id = event.fields["eventId"]
         searches = [("id", event_id)]
-        if SEQUENCE not in event.fields:
+        if SEQUENCE_MARKER not in event.fields:
             searches += [("id", event.given_id), ("stem", event.given_id)]
         for column, wanted in searches:
             query = f"SELECT rowid, id, value, is_retried FROM published WHERE subject = ? AND {column} = ? ORDER BY id"  # noqa: S608 - our own names
@@ -112,10 +112,10 @@ class Corrections:
 
     def _correct(self, event: MappedEvent, earlier: dict[str, Any]) -> None:
         fields = msgspec.to_builtins(event.fields)
-        if SEQUENCE in fields or fields == earlier:
+        if SEQUENCE_MARKER in fields or fields == earlier:
             return
         if event.kind == "outcome":
-            event.fields[VERSION] = self._now
+            event.fields[VERSION_MARKER] = self._now
         # Events with a flag are deduplicated only within one metric window.
         if event.kind != "outcome" or (event.flag and fields["timestamp"] != earlier.get("timestamp")):
             self.uncorrected += 1

@@ -11,20 +11,20 @@ from confluent_kafka import Message
 
 from contracts.errors import SettingsError
 from contracts.record_paths import Fields, elements_of
-from contracts.records import unframed
+from contracts.records import strip_registry_framing
 from contracts.source_files import Format
 from operations.relay.connect import with_logical_types
-from operations.relay.framing import Unreadable, framed, refuse_other_framings, split_frame
+from operations.relay.framing import UnreadableRecord, refuse_other_framings, split_frame, with_schema_id
 from pipeline.runtime.settings import Settings
-from sinks.extras import remedy
+from sinks.extras import install_hint
 
 if TYPE_CHECKING:
-    from operations.relay.registry import Registry
+    from operations.relay.registry import SchemaRegistry
 
 _decode_json: Final = msgspec.json.Decoder().decode
 
 
-class Formats:
+class SourceDecoders:
     """The decoders of one process, which share the registry's schemas."""
 
     def __init__(self, settings: Settings) -> None:
@@ -41,11 +41,11 @@ class Formats:
 
     def detect(self, message: Message) -> Format:
         """Return the format of a record. Raises SettingsError if only a registry can tell, and there is none."""
-        if unframed(framed(message, "value")) is None:
+        if strip_registry_framing(with_schema_id(message, "value")) is None:
             return "json"
         try:
             decode_json(message)
-        except Unreadable:
+        except UnreadableRecord:
             split_frame(message, "value")
             self.decoder("avro", f"the topic {message.topic()}")
             return self._registry.format_of(message)
@@ -53,9 +53,9 @@ class Formats:
 
     def key_of(self, message: Message) -> object:
         """Return a record's key as text or decoded; None if it is unreadable. Raises RegistryUnavailable."""
-        key = framed(message, "key")
-        payload = unframed(key)
-        with suppress(Unreadable):
+        key = with_schema_id(message, "key")
+        payload = strip_registry_framing(key)
+        with suppress(UnreadableRecord):
             if payload is not None and self._settings.schema_registry_url is not None:
                 name = self._registry.format_of(message, "key")
                 if name != "json":
@@ -69,12 +69,12 @@ class Formats:
         return text
 
     @cached_property
-    def _registry(self) -> "Registry":
+    def _registry(self) -> "SchemaRegistry":
         try:
-            from operations.relay.registry import Registry  # noqa: PLC0415 - an extra
+            from operations.relay.registry import SchemaRegistry  # noqa: PLC0415 - an extra
         except ImportError:
-            raise SettingsError(f"support for Avro and Protobuf is not installed; {remedy('registry')}") from None
-        return Registry(self._settings)
+            raise SettingsError(f"support for Avro and Protobuf is not installed; {install_hint('registry')}") from None
+        return SchemaRegistry(self._settings)
 
 
 def decode_json(message: Message) -> list[Fields]:
@@ -87,7 +87,7 @@ def decode_json(message: Message) -> list[Fields]:
     except (ValueError, RecursionError):
         try:
             content = _decode_leniently(value)
-        except Unreadable:
+        except UnreadableRecord:
             refuse_other_framings(message)
             raise
     return [with_logical_types(content)] if type(content) is dict else _objects(content)
@@ -104,7 +104,7 @@ def printable(data: Any) -> str | None:  # noqa: ANN401 - the client is untyped
 
 def _decode_leniently(value: bytes) -> object:
     """Read what producers write besides strict JSON: a schema ID, a byte order mark, NaN, broken characters."""
-    payload = unframed(value)
+    payload = strip_registry_framing(value)
     if payload is not None:
         try:
             return _decode_json(payload)
@@ -114,12 +114,12 @@ def _decode_leniently(value: bytes) -> object:
         return json.loads(value.decode("utf-8-sig", errors="replace"), parse_constant=lambda _: None)
     except (ValueError, RecursionError):
         hint = "" if payload is None else "; it has a schema ID, so set format: avro or format: protobuf"
-        raise Unreadable(f"the value is not JSON{hint}") from None
+        raise UnreadableRecord(f"the value is not JSON{hint}") from None
 
 
 def _objects(content: Any) -> list[Fields]:  # noqa: ANN401 - whatever a record holds
     # An outbox table stores its payload as JSON text.
     objects: list[Any] = [None] if content is None else elements_of(content)
     if not all(hasattr(element, "keys") for element in objects):
-        raise Unreadable("the value is neither an object nor an array of objects")
+        raise UnreadableRecord("the value is neither an object nor an array of objects")
     return objects

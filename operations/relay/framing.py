@@ -5,9 +5,9 @@ from typing import Final, Literal
 from confluent_kafka import Message
 
 from contracts.errors import EvidenceError
-from contracts.records import unframed
+from contracts.records import strip_registry_framing
 
-Part = Literal["key", "value"]
+RecordPart = Literal["key", "value"]
 
 _GLUE: Final = (b"\3\0", b"\3\5")  # a version, and whether the payload is compressed
 _EIGHT_BYTE_ID: Final = bytes(5)  # no Confluent-compatible registry has the ID 0
@@ -15,24 +15,24 @@ _SINGLE_OBJECT: Final = b"\xc3\1"
 _CONTAINER: Final = b"Obj\1"
 
 
-class Unreadable(EvidenceError):
+class UnreadableRecord(EvidenceError):
     """A record cannot be decoded. The message never quotes it."""
 
 
-def framed(message: Message, part: Part) -> bytes:
+def with_schema_id(message: Message, part: RecordPart) -> bytes:
     """Return the key or value, preceded by its schema ID if a header has that."""
     content: bytes = (message.key() if part == "key" else message.value()) or b""
     header: bytes = dict(message.headers() or ()).get(f"__{part}_schema_id") or b""
     return header + content
 
 
-def split_frame(message: Message, part: Part) -> tuple[bytes, bytes]:
+def split_frame(message: Message, part: RecordPart) -> tuple[bytes, bytes]:
     """Return the magic byte with the schema's ID, and the rest. Raises UnreadableRecord."""
-    content = framed(message, part)
-    payload = unframed(content)
+    content = with_schema_id(message, part)
+    payload = strip_registry_framing(content)
     if payload is None or len(content) - len(payload) not in {5, 17} or content.startswith(_EIGHT_BYTE_ID):
         refuse_other_framings(message)
-        raise Unreadable(f"the {part} has no schema ID; if it is JSON, set format: json")
+        raise UnreadableRecord(f"the {part} has no schema ID; if it is JSON, set format: json")
     return content[: len(content) - len(payload)], payload
 
 
@@ -47,4 +47,4 @@ def refuse_other_framings(message: Message) -> None:
         framing = "Avro's single-object or file framing"
     else:
         return
-    raise Unreadable(f"the value has {framing}, which is not supported; publish it with Confluent's framing")
+    raise UnreadableRecord(f"the value has {framing}, which is not supported; publish it with Confluent's framing")

@@ -7,28 +7,30 @@ from typing import Final
 
 from operations.relay.relay import Relay
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.monitor import Definition, Monitor, Sample
+from pipeline.runtime.monitor import ProcessMonitor, PrometheusMetric, PrometheusSample
 from pipeline.runtime.settings import Settings
 
 PORT: Final = 6065
 """The default for `EVIDENCE_WEB_PORT`. It differs from the worker's, so that both can run on one host."""
 
-RELAY_METRICS: Final[Mapping[str, Definition]] = {
-    "evidence_relay_records_total": Definition("counter", ("topic",), "Records read from a source topic."),
-    "evidence_relay_skipped_total": Definition("counter", ("topic",), "Records that no entry of the file matches."),
-    "evidence_relay_events_total": Definition("counter", ("topic", "kind"), "Events published."),
-    "evidence_relay_dead_letters_total": Definition(
+RELAY_METRICS: Final[Mapping[str, PrometheusMetric]] = {
+    "evidence_relay_records_total": PrometheusMetric("counter", ("topic",), "Records read from a source topic."),
+    "evidence_relay_skipped_total": PrometheusMetric(
+        "counter", ("topic",), "Records that no entry of the file matches."
+    ),
+    "evidence_relay_events_total": PrometheusMetric("counter", ("topic", "kind"), "Events published."),
+    "evidence_relay_dead_letters_total": PrometheusMetric(
         "counter", ("topic",), "Records that are unreadable, or lack a field that their event needs."
     ),
-    "evidence_relay_absent_values_total": Definition(
+    "evidence_relay_absent_values_total": PrometheusMetric(
         "counter",
         ("file", "field", "reason"),
         "Fields left out of events: `no_value`, `not_in_map` or `wrong_type`.",
     ),
-    "evidence_relay_lag_seconds": Definition(
+    "evidence_relay_lag_seconds": PrometheusMetric(
         "gauge", ("topic", "partition"), "Age of the newest relayed event while records wait; otherwise 0."
     ),
-    "evidence_relay_paused_partitions": Definition("gauge", (), "Partitions that wait for the schema registry."),
+    "evidence_relay_paused_partitions": PrometheusMetric("gauge", (), "Partitions that wait for the schema registry."),
 }
 
 
@@ -40,7 +42,7 @@ class RelayMetrics:
         self._clock = Clock()
         self._started_at = self._clock.now()
 
-    def samples(self) -> Iterator[Sample]:
+    def samples(self) -> Iterator[PrometheusSample]:
         for topic, tally in [*self._relay.publisher.tallies.items()]:
             yield "evidence_relay_records_total", [topic], tally.records
             yield "evidence_relay_skipped_total", [topic], tally.skipped
@@ -59,9 +61,9 @@ class RelayMetrics:
         for (topic, number), partition in partitions:
             lag = 0 if partition.is_at_end else self._clock.now() - (partition.through or self._started_at)
             yield "evidence_relay_lag_seconds", [topic, str(number)], max(lag, 0) / 1_000_000
-        yield "evidence_relay_paused_partitions", [], sum(bool(partition.trouble) for _, partition in partitions)
+        yield "evidence_relay_paused_partitions", [], sum(bool(partition.pause_reason) for _, partition in partitions)
 
 
 def serving_metrics(settings: Settings, relay: Relay) -> AbstractContextManager[None]:
     """Serve /metrics and /livez from a thread while the block runs."""
-    return Monitor(RELAY_METRICS, RelayMetrics(relay).samples).serving(settings, PORT)
+    return ProcessMonitor(RELAY_METRICS, RelayMetrics(relay).samples).serving(settings, PORT)

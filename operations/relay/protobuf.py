@@ -16,8 +16,8 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import DecodeError
 
 from contracts.conversions import unscaled_decimal
-from contracts.record_paths import IS_UNSET, TYPE
-from operations.relay.framing import Unreadable
+from contracts.record_paths import TYPE_FIELD, UNSET_SUFFIX
+from operations.relay.framing import UnreadableRecord
 
 _ROOT: Final = "evidence-source.proto"
 
@@ -37,10 +37,10 @@ class MessageFields(Mapping[str, Any]):
         self._message = message
 
     def __getitem__(self, name: str) -> object:
-        if name == TYPE:
+        if name == TYPE_FIELD:
             return self._message.DESCRIPTOR.name
-        if name.endswith(IS_UNSET):
-            return all(field.name + IS_UNSET != name for field, _ in self._message.ListFields())
+        if name.endswith(UNSET_SUFFIX):
+            return all(field.name + UNSET_SUFFIX != name for field, _ in self._message.ListFields())
         field = self._message.DESCRIPTOR.fields_by_name[name]
         if field.has_presence and not self._message.HasField(name):
             return None
@@ -52,7 +52,7 @@ class MessageFields(Mapping[str, Any]):
         return [_to_python(field, element) for element in value]
 
     def __iter__(self) -> Iterator[str]:
-        return iter([*self._message.DESCRIPTOR.fields_by_name, TYPE])
+        return iter([*self._message.DESCRIPTOR.fields_by_name, TYPE_FIELD])
 
     def __len__(self) -> int:
         return len(self._message.DESCRIPTOR.fields) + 1
@@ -86,7 +86,7 @@ def _descriptor(name: str, text: str) -> Any:  # noqa: ANN401 - a generated clas
     try:
         file = FileDescriptorProto.FromString(base64.b64decode(text, validate=True))
     except (ValueError, DecodeError):
-        raise Unreadable("the registry ignores format=serialized for Protobuf schemas; upgrade it") from None
+        raise UnreadableRecord("the registry ignores format=serialized for Protobuf schemas; upgrade it") from None
     file.name = name
     for message in file.message_type:
         _repair(message)

@@ -13,11 +13,11 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.columns import KINDS, Kind
 from contracts.errors import KafkaError, KafkaUnavailable
-from contracts.mapping import Mapped, MappedEvent, mark_unreadable
-from contracts.text import safe
-from operations.relay.corrections import SOURCE_HEADER, Corrections
-from operations.relay.sources import Source, record_id
-from pipeline.runtime.kafka.producer import POLL_S, RELIABLE
+from contracts.mapping import MappedEvent, MappedRecord, mark_unreadable
+from contracts.text import safe_text
+from operations.relay.corrections import SOURCE_HEADER, RetryCorrections
+from operations.relay.sources import RelaySource, record_id
+from pipeline.runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.kafka.ranges import CLIENT_LOG
 from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic
 from pipeline.runtime.kafka.topics import TIMEOUT_S, offsets_of
@@ -36,7 +36,7 @@ encode_event: Final = msgspec.json.Encoder().encode
 
 
 @dataclass(slots=True)
-class Tally:
+class TopicTally:
     """What became of the records of one topic."""
 
     records: int = 0
@@ -47,12 +47,12 @@ class Tally:
     """By reason."""
 
 
-class Publisher:
+class RelayPublisher:
     """An idempotent producer. Records get the current time, since Kafka would expire old records at once."""
 
     def __init__(self, settings: Settings, admin: AdminClient, give_up: Callable[[], bool]) -> None:
         """Create the topic of dead letters if it is missing. Waiting for brokers ends once `give_up()` is true."""
-        self.tallies: dict[str, Tally] = {}
+        self.tallies: dict[str, TopicTally] = {}
         self._topics = dict(zip(KINDS, settings.topics, strict=True))
         self._letter_topic = relay_dead_letter_topic(settings)
         self._max_event_bytes = min(settings.max_value_bytes, _MAX_EVENT_BYTES)
@@ -61,7 +61,7 @@ class Publisher:
         _create_letter_topic(admin, self._letter_topic)
         configuration = {
             **settings.librdkafka(),
-            **RELIABLE,
+            **RELIABLE_PRODUCER_OPTIONS,
             "client.id": "evidence-relay",
             "linger.ms": 50,
             "compression.type": "lz4",
@@ -73,10 +73,12 @@ class Publisher:
         self._producer = Producer(configuration, logger=CLIENT_LOG)
         self._producer.poll(0)  # fetches the token of OAUTHBEARER
 
-    def tally(self, topic: str) -> Tally:
-        return self.tallies.setdefault(topic, Tally())
+    def tally(self, topic: str) -> TopicTally:
+        return self.tallies.setdefault(topic, TopicTally())
 
-    def relay(self, source: Source, message: Message, tally: Tally, corrections: Corrections | None = None) -> Mapped:
+    def relay(
+        self, source: RelaySource, message: Message, tally: TopicTally, corrections: RetryCorrections | None = None
+    ) -> MappedRecord:
         """Queue a record's events, and any dead letter. Raises RegistryUnavailable before it queues anything."""
         mapped = source.read(message)
         problem = mapped.problem
@@ -123,11 +125,13 @@ class Publisher:
         reasons = self.tally(letter.topic).dead_letters
         reason = letter.reason if letter.reason in reasons or len(reasons) < _MAX_REASONS else "other reasons"
         if reason not in reasons:
-            log.warning("%s is not relayed: %s; further such records are counted", letter.position, safe(letter.reason))
+            log.warning(
+                "%s is not relayed: %s; further such records are counted", letter.position, safe_text(letter.reason)
+            )
         reasons[reason] += letter.records
-        self.keep(letter)
+        self.requeue_letter(letter)
 
-    def keep(self, letter: RelayLetter) -> None:
+    def requeue_letter(self, letter: RelayLetter) -> None:
         """Queue a dead letter without counting it."""
         self._produce(self._letter_topic, encode_event(letter), letter.position)
 

@@ -19,7 +19,7 @@ from confluent_kafka.schema_registry.error import SchemaRegistryError
 from contracts.errors import RegistryUnavailable, SettingsError
 from contracts.source_files import Format
 from operations.relay.avro import avro_reader
-from operations.relay.framing import Part, Unreadable, split_frame
+from operations.relay.framing import RecordPart, UnreadableRecord, split_frame
 from operations.relay.protobuf import protobuf_reader
 from pipeline.runtime.settings import Settings
 
@@ -32,7 +32,7 @@ _MAX_UNUSABLE_SCHEMAS: Final = 1_000
 _NOT_FOUND: Final = {40401, 40402, 40403}  # the registry's codes for a subject, a version and a schema
 _FORMATS: Final[Mapping[str, Format]] = {"AVRO": "avro", "PROTOBUF": "protobuf", "JSON": "json"}
 
-Reader = Callable[[bytes], object]
+PayloadReader = Callable[[bytes], object]
 
 
 class _SchemaId(NamedTuple):
@@ -42,7 +42,7 @@ class _SchemaId(NamedTuple):
     frame: bytes
 
 
-class Registry:
+class SchemaRegistry:
     """Decodes records with the schemas of one registry. Fetches each schema once."""
 
     def __init__(self, settings: Settings) -> None:
@@ -59,37 +59,37 @@ class Registry:
         for name in ("httpx", "httpx2", "confluent_kafka.schema_registry"):
             logging.getLogger(name).setLevel(logging.ERROR)
 
-        self._readers: dict[tuple[Format, _SchemaId], Reader] = {}
+        self._readers: dict[tuple[Format, _SchemaId], PayloadReader] = {}
         self._unusable: dict[tuple[Format, _SchemaId], tuple[float, str]] = {}
         """Until when a schema is not asked for again, and why it cannot be used."""
         self._formats: dict[_SchemaId, Format] = {}
         self._outage = (0.0, "")
 
-    def decode(self, name: Format, message: Message, part: Part = "value") -> object:
+    def decode(self, name: Format, message: Message, part: RecordPart = "value") -> object:
         """Return the content of a record. Raises UnreadableRecord or RegistryUnavailable."""
         schema_id, payload = _split(message, part)
         read = self._readers.get((name, schema_id)) or self._load(name, schema_id)
         try:
             return read(payload)
         except Exception as error:  # noqa: BLE001 - many types, whose texts may quote the record
-            raise Unreadable(
+            raise UnreadableRecord(
                 f"the value does not fit its schema {_id_text(schema_id)} ({type(error).__name__})"
             ) from None
 
-    def format_of(self, message: Message, part: Part = "value") -> Format:
+    def format_of(self, message: Message, part: RecordPart = "value") -> Format:
         """Return the format of a record's schema. Raises UnreadableRecord or RegistryUnavailable."""
         schema_id, _ = _split(message, part)
         if schema_id not in self._formats:
             self._formats[schema_id] = _format(self._fetch_schema(schema_id, "json"))
         return self._formats[schema_id]
 
-    def _load(self, name: Format, schema_id: _SchemaId) -> Reader:
+    def _load(self, name: Format, schema_id: _SchemaId) -> PayloadReader:
         until, problem = self._unusable.get((name, schema_id), (0.0, ""))
         if time.monotonic() < until:
-            raise Unreadable(problem)
+            raise UnreadableRecord(problem)
         try:
             reader = self._compile(name, schema_id)
-        except Unreadable as error:
+        except UnreadableRecord as error:
             if len(self._unusable) >= _MAX_UNUSABLE_SCHEMAS:
                 self._unusable.clear()
             self._unusable[name, schema_id] = (time.monotonic() + _UNUSABLE_RETRY_S, str(error))
@@ -97,17 +97,17 @@ class Registry:
         self._readers[name, schema_id] = reader
         return reader
 
-    def _compile(self, name: Format, schema_id: _SchemaId) -> Reader:
+    def _compile(self, name: Format, schema_id: _SchemaId) -> PayloadReader:
         schema = self._fetch_schema(schema_id, name)
         if _format(schema) != name:
-            raise Unreadable(f"the schema {_id_text(schema_id)} is not {name}; set format: {_format(schema)}")
+            raise UnreadableRecord(f"the schema {_id_text(schema_id)} is not {name}; set format: {_format(schema)}")
         imports = self._fetch_imports(schema, name)
         try:
             return (avro_reader if name == "avro" else protobuf_reader)(schema.schema_str, imports)
-        except Unreadable:
+        except UnreadableRecord:
             raise
         except Exception as error:  # noqa: BLE001 - many types
-            raise Unreadable(f"the schema {_id_text(schema_id)} cannot be used: {error}") from None
+            raise UnreadableRecord(f"the schema {_id_text(schema_id)} cannot be used: {error}") from None
 
     def _fetch_schema(self, schema_id: _SchemaId, name: Format) -> Schema:
         description = f"schema {_id_text(schema_id)}"
@@ -130,7 +130,7 @@ class Registry:
                 is_internal = error.http_status_code == HTTPStatus.INTERNAL_SERVER_ERROR
                 if name == "protobuf" and is_internal and request(None).references:
                     problem = f"the registry cannot compile the Protobuf {description}, which has references"
-                    raise Unreadable(f"{problem}; with Karapace, put all messages into one file") from None
+                    raise UnreadableRecord(f"{problem}; with Karapace, put all messages into one file") from None
                 raise
 
         return self._request(description, request_compiled)
@@ -156,11 +156,11 @@ class Registry:
             raise RegistryUnavailable(problem)
         try:
             return request()
-        except Unreadable:
+        except UnreadableRecord:
             raise
         except SchemaRegistryError as error:
             if error.error_code in _NOT_FOUND:
-                raise Unreadable(f"the registry has no {description}") from None
+                raise UnreadableRecord(f"the registry has no {description}") from None
             cause = f"HTTP status {error.http_status_code}"
         except Exception as error:  # noqa: BLE001 - errors of the HTTP client, and answers that are not JSON
             cause = str(error) or type(error).__name__
@@ -185,7 +185,7 @@ def _configuration(settings: Settings) -> dict[str, Any]:
     return {name: str(value) for name, value in options.items() if value} | {"timeout": _TIMEOUT_S, "max.retries": 0}
 
 
-def _split(message: Message, part: Part) -> tuple[_SchemaId, bytes]:
+def _split(message: Message, part: RecordPart) -> tuple[_SchemaId, bytes]:
     frame, payload = split_frame(message, part)
     return _SchemaId(f"{message.topic()}-{part}", frame), payload
 

@@ -20,15 +20,15 @@ from confluent_kafka import KafkaError as Code
 
 from contracts.errors import EvidenceError, KafkaError, KafkaUnavailable, RegistryUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
-from contracts.text import safe
+from contracts.text import safe_text
 from contracts.times import to_microseconds
-from contracts.versions import DELETED
-from operations.relay.formats import Formats
-from operations.relay.publisher import Publisher, Tally
-from operations.relay.sources import load_sources, no_sources, source_texts
+from contracts.versions import DELETED_MARKER
+from operations.relay.formats import SourceDecoders
+from operations.relay.publisher import RelayPublisher, TopicTally
+from operations.relay.sources import load_sources, no_sources_error, source_texts
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.group_offsets import committed_offsets
-from pipeline.runtime.kafka.ranges import BATCH, END_OF_PARTITION, WAIT_S, Place, new_consumer
+from pipeline.runtime.kafka.ranges import BATCH, END_OF_PARTITION, WAIT_S, PartitionKey, new_consumer
 from pipeline.runtime.kafka.relay_progress import RelayMark, read_mark, relay_group
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
 from pipeline.runtime.settings import Settings
@@ -36,10 +36,10 @@ from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)
 
-COMMIT_S: Final = 2.0
+COMMIT_INTERVAL_S: Final = 2.0
 """The interval for committing, reloading the source files, and retrying a failed registry."""
 
-PATIENCE_S: Final = 60.0
+REGISTRY_TIMEOUT_S: Final = 60.0
 """How long `--stop-at-end` waits for the registry."""
 
 _OUT_OF_RANGE: Final = Code._AUTO_OFFSET_RESET  # noqa: SLF001 - its public name
@@ -54,10 +54,10 @@ class SourcePartition:
     """The event time up to which it is relayed; 0 if that is not known yet."""
     end: int
     """The offset at which to stop."""
-    tally: Tally
+    tally: TopicTally
     is_at_end: bool = False
     """Whether it has no further record at present."""
-    trouble: str = ""
+    pause_reason: str = ""
     """Why it is paused."""
 
     def advance(self, event_time: datetime, message: Message) -> None:
@@ -74,11 +74,11 @@ class Relay:
         self._stop = stop
         self._stop_at_end = stop_at_end
         self._clock = Clock()
-        self._formats = Formats(settings)
+        self._formats = SourceDecoders(settings)
         self._texts = source_texts(settings)
         self.sources = load_sources(self._texts, settings, self._formats)
         if not self.sources:
-            raise no_sources(settings)
+            raise no_sources_error(settings)
 
         topic_offsets(settings)
         admin = await_brokers(settings.librdkafka())
@@ -90,8 +90,8 @@ class Relay:
                 raise TopicsUnfit(problem)
             log.warning("%s, or wait for the topic", problem)
 
-        self.publisher = Publisher(settings, admin, self._gives_up)
-        self.partitions: dict[Place, SourcePartition] = {}
+        self.publisher = RelayPublisher(settings, admin, self._gives_up)
+        self.partitions: dict[PartitionKey, SourcePartition] = {}
         self._is_assigned = False
         self._stopped_at_s: float | None = None
         self._outage_since_s: float | None = None
@@ -105,7 +105,7 @@ class Relay:
         with closing(self._consumer), closing(self.publisher):
             try:
                 self._subscribe()
-                due_s = time.monotonic() + COMMIT_S
+                due_s = time.monotonic() + COMMIT_INTERVAL_S
                 while not self._stop.is_set() and not self._is_done():
                     self._relay(self._consumer.consume(BATCH, WAIT_S))
                     if time.monotonic() >= due_s:
@@ -113,13 +113,13 @@ class Relay:
                         self._resume()
                         self._reload()
                         self._report(progress)
-                        due_s = time.monotonic() + COMMIT_S
+                        due_s = time.monotonic() + COMMIT_INTERVAL_S
                 self._commit()
             finally:
                 self.partitions = {}  # closing must not commit what an error has interrupted
 
     def _relay(self, messages: Sequence[Message]) -> None:
-        newest: dict[Place, tuple[datetime, Message]] = {}
+        newest: dict[PartitionKey, tuple[datetime, Message]] = {}
         for message in messages:
             place = (message.topic(), message.partition())
             partition = self.partitions.get(place)
@@ -127,7 +127,7 @@ class Relay:
                 self._note_error(message, partition)
                 continue
             source = self.sources.get(place[0])
-            if partition is None or source is None or partition.trouble:
+            if partition is None or source is None or partition.pause_reason:
                 continue
             if (offset := message.offset()) >= partition.end:
                 partition.next_offset = max(partition.next_offset, partition.end)
@@ -140,7 +140,7 @@ class Relay:
                 self._pause(place, offset, error)
                 continue
             partition.next_offset = offset + 1
-            if events and DELETED not in events[-1].fields:
+            if events and DELETED_MARKER not in events[-1].fields:
                 newest[place] = (events[-1].fields["timestamp"], message)
 
         for place, (event_time, message) in newest.items():
@@ -149,7 +149,7 @@ class Relay:
     def _note_error(self, message: Message, partition: SourcePartition | None) -> None:
         error = message.error()
         if error.code() == END_OF_PARTITION:
-            if partition is not None and not partition.trouble:  # it may end with the marker of a transaction
+            if partition is not None and not partition.pause_reason:  # it may end with the marker of a transaction
                 partition.next_offset = min(message.offset(), partition.end)
                 partition.is_at_end = message.offset() <= partition.end
         elif error.code() == _OUT_OF_RANGE and partition is not None:
@@ -159,7 +159,7 @@ class Relay:
         else:
             self._warn_once(f"cannot read {message.topic() or 'the sources'}: {error.str()}")
 
-    def _skip_expired(self, place: Place, partition: SourcePartition) -> None:
+    def _skip_expired(self, place: PartitionKey, partition: SourcePartition) -> None:
         """Continue at the oldest record, after unread records have expired or the topic was recreated."""
         topic, number = place
         _, topics = self._fetch_offsets([topic])
@@ -170,7 +170,7 @@ class Relay:
             [TopicPartition(*owned_place, owned.next_offset) for owned_place, owned in self.partitions.items()]
         )
 
-    def _note_expired(self, place: Place, offsets: range) -> None:
+    def _note_expired(self, place: PartitionKey, offsets: range) -> None:
         if offsets and (source := self.sources.get(place[0])):
             reason = "records expired before they were relayed"
             lost = source.mapping.possible_events
@@ -181,24 +181,24 @@ class Relay:
     def _warn_once(self, text: str) -> None:
         if text not in self._logged:
             self._logged.add(text)
-            log.warning("%s", safe(text))
+            log.warning("%s", safe_text(text))
 
-    def _pause(self, place: Place, offset: int, error: RegistryUnavailable) -> None:
+    def _pause(self, place: PartitionKey, offset: int, error: RegistryUnavailable) -> None:
         """Pause a partition, and rewind it to this offset. Other partitions continue."""
-        self.partitions[place].trouble = str(error)
+        self.partitions[place].pause_reason = str(error)
         self._consumer.pause([TopicPartition(*place)])
         self._consumer.seek(TopicPartition(*place, offset))
         if self._outage_since_s is None:
             self._outage_since_s = time.monotonic()
-            log.error("%s; retrying", safe(str(error)))
-        elif self._stop_at_end and time.monotonic() - self._outage_since_s > PATIENCE_S:
+            log.error("%s; retrying", safe_text(str(error)))
+        elif self._stop_at_end and time.monotonic() - self._outage_since_s > REGISTRY_TIMEOUT_S:
             self._commit()
             raise error
 
     def _resume(self) -> None:
-        paused = [place for place, partition in self.partitions.items() if partition.trouble]
+        paused = [place for place, partition in self.partitions.items() if partition.pause_reason]
         for place in paused:
-            self.partitions[place].trouble = ""
+            self.partitions[place].pause_reason = ""
             self._consumer.resume([TopicPartition(*place)])
         if not paused and self._outage_since_s is not None:
             self._outage_since_s = None
@@ -214,7 +214,7 @@ class Relay:
                 partition.through = now
             elif partition.next_offset >= partition.end:
                 partition.through = max(partition.through, self._started_at)
-            mark = msgspec.json.encode(RelayMark(partition.through, partition.trouble[:500])).decode()
+            mark = msgspec.json.encode(RelayMark(partition.through, partition.pause_reason[:500])).decode()
             offsets.append(TopicPartition(*place, partition.next_offset, mark))
         self._send_offsets(offsets)
 
@@ -265,7 +265,9 @@ class Relay:
         self.partitions = {}
         self._is_assigned = False
 
-    def _fetch_offsets(self, topics: Collection[str]) -> tuple[dict[Place, TopicPartition], dict[str, TopicOffsets]]:
+    def _fetch_offsets(
+        self, topics: Collection[str]
+    ) -> tuple[dict[PartitionKey, TopicPartition], dict[str, TopicOffsets]]:
         """Return the group's offsets and the state of topics, once the brokers answer."""
         while True:
             try:
@@ -288,7 +290,7 @@ class Relay:
             self._texts = texts
             sources = load_sources(texts, self._settings, self._formats)
         except EvidenceError as error:
-            log.error("%s; the last valid source files stay in use", safe(str(error)))  # noqa: TRY400
+            log.error("%s; the last valid source files stay in use", safe_text(str(error)))  # noqa: TRY400
             return
         if not sources:
             log.error("%s has no source files; the last valid ones stay in use", self._settings.sources)

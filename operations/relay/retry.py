@@ -13,13 +13,13 @@ from confluent_kafka import KafkaException, Message, TopicPartition
 
 from contracts.durations import HOUR
 from contracts.errors import KafkaError, NotPermitted
-from operations.relay.corrections import Corrections
-from operations.relay.formats import Formats
-from operations.relay.publisher import Publisher
-from operations.relay.sources import load_sources, no_sources, source_texts
+from operations.relay.corrections import RetryCorrections
+from operations.relay.formats import SourceDecoders
+from operations.relay.publisher import RelayPublisher
+from operations.relay.sources import load_sources, no_sources_error, source_texts
 from pipeline.relay_account import read_letters, waiting_offsets
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.ranges import Place, new_consumer, read_ranges
+from pipeline.runtime.kafka.ranges import PartitionKey, new_consumer, read_ranges
 from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic, relay_group, retry_group
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, offsets_since, topic_offsets
 from pipeline.runtime.settings import Settings
@@ -31,21 +31,21 @@ _CLOCK_SKEW: Final = HOUR  # by which a source's clock may be ahead of the relay
 _MAX_BATCH_LETTERS: Final = 200_000  # limits memory
 
 
-class Retry:
+class RelayRetry:
     """Reads records from the source topics again. Events that were published before count once."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self.sources = load_sources(source_texts(settings), settings, Formats(settings))
+        self.sources = load_sources(source_texts(settings), settings, SourceDecoders(settings))
         if not self.sources:
-            raise no_sources(settings)
+            raise no_sources_error(settings)
         topic_offsets(settings)
         self._admin = await_brokers(settings.librdkafka())
-        self.publisher = Publisher(settings, self._admin, give_up=lambda: False)
-        self.gone = Counter[str]()
+        self.publisher = RelayPublisher(settings, self._admin, give_up=lambda: False)
+        self.expired_letters = Counter[str]()
         """Dead letters whose record has expired, by topic."""
 
-        self.corrections = Corrections(Clock().now())
+        self.corrections = RetryCorrections(Clock().now())
 
     def dead_letters(self) -> None:
         """Relay the records of all waiting dead letters. A record that fails again gets a new dead letter."""
@@ -58,7 +58,7 @@ class Retry:
         ranges = {(name, number): range(start, topics[name].end[number]) for (name, number), start in starts.items()}
         self._run(ranges, [record_time])
 
-    def _run(self, ranges: Mapping[Place, range], start_times: Iterable[int]) -> None:
+    def _run(self, ranges: Mapping[PartitionKey, range], start_times: Iterable[int]) -> None:
         retried, ends = waiting_offsets(self._settings)
         letter_times = (letter.timestamp * 1000 for letter in read_letters(self._settings, retried, ends))
         earliest = min(chain(start_times, letter_times), default=None)
@@ -97,7 +97,7 @@ class Retry:
     def _relay_letters(self, letters: dict[str, RelayLetter]) -> None:
         """Relay the records of dead letters, given by position."""
         topics = offsets_of(self._admin, self.sources)
-        ranges: dict[Place, range] = {}
+        ranges: dict[PartitionKey, range] = {}
         for letter in letters.values():
             if letter.topic in topics and letter.offset < topics[letter.topic].end.get(letter.partition, 0):
                 place = (letter.topic, letter.partition)
@@ -111,8 +111,8 @@ class Retry:
                 del letters[position]
         for letter in letters.values():
             if letter.topic in self.sources:
-                self.gone[letter.topic] += letter.records
-                self.publisher.keep(letter)  # its loss still counts
+                self.expired_letters[letter.topic] += letter.records
+                self.publisher.requeue_letter(letter)  # its loss still counts
             else:  # another relay may have its file
                 self.publisher.refuse(msgspec.structs.replace(letter, reason="its topic has no source file here"))
 
@@ -127,7 +127,7 @@ class Retry:
                 raise KafkaError(f"{problem}; the events are published, so only the count stays too high") from None
 
 
-def retire(settings: Settings) -> None:
+def retire_relay(settings: Settings) -> None:
     """Delete the relays' consumer group, so that workers no longer wait for them."""
     group = relay_group(settings)
     admin = await_brokers(settings.librdkafka())

@@ -6,22 +6,22 @@ from typing import Any, Final
 from confluent_kafka import Message
 
 from contracts.errors import SettingsError
-from contracts.mapping import Mapped, SourceMapping
+from contracts.mapping import MappedRecord, SourceMapping
 from contracts.record_paths import Fields
 from contracts.source_files import SourceFile, Texts, check_sources
-from operations.relay.formats import Formats, printable
-from operations.relay.framing import Unreadable
-from pipeline.flag_directory import texts_at
+from operations.relay.formats import SourceDecoders, printable
+from operations.relay.framing import UnreadableRecord
+from pipeline.flag_directory import read_flag_texts
 from pipeline.runtime.settings import Settings
 
-_NOTHING: Final = Mapped([], None)
+_NOTHING: Final = MappedRecord([], None)
 _MAX_TOPIC_LENGTH: Final = 180  # within an event ID, which may have 256 characters
 
 
-class Source:
+class RelaySource:
     """One source file, ready to read records."""
 
-    def __init__(self, file: str, definition: SourceFile, formats: Formats) -> None:
+    def __init__(self, file: str, definition: SourceFile, formats: SourceDecoders) -> None:
         """Raise SettingsError if the format needs a registry, and there is none."""
         self.file = file
         self.definition = definition
@@ -39,12 +39,12 @@ class Source:
             return [self._with_envelope(record, message) for record in records]
         return records
 
-    def read(self, message: Message) -> Mapped:
+    def read(self, message: Message) -> MappedRecord:
         """Return the events of a record. Raises RegistryUnavailable, and nothing else."""
         order = (message.timestamp()[1] * 1000, message.offset())
         try:
             if message.value() is None:
-                return Mapped(self.mapping.deletions(self._with_envelope({}, message), *order), None)
+                return MappedRecord(self.mapping.deletions(self._with_envelope({}, message), *order), None)
             records = self.records(message)
             if len(records) == 1:
                 return self.mapping.apply(records[0], record_id(message), *order)
@@ -52,11 +52,13 @@ class Source:
             mapped = _NOTHING
             for index, record in enumerate(records):
                 part = self.mapping.apply(record, f"{record_id(message)}.{index}", *order)
-                mapped = Mapped(mapped.events + part.events, mapped.problem or part.problem, mapped.lost + part.lost)
-        except Unreadable as error:
-            return Mapped([], str(error), self.mapping.possible_events)
+                mapped = MappedRecord(
+                    mapped.events + part.events, mapped.problem or part.problem, mapped.lost + part.lost
+                )
+        except UnreadableRecord as error:
+            return MappedRecord([], str(error), self.mapping.possible_events)
         except (ArithmeticError, RecursionError, ValueError) as error:  # its text may quote the record
-            return Mapped([], f"a value is out of range ({type(error).__name__})", self.mapping.possible_events)
+            return MappedRecord([], f"a value is out of range ({type(error).__name__})", self.mapping.possible_events)
         return mapped
 
     def _with_envelope(self, record: Fields, message: Message) -> Fields:
@@ -76,19 +78,19 @@ def with_envelope(record: Any, message: Message, key: object) -> Fields:  # noqa
 
 def source_texts(settings: Settings) -> Texts:
     """Return the files in `EVIDENCE_SOURCES`; none if there is no such directory."""
-    return texts_at([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
+    return read_flag_texts([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
 
 
-def load_sources(texts: Texts, settings: Settings, formats: Formats) -> dict[str, Source]:
+def load_sources(texts: Texts, settings: Settings, formats: SourceDecoders) -> dict[str, RelaySource]:
     """Return the sources by topic. Raises the first ContractError, or SettingsError."""
     definitions, errors = check_sources(texts, settings.topics)
     if errors:
         raise errors[0]
-    sources = [Source(file, definition, formats) for file, definition in definitions.items()]
+    sources = [RelaySource(file, definition, formats) for file, definition in definitions.items()]
     return {topic: source for source in sources for topic in source.definition.topics}
 
 
-def no_sources(settings: Settings) -> SettingsError:
+def no_sources_error(settings: Settings) -> SettingsError:
     return SettingsError(
         f"EVIDENCE_SOURCES={settings.sources} has no source file (*.yaml); add one as docs/relay.md shows, "
         "or look at a topic first: evidence relay --try 20 --topic NAME"

@@ -12,26 +12,26 @@ import msgspec
 from confluent_kafka import Message
 
 from contracts.columns import Kind
-from contracts.dead_letters import Refusal
+from contracts.dead_letters import RecordRefusal
 from contracts.errors import SettingsError, TopicsUnfit
 from contracts.flags import ContractBook, Metric
 from contracts.mapping import MappedEvent, mark_unreadable
-from contracts.record_paths import Fields, elements_of, finder, list_paths
+from contracts.record_paths import Fields, elements_of, list_paths, make_finder
 from contracts.records import Record
 from contracts.source_files import EventEntry, Format, paths_of
-from contracts.versions import UNREADABLE
+from contracts.versions import UNREADABLE_PREFIX
 from operations.relay.connect import is_row_change
-from operations.relay.formats import Formats
-from operations.relay.framing import Unreadable
+from operations.relay.formats import SourceDecoders
+from operations.relay.framing import UnreadableRecord
 from operations.relay.publisher import encode_event
-from operations.relay.sources import Source, load_sources, no_sources, source_texts, with_envelope
-from pipeline.decode.judge import RecordJudge
-from pipeline.flag_directory import flag_files
+from operations.relay.sources import RelaySource, load_sources, no_sources_error, source_texts, with_envelope
+from pipeline.decode.judge import RecordValidator
+from pipeline.flag_directory import read_flag_files
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import read_ranges
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
-from readout.observing.relay import concerns
+from readout.observing.relay import may_affect_flag
 
 _MAX_PATHS: Final = 300
 _OFFSETS_PER_RECORD: Final = 2  # a record may be followed by a transaction marker
@@ -67,7 +67,7 @@ class FoundPath:
 
 
 @dataclass(slots=True)
-class Trial:
+class SourceTrial:
     """The result of mapping the newest records of one topic."""
 
     topic: str
@@ -86,17 +86,17 @@ class Trial:
         return not any(refusals) and not any(record.problem for record in self.records)
 
 
-def try_sources(settings: Settings, count: int, topics: Sequence[str]) -> list[Trial]:
+def try_sources(settings: Settings, count: int, topics: Sequence[str]) -> list[SourceTrial]:
     """Try the newest `count` records of these topics; by default, of all topics that have a source file."""
-    formats = Formats(settings)
+    formats = SourceDecoders(settings)
     sources = load_sources(source_texts(settings), settings, formats)
     if not sources and not topics:
-        raise no_sources(settings)
+        raise no_sources_error(settings)
     try:
-        book = flag_files(settings.flags).contracts
+        book = read_flag_files(settings.flags).contracts
     except SettingsError:
         book = ContractBook()
-    judge = RecordJudge(book, settings.max_value_bytes, settings.max_future)
+    judge = RecordValidator(book, settings.max_value_bytes, settings.max_future)
 
     trials = []
     for topic in topics or sources:
@@ -122,9 +122,9 @@ def _read_newest(settings: Settings, name: str, count: int) -> list[Message]:
     return sorted(read_ranges(settings, ranges), key=lambda message: message.timestamp()[1])[-count:]
 
 
-def _explore(topic: str, messages: Sequence[Message], formats: Formats) -> Trial:
+def _explore(topic: str, messages: Sequence[Message], formats: SourceDecoders) -> SourceTrial:
     """List the paths and their types. Values are never shown, since unmapped fields may be sensitive."""
-    trial = Trial(topic, None)
+    trial = SourceTrial(topic, None)
     records = []
     for message in messages:
         problem = None
@@ -135,7 +135,7 @@ def _explore(topic: str, messages: Sequence[Message], formats: Formats) -> Trial
                 for record in formats.decoder(name, topic)(message)
             ]
             trial.format = name if message.value() else trial.format
-        except Unreadable as error:
+        except UnreadableRecord as error:
             problem = str(error)
         trial.records.append(TriedRecord(_position(message), [], problem))
     trial.paths = _found_paths(records)[:_MAX_PATHS]
@@ -153,8 +153,8 @@ def _found_paths(records: Sequence[Fields]) -> list[FoundPath]:
     return [FoundPath(path, sorted(types[path]), counts[path]) for path in sorted(counts)]
 
 
-def _try_source(topic: str, messages: Sequence[Message], source: Source, judge: RecordJudge) -> Trial:
-    trial = Trial(topic, source.file, source.definition.format)
+def _try_source(topic: str, messages: Sequence[Message], source: RelaySource, judge: RecordValidator) -> SourceTrial:
+    trial = SourceTrial(topic, source.file, source.definition.format)
     records = []
     unusable = Counter[str]()
     source.mapping.absent.clear()
@@ -170,7 +170,7 @@ def _try_source(topic: str, messages: Sequence[Message], source: Source, judge: 
             records += source.records(message)
         except UnicodeError:
             trial.records.append(TriedRecord(_position(message), [], "a mapped text is not valid Unicode"))
-        except (Unreadable, ArithmeticError, ValueError):
+        except (UnreadableRecord, ArithmeticError, ValueError):
             continue
 
     known = [found_path.path for found_path in _found_paths(records)]
@@ -198,7 +198,7 @@ def _match_warnings(
         wanted = {f".where.{path}": [path] for path in entry.where} | wanted
 
     for place, paths in wanted.items():
-        find = finder(paths)
+        find = make_finder(paths)
         if all(find(record) is None for record in matching or records):
             alike = get_close_matches(paths[0], [path for path in known if path not in paths], n=1, cutoff=0.75)
             yield f"{place}: {' or '.join(paths)} matches nothing" + (f"; did you mean {alike[0]}?" if alike else "")
@@ -210,7 +210,7 @@ def _counting_warnings(entry: EventEntry, matching: Sequence[Fields]) -> Iterato
         yield ": these records are changes of rows; add changes, so that only the last version of a row counts"
     lists = {path[: index.start()] for path in entry.paths for index in re.finditer(r"\.\d+(?=\.|$)", path)}
     for path in sorted(lists):
-        find = finder([path])
+        find = make_finder([path])
         longest = max((len(elements_of(find(record))) for record in matching), default=0)
         if longest > 1:
             yield f": {path} has up to {longest} elements, and a number reads only one; {path}.* reads each"
@@ -218,13 +218,13 @@ def _counting_warnings(entry: EventEntry, matching: Sequence[Fields]) -> Iterato
 
 def _unusable_values(event: MappedEvent, book: ContractBook) -> Iterator[str]:
     for contract in book:
-        if not concerns(event.as_lost(), contract):
+        if not may_affect_flag(event.as_lost(), contract):
             continue
         for metric in contract.all_metrics:
             if (
                 isinstance(metric, Metric)
                 and metric.event == event.name
-                and f"{UNREADABLE}{metric.field}" in event.fields
+                and f"{UNREADABLE_PREFIX}{metric.field}" in event.fields
             ):
                 yield (
                     f"the metric {metric.name} of {contract.flag_key} needs a number or a boolean in {metric.field}; "
@@ -232,11 +232,11 @@ def _unusable_values(event: MappedEvent, book: ContractBook) -> Iterator[str]:
                 )
 
 
-def _validate_event(event: MappedEvent, judge: RecordJudge) -> TriedEvent:
+def _validate_event(event: MappedEvent, judge: RecordValidator) -> TriedEvent:
     now = Clock().now()
     value = encode_event(event.fields)
-    verdict = judge.judge(event.kind, Record(0, now // 1000, 0, event.fields["unitId"].encode(), value), now)
-    refusal = f"{verdict.reason}: {verdict.message}" if isinstance(verdict, Refusal) else None
+    verdict = judge.validate(event.kind, Record(0, now // 1000, 0, event.fields["unitId"].encode(), value), now)
+    refusal = f"{verdict.reason}: {verdict.message}" if isinstance(verdict, RecordRefusal) else None
     return TriedEvent(event.kind, msgspec.json.decode(value), refusal)
 
 

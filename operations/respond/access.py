@@ -16,8 +16,8 @@ from operations.respond.rollback import (
     DryRun,
     FlagService,
     FlagServiceUnavailable,
-    Rollback,
     RollbackRefused,
+    RollbackRequest,
     roll_back,
     rollback_target,
 )
@@ -89,7 +89,7 @@ def _is_live(contract: Contract, now: int) -> bool:
     return has_users and bool(contract.rollback_rules)
 
 
-def _dry_run_request(contract: Contract, now: int) -> Rollback:
+def _dry_run_request(contract: Contract, now: int) -> RollbackRequest:
     """Return the dry run for a signal about the flag's first candidate."""
     target = rollback_target(contract)
     signal = Signal(
@@ -104,4 +104,4 @@ def _dry_run_request(contract: Contract, now: int) -> Rollback:
         summary="",
         evidence=Evidence(since=now, until=now, numbers={}),
     )
-    return Rollback(signal, target, apply=False, contract=contract)
+    return RollbackRequest(signal, target, apply=False, contract=contract)

@@ -12,7 +12,7 @@ TIMEOUT_S: Final = 4.0
 _T = TypeVar("_T")
 
 
-class Deadline:
+class CallDeadline:
     """Runs one call at a time, with a timeout. While a call hangs, new calls fail at once. Use it from one thread."""
 
     def __init__(self) -> None:

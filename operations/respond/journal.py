@@ -5,17 +5,17 @@ import logging
 from functools import partial
 
 from contracts.errors import StorageUnavailable
-from operations.respond.deadline import Deadline
+from operations.respond.deadline import CallDeadline
 from signals.signal import Signal
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
 
 
-class Journal:
+class ResponseJournal:
     """One small file per signal and step. While the lake is unavailable, entries wait in memory."""
 
-    def __init__(self, storage: Storage, deadline: Deadline, *, apply: bool) -> None:
+    def __init__(self, storage: Storage, deadline: CallDeadline, *, apply: bool) -> None:
         self._storage = storage
         self._deadline = deadline
         self._directory = "responses" if apply else "responses/dry-run"

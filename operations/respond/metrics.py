@@ -6,26 +6,28 @@ from typing import Final
 
 from contracts.durations import MINUTE
 from operations.respond.access import AccessChecks
-from operations.respond.next_steps import NextSteps
+from operations.respond.next_steps import NextStepWatcher
 from operations.respond.notifications import Notifier
 from operations.respond.responder import Responder
-from pipeline.runtime.monitor import Definition, Sample
+from pipeline.runtime.monitor import PrometheusMetric, PrometheusSample
 
 PORT: Final = 6064
 """The default for `EVIDENCE_WEB_PORT`."""
 
-RESPONDER_METRICS: Final[Mapping[str, Definition]] = {
-    "evidence_responder_lag_seconds": Definition("gauge", (), "Time since all signals were last read and handled."),
-    "evidence_responder_rollback_failure_timestamp_seconds": Definition(
+RESPONDER_METRICS: Final[Mapping[str, PrometheusMetric]] = {
+    "evidence_responder_lag_seconds": PrometheusMetric(
+        "gauge", (), "Time since all signals were last read and handled."
+    ),
+    "evidence_responder_rollback_failure_timestamp_seconds": PrometheusMetric(
         "gauge", ("flag_key",), "When the flag service last failed or refused a rollback, or exposures continued."
     ),
-    "evidence_responder_notification_failure_timestamp_seconds": Definition(
+    "evidence_responder_notification_failure_timestamp_seconds": PrometheusMetric(
         "gauge", ("channel",), "When a notification last failed, by the URL's number; 0 after a success."
     ),
-    "evidence_responder_flag_access": Definition(
+    "evidence_responder_flag_access": PrometheusMetric(
         "gauge", ("flag_key",), "1 if the last dry run of a live flag has passed, otherwise 0."
     ),
-    "evidence_responder_failing_readouts": Definition(
+    "evidence_responder_failing_readouts": PrometheusMetric(
         "gauge", (), "Flags whose last readout has failed; at least 1 while the lake is unreadable."
     ),
 }
@@ -40,11 +42,11 @@ class ResponderHealth:
     responder: Responder
     notifier: Notifier
     access: AccessChecks | None
-    next_steps: NextSteps | None
+    next_steps: NextStepWatcher | None
     clock: Callable[[], int]
     started_at: int
 
-    def samples(self) -> Iterator[Sample]:
+    def samples(self) -> Iterator[PrometheusSample]:
         yield "evidence_responder_lag_seconds", [], self._since(self.responder.succeeded_at) / 1e6
         for flag, time in self.responder.failed_at.copy().items():
             yield "evidence_responder_rollback_failure_timestamp_seconds", [flag], time / 1e6

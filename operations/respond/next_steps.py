@@ -15,7 +15,7 @@ import msgspec
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, StorageUnavailable
 from contracts.figures import amount
-from operations.freshness import InputsReader, ReadoutInputs
+from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from operations.respond.notifications import Notification, Notifier
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.settings import Settings
@@ -46,7 +46,7 @@ _VERDICTS: Final = {
 _DIRECTORY: Final = "responses/next-steps"
 
 
-class Computed(NamedTuple):
+class ComputedReadout(NamedTuple):
     """A readout, and its CPU time."""
 
     readout: Mapping[str, Any] | None
@@ -73,13 +73,13 @@ class _AnnouncedSteps(msgspec.Struct):
     """Since when the readout's step has differed from the last announced step."""
 
 
-class NextSteps:
+class NextStepWatcher:
     """Sends one notification for each new next step of a release."""
 
     def __init__(
         self,
         settings: Settings,
-        compute: Callable[[str], Computed],
+        compute: Callable[[str], ComputedReadout],
         notifier: Notifier,
         pages_url: str,
         show: Callable[[StepChange], None],
@@ -92,7 +92,7 @@ class NextSteps:
         self._show = show
         self._storage = open_storage(settings.lake)
         self._contracts = ContractStore(self._storage)
-        self._inputs_reader = InputsReader(settings.lake)
+        self._inputs_reader = ReadoutInputsReader(settings.lake)
         self._inputs: dict[str, ReadoutInputs] = {}
         """By flag: what its last readout was computed from."""
         self._announced: dict[str, _AnnouncedSteps] = {}

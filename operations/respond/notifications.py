@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 
 from contracts.errors import SettingsError
-from contracts.text import safe, shortened
-from sinks.extras import remedy
+from contracts.text import safe_text, shorten
+from sinks.extras import install_hint
 
 log = logging.getLogger(__name__)
 
@@ -72,14 +72,14 @@ class Notifier:
 
 def neutralize(text: str) -> str:
     """Replace characters that chat services interpret by their full-width forms. No escape works in all services."""
-    return _SPECIAL.sub(lambda match: chr(ord(match[0]) + _TO_FULL_WIDTH), shortened(safe(text), _MAX_LINE_LENGTH))
+    return _SPECIAL.sub(lambda match: chr(ord(match[0]) + _TO_FULL_WIDTH), shorten(safe_text(text), _MAX_LINE_LENGTH))
 
 
 def _open_channel(url: str, number: int) -> Callable[..., object]:
     try:
         from apprise import Apprise  # noqa: PLC0415 - an extra
     except ModuleNotFoundError:
-        raise SettingsError(f"support for notifications is not installed; {remedy('notify')}") from None
+        raise SettingsError(f"support for notifications is not installed; {install_hint('notify')}") from None
 
     logging.getLogger("apprise").setLevel(logging.CRITICAL)  # its messages may quote a secret URL
     channel = Apprise()

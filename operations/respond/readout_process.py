@@ -9,7 +9,7 @@ from contextlib import suppress
 from subprocess import PIPE
 from typing import Final
 
-from operations.respond.next_steps import Computed
+from operations.respond.next_steps import ComputedReadout
 from sinks.storage.file_cache import sharing_environment
 
 log = logging.getLogger(__name__)
@@ -26,10 +26,10 @@ class ReadoutProcess:
         self._is_stopped = False
         self._problems: dict[str, str] = {}
 
-    def compute(self, flag_key: str) -> Computed:
+    def compute(self, flag_key: str) -> ComputedReadout:
         """Return the readout of a flag. A failure is logged once."""
         if self._is_stopped:
-            return Computed(None, 0)
+            return ComputedReadout(None, 0)
         command = [sys.executable, "-m", "evidence_pipeline", "readout", "--json", "--", flag_key]
         before = _cpu_of_children()
         with subprocess.Popen(command, stdout=PIPE, stderr=PIPE, env=sharing_environment()) as process:  # noqa: S603
@@ -46,12 +46,12 @@ class ReadoutProcess:
 
         if process.returncode == 0:
             self._problems.pop(flag_key, None)
-            return Computed(json.loads(output), cpu)
+            return ComputedReadout(json.loads(output), cpu)
         problem = errors.decode(errors="replace").strip().rpartition("\n")[2] or f"exit status {process.returncode}"
         if problem != self._problems.get(flag_key) and not self._is_stopped:
             log.warning("the next step of %s is not known: %s", flag_key, problem)
         self._problems[flag_key] = problem
-        return Computed(None, cpu)
+        return ComputedReadout(None, cpu)
 
     def stop(self) -> None:
         """End the readout that is running, and start no other."""

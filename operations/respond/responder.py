@@ -18,21 +18,21 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, KafkaError
 from contracts.figures import duration
 from contracts.flags import ContractBook
-from operations.respond.deadline import Deadline
-from operations.respond.journal import Journal
+from operations.respond.deadline import CallDeadline
+from operations.respond.journal import ResponseJournal
 from operations.respond.notifications import Notification, Notifier
 from operations.respond.rollback import (
     FlagService,
     FlagServiceUnavailable,
-    Rollback,
     RollbackRefused,
+    RollbackRequest,
     roll_back,
     rollback_target,
 )
-from operations.respond.topics import Heartbeats, RecentExposures, read_signals
-from pipeline.decode.decoder import Decoder
-from pipeline.flags_in_use import Released, read_released
-from pipeline.runtime.kafka.topic_reader import Tail, TopicReader
+from operations.respond.topics import RecentExposures, RecentHeartbeats, read_signals
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.flags_in_use import ReleasedFlags, read_released
+from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings
 from signals.signal import Signal
 from sinks.committing.contract_store import ContractStore
@@ -40,9 +40,9 @@ from sinks.storage import open_storage
 
 log = logging.getLogger(__name__)
 
-Status = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
+IncidentStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
 
-TITLES: Final[dict[Status, str]] = {
+STATUS_TITLES: Final[dict[IncidentStatus, str]] = {
     "changed": "Verifying the rollback",
     "rolled_back": "Rolled back",
     "needs_action": "Action needed",
@@ -59,7 +59,7 @@ _MAX_QUIET: Final = 30 * MINUTE
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class ResponsePolicy:
     """The options of the command."""
 
     service: FlagService | None
@@ -71,11 +71,11 @@ class Policy:
     pages_url: str
 
 
-class Update(NamedTuple):
+class IncidentUpdate(NamedTuple):
     """Progress on a signal."""
 
     signal: Signal
-    status: Status
+    status: IncidentStatus
     detail: str
 
 
@@ -89,7 +89,7 @@ class _Incident:
     change: str = ""
     changed_at: int = 0
     closed_at: int = 0
-    reported: set[Status] = field(default_factory=set)
+    reported: set[IncidentStatus] = field(default_factory=set)
 
 
 class Responder:
@@ -98,10 +98,10 @@ class Responder:
     def __init__(
         self,
         settings: Settings,
-        policy: Policy,
+        policy: ResponsePolicy,
         reader: TopicReader,
         notifier: Notifier,
-        show: Callable[[Update], None],
+        show: Callable[[IncidentUpdate], None],
     ) -> None:
         self._settings = settings
         self._policy = policy
@@ -109,17 +109,17 @@ class Responder:
         self._notifier = notifier
         self._show = show
         storage = open_storage(settings.lake)
-        self._deadline = Deadline()
-        self._journal = Journal(storage, self._deadline, apply=policy.apply)
+        self._deadline = CallDeadline()
+        self._journal = ResponseJournal(storage, self._deadline, apply=policy.apply)
         self._contracts = ContractStore(storage)
-        self._released = Released()
+        self._released = ReleasedFlags()
         self._flags_read_at = 0
-        self._signals = Tail(reader, settings.signals_topic, _SIGNAL_LOOK_BACK)
+        self._signals = TopicTail(reader, settings.signals_topic, _SIGNAL_LOOK_BACK)
         self._seen: set[str] = set()
         self._ended: set[str] = set()
         self._incidents: list[_Incident] = []
         self._exposures: RecentExposures | None = None
-        self._heartbeats: Heartbeats | None = None
+        self._heartbeats: RecentHeartbeats | None = None
         self.book = ContractBook()
         self.attempted_at = 0
         """When the last step began."""
@@ -173,7 +173,7 @@ class Responder:
                 incident.changed_at = now
             elif incident.closed_at:
                 self._journal.write(signal, "closed", "rolled_back")
-                self._show(Update(signal, "rolled_back", "An earlier rollback covers this signal."))
+                self._show(IncidentUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
             elif incident.change:
                 self._journal.write(signal, "changed", incident.change)
 
@@ -203,7 +203,7 @@ class Responder:
             incident.changed_at = clock()
             for signal in incident.signals:
                 self._journal.write(signal, "changed", incident.change)
-            self._show(Update(incident.signals[0], "changed", f"{incident.change}."))
+            self._show(IncidentUpdate(incident.signals[0], "changed", f"{incident.change}."))
 
     def _roll_back(self, incident: _Incident, now: int) -> str:
         signal = max(
@@ -223,7 +223,7 @@ class Responder:
         if self._policy.service is None:
             raise RollbackRefused("no flag service is configured")
 
-        rollback = Rollback(signal, incident.target, self._policy.apply, self.book.flags.get(signal.flag_key))
+        rollback = RollbackRequest(signal, incident.target, self._policy.apply, self.book.flags.get(signal.flag_key))
         try:
             change = roll_back(self._policy.service, rollback)
         except (FlagServiceUnavailable, RollbackRefused):
@@ -239,14 +239,14 @@ class Responder:
         if all(incident.closed_at for incident in changed):
             self._heartbeats = None
         else:
-            self._heartbeats = self._heartbeats or Heartbeats(self._reader, self._settings.outcomes_topic)
+            self._heartbeats = self._heartbeats or RecentHeartbeats(self._reader, self._settings.outcomes_topic)
             self._heartbeats.update(now)
         if not changed:
             self._exposures = None
             return
 
         if self._exposures is None:
-            decoder = Decoder(self.book, self._settings.max_value_bytes, self._settings.max_future)
+            decoder = BatchDecoder(self.book, self._settings.max_value_bytes, self._settings.max_future)
             self._exposures = RecentExposures(self._reader, self._settings.exposures_topic, decoder)
         self._exposures.update(now)
         for incident in changed:
@@ -280,7 +280,7 @@ class Responder:
                 why = "Exposures are too rare to tell yet whether they have stopped, or Kafka is unavailable."
                 self._report(incident, "unverified", f"{incident.change}. {why}")
 
-    def _report(self, incident: _Incident, status: Status, detail: str) -> None:
+    def _report(self, incident: _Incident, status: IncidentStatus, detail: str) -> None:
         """Show and send a status, once per incident."""
         if status in incident.reported:
             return
@@ -294,7 +294,7 @@ class Responder:
             for signal in signals:
                 self._journal.write(signal, step, status)
 
-        self._show(Update(signals[0], status, detail))
+        self._show(IncidentUpdate(signals[0], status, detail))
         self._notifier.send(_notification(signals, status, detail, self._policy.pages_url), record)
 
     def _read_flag_files(self) -> None:
@@ -331,7 +331,7 @@ def _significant_pause(exposures: list[int]) -> int:
     return min(_QUIET_GAP_FACTOR * (exposures[-1] - exposures[0]) // gaps, _MAX_QUIET)
 
 
-def _notification(signals: list[Signal], status: Status, detail: str, pages_url: str) -> Notification:
+def _notification(signals: list[Signal], status: IncidentStatus, detail: str, pages_url: str) -> Notification:
     first = max(signals, key=lambda signal: signal.rollback_helps)
     lines = [f"Rule {signal.rule}: {signal.summary}." for signal in signals]
     lines.append(detail)
@@ -344,4 +344,4 @@ def _notification(signals: list[Signal], status: Status, detail: str, pages_url:
 
     subject = " of ".join(filter(None, (first.variation, first.flag_key)))
     link = f"{pages_url.rstrip('/')}/signals/{quote(first.id, safe='')}"
-    return Notification(f"{TITLES[status]}: {subject}", lines, link, needs_action=status != "rolled_back")
+    return Notification(f"{STATUS_TITLES[status]}: {subject}", lines, link, needs_action=status != "rolled_back")

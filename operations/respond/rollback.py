@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from contracts.errors import EvidenceError
-from contracts.flags import Contract, serving
+from contracts.flags import Contract, variations_serving
 from signals.signal import Signal
 
 CODE_DEFAULT: Final = "the default in your code"
@@ -29,7 +29,7 @@ class FlagServiceUnavailable(EvidenceError):
 
 
 @dataclass(frozen=True, slots=True)
-class Rollback:
+class RollbackRequest:
     """A request to stop serving the variation of a signal."""
 
     signal: Signal
@@ -44,7 +44,7 @@ class Rollback:
         known = {self.target, self.signal.variation, *(self.contract.variations if self.contract else ())}
         if name is not None and name in known:
             return {name}
-        by_value = serving(self.contract, text) if self.contract else []
+        by_value = variations_serving(self.contract, text) if self.contract else []
         return {*by_value} or ({text} if text in known else set())
 
     def is_target(self, name: str | None, value: object) -> bool:
@@ -75,11 +75,11 @@ class Rollback:
 class FlagService(Protocol):
     """A service that manages feature flags."""
 
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         """Change the flag, and say what was done. Raises RollbackRefused or FlagServiceUnavailable."""
 
 
-def roll_back(service: FlagService, rollback: Rollback) -> str:
+def roll_back(service: FlagService, rollback: RollbackRequest) -> str:
     """Like `FlagService.roll_back`; an answer in an unknown form counts as an unavailable service."""
     try:
         return service.roll_back(rollback)

@@ -12,9 +12,9 @@ from contracts.errors import KafkaError
 from contracts.events import HEARTBEAT_UNIT_PREFIX
 from contracts.records import Record
 from contracts.times import record_time
-from pipeline.decode.decoder import Decoder
-from pipeline.decode.judge import names_in
-from pipeline.runtime.kafka.topic_reader import Tail, TopicReader
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.decode.judge import extract_names
+from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from signals.signal import Signal
 
 log = logging.getLogger(__name__)
@@ -23,7 +23,7 @@ _LOOK_BACK: Final = 2_000  # records per partition, to learn how frequent exposu
 _MAX_TIMES: Final = 20  # per variation
 
 
-def read_signals(tail: Tail) -> list[Signal]:
+def read_signals(tail: TopicTail) -> list[Signal]:
     """Return the new signals and ends of signals."""
     signals = []
     for _, records in tail.read():
@@ -38,8 +38,8 @@ def read_signals(tail: Tail) -> list[Signal]:
 class RecentExposures:
     """Tracks each variation's latest exposures. Refused records count too, since their users also got the variation."""
 
-    def __init__(self, reader: TopicReader, topic: str, decoder: Decoder) -> None:
-        self._tail = Tail(reader, topic, _LOOK_BACK)
+    def __init__(self, reader: TopicReader, topic: str, decoder: BatchDecoder) -> None:
+        self._tail = TopicTail(reader, topic, _LOOK_BACK)
         self._topic = topic
         self._decoder = decoder
         self._times: dict[tuple[str | None, str | None], list[int]] = defaultdict(list)
@@ -73,15 +73,15 @@ class RecentExposures:
         columns = (events["flag_key"], events["variation"], events["record_time"].cast(pa.int64()))
         yield from zip(*(column.to_pylist() for column in columns), strict=True)
         for refusal in decoded.refused:
-            names = names_in(refusal.record, self._decoder.book)
+            names = extract_names(refusal.record, self._decoder.book)
             yield names.flag, names.variation, record_time(refusal.record.timestamp)
 
 
-class Heartbeats:
+class RecentHeartbeats:
     """Tracks heartbeats, by which services report that they still answer while a flag is disabled or assigns nobody."""
 
     def __init__(self, reader: TopicReader, topic: str) -> None:
-        self._tail = Tail(reader, topic, look_back=0)
+        self._tail = TopicTail(reader, topic, look_back=0)
         self._seen_at: dict[bytes, int] = {}  # by the record's key, which is its unit
         self._has_warned = False
 

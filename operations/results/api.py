@@ -17,13 +17,13 @@ from operations.results.tables import flag_keys, metrics_table, units_query
 from readout import result, words
 from readout.lake import observe
 from readout.readout import readout
-from readout.terminal import rendered
+from readout.terminal import render_readout
 from readout.web.page import page
-from sinks.committing.lineage import read_lake
+from sinks.committing.lineage import read_lake_id
 from sinks.storage import is_bucket, location_of, open_storage
-from unit_metrics.population.history import History
-from unit_metrics.query.read_only import check_read_only, lock
-from unit_metrics.views import reading
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.query.read_only import check_read_only, lock_settings
+from unit_metrics.views import read_with_retries
 
 __all__ = ["EvidenceError", "Lake", "Readout", "open_lake"]
 
@@ -33,7 +33,7 @@ _WIDTH: Final = 100  # characters
 class Readout:
     """The readout of a flag. It prints as `evidence readout` does, and a notebook shows its page."""
 
-    def __init__(self, figures: result.Readout) -> None:
+    def __init__(self, figures: result.BaseReadout) -> None:
         self._figures = figures
 
     @property
@@ -58,7 +58,7 @@ class Readout:
     def __repr__(self) -> str:
         console = Console(width=_WIDTH, color_system=None, force_jupyter=False, highlight=False)
         with console.capture() as captured:
-            console.print(rendered(self._figures, _WIDTH))
+            console.print(render_readout(self._figures, _WIDTH))
         return "\n".join(line.rstrip() for line in captured.get().splitlines())
 
     def _repr_html_(self) -> str:
@@ -89,22 +89,22 @@ class Lake:
         """Return the units that the flag's readout compares, with their weights and a column for each metric."""
 
         def read(connection: duckdb.DuckDBPyConnection) -> pa.Table:
-            contract = History.read(connection, flag, experiment).contract
+            contract = ExperimentHistory.read(connection, flag, experiment).contract
             return connection.sql(units_query(flag, contract.experiment_key)).to_arrow_table()
 
-        with reading(self._location, read, flag=flag) as units:
+        with read_with_retries(self._location, read, flag=flag) as units:
             return units
 
     def sql(self, query: str, parameters: Sequence[object] | Mapping[str, object] = ()) -> pa.Table:
         """Run one DuckDB query on the lake's views. `parameters` are the values of its `?` or `$name`."""
 
         def read(connection: duckdb.DuckDBPyConnection) -> pa.Table:
-            lock(connection)
+            lock_settings(connection)
             check_read_only(connection, query, self._location)
             rows = connection.sql(query, params=parameters or None)
             return pa.table({}) if rows is None else rows.to_arrow_table()  # a COPY has no rows
 
-        with reading(self._location, read) as rows:
+        with read_with_retries(self._location, read) as rows:
             return rows
 
     def __repr__(self) -> str:
@@ -115,5 +115,5 @@ def open_lake(path: str | os.PathLike[str]) -> Lake:
     """Open the lake in a directory or a bucket, such as `s3://evidence/lake`. Raises EvidenceError if it is missing."""
     place = os.fspath(path)
     location = location_of(place if is_bucket(place) else Path(place).expanduser())
-    read_lake(open_storage(location))
+    read_lake_id(open_storage(location))
     return Lake(location)

@@ -18,13 +18,13 @@ from readout.readout import readout
 from sinks.storage import Storage, is_bucket, location_of, open_storage
 from sinks.storage.temporary import process_directory
 from unit_metrics.query.calls import read_calls
-from unit_metrics.views import reading
+from unit_metrics.views import read_with_retries
 
 TABLES: Final = ("units", "calls", "metrics")
 """In the order in which they are replaced, so a new `metrics` file shows that the other files are new too."""
 
 
-class Exported(msgspec.Struct, frozen=True):
+class ExportedFlag(msgspec.Struct, frozen=True):
     """The files of one flag."""
 
     flag_key: str
@@ -33,7 +33,7 @@ class Exported(msgspec.Struct, frozen=True):
     """By table."""
 
 
-class Destination:
+class ExportDestination:
     """A directory or bucket prefix outside of the lake."""
 
     def __init__(self, place: str, lake: str) -> None:
@@ -52,7 +52,7 @@ class Destination:
             raise SettingsError(str(error).replace("EVIDENCE_LAKE=", "--to ")) from None
 
 
-def export_flag(lake: str, flag_key: str, destination: Destination, now: datetime) -> Exported:
+def export_flag(lake: str, flag_key: str, destination: ExportDestination, now: datetime) -> ExportedFlag:
     """Replace each of a flag's files atomically. All files are computed first, from one snapshot of the lake."""
     folder = _folder_of(flag_key)
     with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
@@ -70,11 +70,11 @@ def export_flag(lake: str, flag_key: str, destination: Destination, now: datetim
             except OSError as error:
                 raise StorageUnavailable(f"cannot write in {scratch}: {error}; set TMPDIR to another disk") from None
 
-        with reading(lake, write, flag=flag_key):
+        with read_with_retries(lake, write, flag=flag_key):
             rows = {table: pq.read_metadata(file).num_rows for table, file in files.items()}
         for file in files.values():
             destination.storage.replace(f"{folder}/{file.name}", file.read_bytes())
-    return Exported(flag_key, f"{destination.as_given}/{folder}", rows)
+    return ExportedFlag(flag_key, f"{destination.as_given}/{folder}", rows)
 
 
 def _resolve_location(place: str) -> str:

@@ -6,10 +6,10 @@ import msgspec
 import pyarrow as pa
 
 from contracts.columns import TIMESTAMP
-from readout.result import FullReadout, MetricRow, Readout
+from readout.result import BaseReadout, FullReadout, MetricRow
 from sinks.committing.contract_store import stored_contracts
-from sinks.committing.lineage import read_lake
-from sinks.sql_text import literal, quoted
+from sinks.committing.lineage import read_lake_id
+from sinks.sql_text import literal, quote_identifier
 from sinks.storage import Storage
 from unit_metrics.query.flag_views import view_name
 
@@ -25,16 +25,17 @@ _TYPES: Final = {
 
 def flag_keys(storage: Storage) -> list[str]:
     """Return the keys of a lake's flags, sorted. Raises LakeError if there is no lake."""
-    read_lake(storage)
+    read_lake_id(storage)
     return sorted({contract.flag_key for contract in stored_contracts(storage, ())})
 
 
 def units_query(flag_key: str, experiment_key: str | None) -> str:
     """Return the query for the units that the readout of an experiment compares."""
-    return f"FROM {quoted(view_name('comparison', flag_key))} WHERE experiment_key = {literal(experiment_key or '')}"
+    view = quote_identifier(view_name("comparison", flag_key))
+    return f"FROM {view} WHERE experiment_key = {literal(experiment_key or '')}"
 
 
-def metrics_table(readout: Readout) -> pa.Table:
+def metrics_table(readout: BaseReadout) -> pa.Table:
     """Return a row for each metric and candidate. The columns are the same if there is nothing to compare yet."""
     rows = readout.metrics if isinstance(readout, FullReadout) else ()
     columns = {

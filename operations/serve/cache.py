@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 _T = TypeVar("_T")
 
 
-class Cached(Generic[_T]):
+class CachedResult(Generic[_T]):
     """The last result of a computation. At most one refresh runs at a time. Use it in one event loop."""
 
     def __init__(self, compute: Callable[[], _T]) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from contracts.errors import DamagedFile
-from operations.freshness import InputsReader, ReadoutInputs
+from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
 from readout.lake import observe
@@ -18,9 +18,9 @@ from readout.web.dead_letters import count_dead_letters
 from readout.web.overview import FlagRow, summarize
 from readout.web.page import page
 from signals.signal import Signal
-from signals.store import Review, SignalStore
+from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractStore
-from sinks.committing.lineage import read_lake
+from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
 
 if TYPE_CHECKING:
@@ -28,14 +28,14 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Catalog:
+class SiteCatalog:
     """The flags and signals that have a page. Requests for anything else are answered without reading the lake."""
 
     experiments: Mapping[str, set[str | None]]
     """The experiment keys of each flag."""
     signals: Mapping[str, Signal]
     """By ID, oldest first."""
-    reviews: Mapping[str, Review]
+    reviews: Mapping[str, IssueReview]
     inputs: Mapping[str, ReadoutInputs]
     """By flag; empty while the manifests cannot be read."""
 
@@ -52,11 +52,11 @@ class CatalogReader:
         self._storage = open_storage(lake)
         self._contracts = ContractStore(self._storage)
         self._signals = SignalStore(self._storage)
-        self._inputs = InputsReader(lake)
+        self._inputs = ReadoutInputsReader(lake)
 
-    def read(self) -> Catalog:
+    def read(self) -> SiteCatalog:
         """Return the current catalog. Raises LakeError, DamagedFile or StorageUnavailable."""
-        read_lake(self._storage)
+        read_lake_id(self._storage)
         experiments: dict[str, set[str | None]] = {}
         current: dict[str, Contract] = {}
         for contract in map(self._contracts.load, self._contracts.versions()):
@@ -68,7 +68,7 @@ class CatalogReader:
         with suppress(DamagedFile, FileNotFoundError):  # each readout says what is wrong, and signals keep their pages
             inputs = self._inputs.read(current.values(), Clock().now())
         signals = {signal.id: signal for signal in self._signals.all()}
-        return Catalog(experiments, signals, self._signals.reviews(), inputs)
+        return SiteCatalog(experiments, signals, self._signals.reviews(), inputs)
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,9 +13,9 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
-from operations.serve.cache import Cached
+from operations.serve.cache import CachedResult
 from operations.serve.content import RenderedReadout
-from operations.serve.site import FRESH_S, Site
+from operations.serve.site import FRESH_S, SiteContent
 from pipeline.runtime.clock import Clock
 from readout.web.dead_letters import count_refused_by_flag, dead_letters_page
 from readout.web.manual import manual_page, manual_pages
@@ -23,7 +23,7 @@ from readout.web.overview import FlagRow, by_urgency, overview_page
 from readout.web.signals import signal_page, signals_page
 from readout.web.site import path_segment, render, with_age
 from readout.web.unit import unit_page
-from signals.explanation import explanation
+from signals.explanation import explain_signal
 
 _FIRST_OVERVIEW_S: Final = 10.0
 """How long the first overview waits for readouts, before it shows the unfinished readouts as pending."""
@@ -36,10 +36,10 @@ _PENDING_RELOAD: Final = "5"  # seconds
 _SIGNAL_ID: Final = re.compile(r"[0-9a-f]{8,16}")
 
 
-class Routes:
+class SiteRoutes:
     """The handlers of all paths below a prefix, which is empty or begins with a slash."""
 
-    def __init__(self, site: Site, prefix: str) -> None:
+    def __init__(self, site: SiteContent, prefix: str) -> None:
         self._site = site
         self._prefix = prefix
 
@@ -127,7 +127,7 @@ class Routes:
         (signal,) = matches
 
         page = partial(signal_page, signal, catalog.reviews.get(signal.id), Clock().now())
-        explain = partial(explanation, self._site.lake, signal)
+        explain = partial(explain_signal, self._site.lake, signal)
         try:
             details, entry = await asyncio.wait_for(self._site.detail(("signal", signal.id), explain), _CHART_S)
         except TimeoutError:
@@ -180,7 +180,7 @@ async def health(_: web.Request) -> web.Response:
     return web.json_response({"live": True})
 
 
-def _row(flag_key: str, entry: Cached[RenderedReadout]) -> FlagRow:
+def _row(flag_key: str, entry: CachedResult[RenderedReadout]) -> FlagRow:
     error = str(entry.error) if entry.error else None
     if entry.value is not None:
         return replace(entry.value.row, error=error)
@@ -193,7 +193,7 @@ def _html(page: str, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
     return web.Response(body=page.encode(errors="replace"), status=status, content_type="text/html", charset="utf-8")
 
 
-def _cached_html(page: str, entry: Cached[Any]) -> web.Response:
+def _cached_html(page: str, entry: CachedResult[Any]) -> web.Response:
     """Return a cached page with its age. An outdated page reloads itself until its refresh has ended."""
     response = _html(with_age(page, entry.computed_at, datetime.now(UTC), entry.error))
     if entry.staleness > _OUTDATED_S:
@@ -201,6 +201,6 @@ def _cached_html(page: str, entry: Cached[Any]) -> web.Response:
     return response
 
 
-def _json(body: bytes, entry: Cached[Any]) -> web.Response:
+def _json(body: bytes, entry: CachedResult[Any]) -> web.Response:
     age = max((datetime.now(UTC) - entry.computed_at).total_seconds(), 0)
     return web.Response(body=body, content_type="application/json", headers={"Age": f"{age:.0f}"})

@@ -17,14 +17,14 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from contracts.errors import SettingsError
-from operations.serve.routes import Routes, health
-from operations.serve.site import Site
+from operations.serve.routes import SiteRoutes, health
+from operations.serve.site import SiteContent
 from pipeline.runtime.http_server import HttpServer
 from pipeline.runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 
-MOST_CONNECTIONS: Final = 128
+MAX_CONNECTIONS: Final = 128
 
 _CLIENT_TIMEOUT_S: Final = 10.0  # to send a request, and to read the response
 _PREFIX: Final = re.compile(r"(/[\w~-][\w.~-]*)*", re.ASCII)
@@ -57,11 +57,11 @@ async def serving(settings: Settings, host: str, port: int, prefix: str = "") ->
     if not _PREFIX.fullmatch(prefix):
         raise SettingsError(f"--prefix {prefix} is not a plain path; write it like /evidence")
 
-    site = Site(settings.lake, settings.trace_url)
+    site = SiteContent(settings.lake, settings.trace_url)
     app = web.Application(middlewares=[_log_request, _authentication(settings)])
     app.on_response_prepare.append(_add_headers)
-    Routes(site, prefix).add_to(app)
-    server = HttpServer(app, most_connections=MOST_CONNECTIONS, seconds=_CLIENT_TIMEOUT_S)
+    SiteRoutes(site, prefix).add_to(app)
+    server = HttpServer(app, max_connections=MAX_CONNECTIONS, timeout_s=_CLIENT_TIMEOUT_S)
     try:
         addresses = await server.start(host, port)
     except (OSError, UnicodeError) as error:

@@ -9,8 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from contracts.errors import StorageUnavailable, UnknownFlag
-from operations.serve.cache import Cached
-from operations.serve.content import Catalog, CatalogReader, RenderedReadout, render_readout
+from operations.serve.cache import CachedResult
+from operations.serve.content import CatalogReader, RenderedReadout, SiteCatalog, render_readout
 
 if TYPE_CHECKING:
     from operations.freshness import ReadoutInputs
@@ -30,17 +30,17 @@ _MAX_LOOKUPS: Final = 8
 _T = TypeVar("_T")
 
 
-class Site:
+class SiteContent:
     """The content of a lake's pages. Each kind of work has its own thread, so that no kind waits for another."""
 
     def __init__(self, lake: str, trace_url: str | None = None) -> None:
         self.lake = lake
         self.trace_url = trace_url
-        self.catalog = Cached(CatalogReader(lake).read)
-        self._readouts: dict[tuple[str, str | None], Cached[RenderedReadout]] = {}
+        self.catalog = CachedResult(CatalogReader(lake).read)
+        self._readouts: dict[tuple[str, str | None], CachedResult[RenderedReadout]] = {}
         self._inputs: dict[str, ReadoutInputs | None] = {}
         """By flag: what its current readout was computed from."""
-        self._details: dict[Hashable, Cached[Any]] = {}
+        self._details: dict[Hashable, CachedResult[Any]] = {}
         self._threads = {
             name: ThreadPoolExecutor(1, name) for name in ("catalog", "background", "viewed", "details", "lookups")
         }
@@ -59,11 +59,11 @@ class Site:
             for thread in self._threads.values():
                 thread.shutdown(wait=False, cancel_futures=True)
 
-    async def current_catalog(self) -> Catalog:
+    async def current_catalog(self) -> SiteCatalog:
         """Return the catalog, or raise the error that prevented reading it."""
         return await self.catalog.get(self._threads["catalog"], math.inf if self.catalog.value else _RETRY_S)
 
-    async def newest_catalog(self) -> Catalog:
+    async def newest_catalog(self) -> SiteCatalog:
         """Return a catalog that is at most a second old, for the link to a signal that was just raised."""
         if self.catalog.staleness > _RETRY_S:
             await self.catalog.refresh(self._threads["catalog"])
@@ -78,13 +78,13 @@ class Site:
             known = ", ".join(sorted(filter(None, experiments[flag_key]))) or "none"
             raise UnknownFlag(f"{flag_key} has no such experiment; it has: {known}")
 
-    async def readout(self, flag_key: str, experiment: str | None) -> tuple[RenderedReadout, Cached[Any]]:
+    async def readout(self, flag_key: str, experiment: str | None) -> tuple[RenderedReadout, CachedResult[Any]]:
         """Return a readout and its cache entry, or raise the error that prevented computing it."""
         await self.check_known(flag_key, experiment)
         entry = self._entry(flag_key, experiment)
         return await entry.get(self._threads["viewed"], FRESH_S), entry
 
-    async def all_readouts(self, timeout_s: float) -> dict[str, Cached[RenderedReadout]]:
+    async def all_readouts(self, timeout_s: float) -> dict[str, CachedResult[RenderedReadout]]:
         """Return each flag's cache entry. The first requests wait up to `timeout_s` for all readouts."""
         catalog = await self.current_catalog()
         with suppress(TimeoutError):
@@ -92,9 +92,9 @@ class Site:
         self._is_warm.set()
         return {flag_key: self._entry(flag_key) for flag_key in catalog.experiments}
 
-    async def detail(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, Cached[Any]]:
+    async def detail(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, CachedResult[Any]]:
         """Return the content of a page that is computed on request, and its cache entry."""
-        entry = self._details.setdefault(key, Cached(compute))
+        entry = self._details.setdefault(key, CachedResult(compute))
         return await entry.get(self._threads["details"], FRESH_S), entry
 
     async def look_up(self, compute: Callable[[], _T]) -> _T:
@@ -104,16 +104,16 @@ class Site:
         async with self._lookups:
             return await asyncio.get_running_loop().run_in_executor(self._threads["lookups"], compute)
 
-    def _entry(self, flag_key: str, experiment: str | None = None) -> Cached[RenderedReadout]:
+    def _entry(self, flag_key: str, experiment: str | None = None) -> CachedResult[RenderedReadout]:
         compute = partial(self._render, flag_key, experiment)
-        return self._readouts.setdefault((flag_key, experiment), Cached(compute))
+        return self._readouts.setdefault((flag_key, experiment), CachedResult(compute))
 
     def _render(self, flag_key: str, experiment: str | None) -> RenderedReadout:
         if experiment is None and (catalog := self.catalog.value):
             self._inputs[flag_key] = catalog.inputs.get(flag_key)
         return render_readout(self.lake, flag_key, experiment, self.trace_url)
 
-    def _is_due(self, flag_key: str, catalog: Catalog) -> bool:
+    def _is_due(self, flag_key: str, catalog: SiteCatalog) -> bool:
         """Return whether a readout needs a refresh although nobody has opened it."""
         entry = self._entry(flag_key)
         used = self._inputs.get(flag_key)

@@ -12,15 +12,15 @@ from contracts.columns import KINDS, Kind
 from contracts.errors import Fenced, OffsetsLost, WrongLake
 from contracts.records import TopicOffsets
 from contracts.times import record_time
-from operations.topics.mirrors import Mirrored, MirrorSearch
-from pipeline.decode.decoder import Decoder
+from operations.topics.mirrors import MirroredOffsets, MirrorSearch
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.owned_partitions import VERSION
-from pipeline.read.continuity import beginning, partition_count
+from pipeline.read.continuity import initial_topic_state, partition_count
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
-from sinks.committing.archives import ranges, ranges_by_log
-from sinks.committing.commit import fencing
-from sinks.committing.lineage import lineages, newest_manifests, read_lake
-from sinks.committing.manifest import Gap, GapReason, Log, Manifest, Range, SegmentRef, TopicState
+from sinks.committing.archives import ranges_by_log, read_ranges
+from sinks.committing.commit import detect_fencing
+from sinks.committing.lineage import lineages, newest_manifests, read_lake_id
+from sinks.committing.manifest import Gap, GapReason, Manifest, PartitionLog, Range, SegmentRef, TopicState
 from sinks.maintenance.generations import GenerationChange, NextGeneration
 from sinks.maintenance.losses import drop_unreadable, skip_expired, unreadable_files
 from sinks.maintenance.takeover import take_over
@@ -30,7 +30,7 @@ _PEEK_OFFSETS: Final = 100  # offsets that are read to find the first record aft
 
 
 @dataclass(slots=True)
-class Plan:
+class AdoptionPlan:
     """What has changed, and what is lost by continuing. The command prints these fields as JSON."""
 
     generation: int = 1
@@ -50,7 +50,7 @@ class Plan:
 
 
 @dataclass(kw_only=True)
-class Adoption:
+class TopicAdoption:
     """Brings a lake in line with the topics."""
 
     storage: Storage
@@ -61,22 +61,22 @@ class Adoption:
     """Returns their current state."""
     truncated: Collection[str] = ()
     """The topics that end before offsets that the lake has read."""
-    decoder: Decoder
+    decoder: BatchDecoder
     allowed_lateness: int
     clock: Callable[[], int]
     new_id: Callable[[], str]
     progress: Callable[[int, int], None] = lambda _done, _all: None
     on_step: Callable[[str], None] = lambda _: None
 
-    def plan(self) -> Plan:
+    def plan(self) -> AdoptionPlan:
         """Return what `apply` would do, and write nothing. Raises TopicsUnfit if the partition counts differ."""
         manifests = self._manifests()
         topics = self.topic_offsets()
         partition_count(topics)
         if not manifests:
-            return Plan()
+            return AdoptionPlan()
 
-        plan = Plan(generation=manifests[0].generation, changes=[*self._topic_changes(manifests, topics)])
+        plan = AdoptionPlan(generation=manifests[0].generation, changes=[*self._topic_changes(manifests, topics)])
         plan.starts_generation = bool(plan.changes)
         readable = [self._plan_losses(manifest, topics, plan) for manifest in manifests]
         if plan.starts_generation:
@@ -114,7 +114,7 @@ class Adoption:
         return gaps
 
     def _manifests(self) -> list[Manifest]:
-        lake_id = read_lake(self.storage)
+        lake_id = read_lake_id(self.storage)
         manifests = newest_manifests(self.storage)
         for manifest in manifests:
             if manifest.lake_id != lake_id:
@@ -162,7 +162,7 @@ class Adoption:
 
     # Losses
 
-    def _plan_losses(self, manifest: Manifest, topics: Mapping[str, TopicOffsets], plan: Plan) -> Manifest:
+    def _plan_losses(self, manifest: Manifest, topics: Mapping[str, TopicOffsets], plan: AdoptionPlan) -> Manifest:
         """Add a partition's losses to the plan; return its manifest without unreadable segments."""
         for gap in self._expiry_gaps(manifest, topics):
             plan.changes.append(f"Records of {gap.topic} [{gap.partition}] expired before a worker read them.")
@@ -182,7 +182,10 @@ class Adoption:
             base = take_over(self.storage, partition, version=VERSION, clock=self.clock, new_id=self.new_id)
             if base is None or not base.topics:
                 return gaps
-            with suppress(Fenced), fencing(self.storage, base):  # if a worker commits first, start from its manifest
+            with (
+                suppress(Fenced),
+                detect_fencing(self.storage, base),
+            ):  # if a worker commits first, start from its manifest
                 if unreadable_files(self.storage, base):
                     gaps += drop_unreadable(self.storage, base, self.new_id(), self.clock())
                 elif expired := [*self._expiry_gaps(base, topics)]:
@@ -243,7 +246,7 @@ class Adoption:
 
     # The next generation
 
-    def _find_mirrored(self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> Mirrored:
+    def _find_mirrored(self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> MirroredOffsets:
         kinds = {self.names[kind]: kind for kind in self._replaced_kinds(manifests, topics)}
         spans = {
             (name, partition): OffsetSpan(first, topics[name].end[partition])
@@ -254,7 +257,7 @@ class Adoption:
         return search.find(self.reader, kinds, spans, self.progress)
 
     def _next_generation(
-        self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets], mirrored: Mirrored
+        self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets], mirrored: MirroredOffsets
     ) -> NextGeneration:
         replaced = self._replaced_kinds(manifests, topics)
         count = partition_count(topics)
@@ -263,7 +266,7 @@ class Adoption:
         previous = {manifest.partition: manifest for manifest in manifests}
 
         starts: list[dict[str, TopicState]] = [{} for _ in range(count)]
-        skipped: dict[Log, Sequence[Range]] = {}
+        skipped: dict[PartitionLog, Sequence[Range]] = {}
         for kind, name in self.names.items():
             for partition in range(count):
                 first = topics[name].first[partition]
@@ -277,8 +280,8 @@ class Adoption:
 
                 offsets = dict.fromkeys(("first_offset", "next_offset", "closed_offset"), first)
                 offsets["backlog_end"] = topics[name].end[partition] if has_backlog else 0
-                starts[partition][kind] = beginning(name, topics[name], partition).model_copy(update=offsets)
-                skipped[Log(manifests[0].generation + 1, name, partition)] = to_skip
+                starts[partition][kind] = initial_topic_state(name, topics[name], partition).model_copy(update=offsets)
+                skipped[PartitionLog(manifests[0].generation + 1, name, partition)] = to_skip
 
         mirrors = {name for name, _ in mirrored}
         gaps: list[Gap] = []
@@ -289,5 +292,5 @@ class Adoption:
 
     def _still_to_skip(self, manifest: Manifest, topic: str, next_offset: int) -> list[Range]:
         """Return the mirrored offsets that the workers of the last generation have not reached."""
-        by_log = ranges_by_log(ranges(self.storage, manifest, "mirrored"))
+        by_log = ranges_by_log(read_ranges(self.storage, manifest, "mirrored"))
         return [(first, end) for first, end in by_log.get(manifest.log(topic), ()) if end > next_offset]

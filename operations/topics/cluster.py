@@ -5,8 +5,8 @@ from uuid import uuid4
 
 from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX
-from operations.topics.adoption import Adoption
-from pipeline.decode.decoder import Decoder
+from operations.topics.adoption import TopicAdoption
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import truncated_partitions
 from pipeline.read.continuity import check_group, partition_count
@@ -14,24 +14,26 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.kafka.topics import create_topics, describe_topics, extend_dead_letter_topics, topic_offsets
 from pipeline.runtime.settings import Settings
-from sinks.committing.lineage import newest_manifests, read_lake
+from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.storage import open_storage
 
 
-def open_adoption(settings: Settings) -> Adoption:
+def open_adoption(settings: Settings) -> TopicAdoption:
     """Return the adoption of the configured topics. Raises WrongLake if their consumer group has another lake."""
     storage = open_storage(settings.lake)
-    lake_id = read_lake(storage)
+    lake_id = read_lake_id(storage)
     manifests = newest_manifests(storage)
     topics = topic_offsets(settings)
     check_group(settings, lake_id, partition_count(topics))
-    return Adoption(
+    return TopicAdoption(
         storage=storage,
         reader=KafkaReader(settings),
         names=dict(zip(KINDS, settings.topics, strict=True)),
         topic_offsets=partial(topic_offsets, settings),
         truncated={name for name, _ in truncated_partitions(settings, manifests, topics)},
-        decoder=Decoder(known_flags(settings.flags, storage).usable(), settings.max_value_bytes, settings.max_future),
+        decoder=BatchDecoder(
+            known_flags(settings.flags, storage).usable_contracts(), settings.max_value_bytes, settings.max_future
+        ),
         allowed_lateness=settings.allowed_lateness,
         clock=Clock().now,
         new_id=lambda: uuid4().hex[:12],

@@ -13,32 +13,32 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, Kind, utf8
+from contracts.columns import EVENT, Kind, plain_schema
 from contracts.durations import DAY
 from contracts.records import Record
-from contracts.times import LATEST, record_time
-from operations.audit.scratch import Scratch
-from pipeline.decode.decoder import Decoder
-from pipeline.decode.judge import names_in
+from contracts.times import MAX_TIME, record_time
+from operations.audit.scratch import ScratchTables
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.decode.judge import extract_names
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
-from pipeline.suppression import Suppression
+from pipeline.suppression import SuppressionRules
 from sinks.committing.archives import table_files
-from sinks.committing.commit import fencing
+from sinks.committing.commit import detect_fencing
 from sinks.committing.manifest import Manifest, Range
-from sinks.formats.arrays import Booleans, Coded, table_of, times
-from sinks.formats.segments import stored
+from sinks.formats.arrays import Booleans, DictionaryColumn, build_table, to_microseconds
+from sinks.formats.segments import open_segment
 from sinks.formats.tables import day_of, read_table_file
-from sinks.maintenance.tombstones import Tombstones
+from sinks.maintenance.tombstones import TombstoneStore
 from sinks.storage import Storage
 
-Mirrored = dict[tuple[str, int], list[Range]]
+MirroredOffsets = dict[tuple[str, int], list[Range]]
 """Sorted offsets by topic and partition."""
 
 _RULES: Final = (files("operations.topics") / "mirrors.sql").read_text(encoding="utf-8")
 
 
 def _event_fields(*names: str) -> list[pa.Field]:
-    return [utf8(EVENT).field(name).with_nullable(True) for name in names]  # noqa: FBT003 - pyarrow's signature
+    return [plain_schema(EVENT).field(name).with_nullable(True) for name in names]  # noqa: FBT003 - pyarrow's signature
 
 
 _POSITION: Final = [pa.field("topic", pa.string()), pa.field("partition", pa.int32()), pa.field("offset", pa.int64())]
@@ -59,13 +59,13 @@ _SCHEMAS: Final = {
 class MirrorSearch:
     """Compares new topics with the lake's content as of the given manifests."""
 
-    def __init__(self, storage: Storage, manifests: Sequence[Manifest], decoder: Decoder, now: int) -> None:
+    def __init__(self, storage: Storage, manifests: Sequence[Manifest], decoder: BatchDecoder, now: int) -> None:
         self._storage = storage
         self._manifests = manifests
         self._decoder = decoder
         self._now = now
-        self._suppression = Suppression(Tombstones(storage, manifests[0].lake_id))
-        self._oldest = LATEST  # the earliest event time or record time in the new topics
+        self._suppression = SuppressionRules(TombstoneStore(storage, manifests[0].lake_id))
+        self._oldest = MAX_TIME  # the earliest event time or record time in the new topics
         self._expired_before = max(manifest.expired_before for manifest in manifests)
 
         # Retention deletes an event with the day on which its window began, which may be before its own day.
@@ -83,13 +83,13 @@ class MirrorSearch:
         kinds: Mapping[str, Kind],
         spans: Mapping[tuple[str, int], OffsetSpan],
         progress: Callable[[int, int], None],
-    ) -> Mirrored:
+    ) -> MirroredOffsets:
         """Return the offsets in `spans` whose records the lake has, or has deleted; `kinds` is by topic."""
         total = sum(span.end - span.first for span in spans.values())
         if not total:
             return {}
 
-        with closing(Scratch(_SCHEMAS)) as scratch:
+        with closing(ScratchTables(_SCHEMAS)) as scratch:
             done = 0
             for topic, partition, records in reader.read(spans):
                 self._store_records(scratch, kinds[topic], topic, partition, records)
@@ -97,25 +97,25 @@ class MirrorSearch:
                 progress(done, total)
 
             for manifest in self._manifests:
-                with fencing(self._storage, manifest):
+                with detect_fencing(self._storage, manifest):
                     for table, rows in self._lake_rows(manifest):
                         scratch.add_table(table, _with_all_columns(rows, _SCHEMAS[table]))
 
             scratch.define(_RULES)
-            mirrored: Mirrored = {}
-            for topic, partition, first, end in scratch.rows("FROM mirrored"):
+            mirrored: MirroredOffsets = {}
+            for topic, partition, first, end in scratch.query("FROM mirrored"):
                 mirrored.setdefault((topic, partition), []).append((first, end))
             return mirrored
 
     def _store_records(
-        self, scratch: Scratch, kind: Kind, topic: str, partition: int, records: Sequence[Record]
+        self, scratch: ScratchTables, kind: Kind, topic: str, partition: int, records: Sequence[Record]
     ) -> None:
         decoded = self._decoder.decode(kind, topic, records, self._now)
         self._oldest = min(self._oldest, record_time(min(record.timestamp for record in records)))
 
         for events in filter(len, (decoded.events, decoded.unit_events)):
             self._oldest = min(self._oldest, pc.min(events["event_time"]).value)
-            rows = table_of(pa.Table.from_batches([events]), {"partition": partition}, _SCHEMAS["arrived"])
+            rows = build_table(pa.Table.from_batches([events]), {"partition": partition}, _SCHEMAS["arrived"])
             scratch.add_table("arrived", rows)
             scratch.add_table("deleted", rows.filter(pa.array(self._are_deleted(events))))
 
@@ -124,7 +124,7 @@ class MirrorSearch:
         for refusal in decoded.refused:
             position = (topic, partition, refusal.record.offset)
             time = record_time(refusal.record.timestamp)
-            names = names_in(refusal.record, self._decoder.book)
+            names = extract_names(refusal.record, self._decoder.book)
             rejected.append((*position, kind, time, names.event_time, names.unit or "", refusal.reason))
             if time < self._expired_before:
                 deleted.append(position)
@@ -132,15 +132,15 @@ class MirrorSearch:
         scratch.add("deleted", deleted)
 
     def _are_deleted(self, events: pa.RecordBatch) -> Booleans:
-        flags = Coded.of(events["flag_key"])
-        is_expired = times(events["event_time"]) < flags.numbers(self._expired_events.__getitem__)
-        is_expired |= flags.where("".__eq__) & (times(events["record_time"]) < self._expired_before)
+        flags = DictionaryColumn.encode(events["flag_key"])
+        is_expired = to_microseconds(events["event_time"]) < flags.map_to_integers(self._expired_events.__getitem__)
+        is_expired |= flags.where("".__eq__) & (to_microseconds(events["record_time"]) < self._expired_before)
         return is_expired | self._suppression.are_forgotten(events)
 
     def _lake_rows(self, manifest: Manifest) -> Iterator[tuple[str, pa.Table]]:
         """Yield the rows of a partition that the new topics may have, each with the name of its scratch table."""
         for segment in manifest.segments:
-            for events in stored(segment, self._storage.source(segment)).tables(_SCHEMAS["known"].names):
+            for events in open_segment(segment, self._storage.source(segment)).tables(_SCHEMAS["known"].names):
                 yield "known", events
 
         kinds = {(span.generation, span.topic): span.kind for peer in self._manifests for span in peer.logs()}
@@ -151,10 +151,10 @@ class MirrorSearch:
             table = "refused" if file.table == "refused" else "known"
             columns = {"generation", "topic", *_SCHEMAS[table].names} - {"kind"}  # not all files have the kind
             for rows in read_table_file(self._storage, file, columns):
-                logs = Coded.of(rows["generation"]).paired(Coded.of(rows["topic"]))
-                yield table, rows.append_column("kind", logs.texts(lambda *log: kinds[log]))
+                logs = DictionaryColumn.encode(rows["generation"]).zip_with(DictionaryColumn.encode(rows["topic"]))
+                yield table, rows.append_column("kind", logs.map_to_strings(lambda *log: kinds[log]))
 
 
 def _with_all_columns(rows: pa.Table, schema: pa.Schema) -> pa.Table:
     missing = {field.name: pa.nulls(len(rows), field.type) for field in schema if field.name not in rows.column_names}
-    return table_of(rows, missing, schema)
+    return build_table(rows, missing, schema)

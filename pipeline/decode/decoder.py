@@ -22,18 +22,18 @@ import pyarrow.compute as pc
 from pydantic_core import from_json
 
 from contracts.columns import EVENT, Kind
-from contracts.dead_letters import Refusal, problem, refuse
+from contracts.dead_letters import RecordRefusal, problem, refuse
 from contracts.events import MODELS
 from contracts.flags import ContractBook
-from contracts.records import Headers, Record, unframed
-from contracts.times import EARLIEST, LATEST, UNSET, parse_times
+from contracts.records import Headers, Record, strip_registry_framing
+from contracts.times import MAX_TIME, MIN_TIME, UNSET_TIMES, parse_times
 from contracts.wire_forms import OddField, OddText, unix_time
-from pipeline.decode.envelopes import SPEC_VERSION, Opened, in_headers, open_envelope
-from pipeline.decode.event_batch import EventRows, NameCombinations, checksums_of, event_batch
+from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudevent_headers, open_envelope
+from pipeline.decode.event_batch import EventRows, NameCombinations, build_event_batch, checksums_of
 from pipeline.decode.fast_reader import FastReader, Struct
-from pipeline.decode.insights import Insights
-from pipeline.decode.judge import APPENDED, RecordJudge, copied_time
-from pipeline.decode.spellings import Spellings
+from pipeline.decode.insights import InsightReader
+from pipeline.decode.judge import LOG_APPEND_TIME, RecordValidator, copied_time
+from pipeline.decode.spellings import SpellingReader
 
 _VALUE = attrgetter("value")
 _HEADERS = attrgetter("headers")
@@ -55,27 +55,27 @@ class _ParsedRows(NamedTuple):
     """One struct per record of a batch, with the refusals and odd fields by row number."""
 
     structs: list[Struct]
-    refusals: dict[int, Refusal]
+    refusals: dict[int, RecordRefusal]
     odd_fields: dict[int, tuple[OddField, ...]]
 
 
-class Decoded(NamedTuple):
+class DecodedBatch(NamedTuple):
     """The result of a batch: each record is a row of `events` or `unit_events`, or refused; all in offset order."""
 
     events: pa.RecordBatch  # of the EVENT schema
-    refused: tuple[Refusal, ...]
-    odd: Mapping[int, tuple[OddField, ...]] = MappingProxyType({})
+    refused: tuple[RecordRefusal, ...]
+    odd_fields: Mapping[int, tuple[OddField, ...]] = MappingProxyType({})
     """The odd fields of each event that has a non-standard form, by offset."""
     unit_events: pa.RecordBatch = _NO_EVENTS
     """The events that name a unit but no flag. They have the same schema, with an empty flag and variation."""
 
-    def count_odd(self) -> Counter[tuple[str, str, str]]:
+    def count_odd_fields(self) -> Counter[tuple[str, str, str]]:
         """Count the odd fields by flag key, event and name."""
         counts = Counter[tuple[str, str, str]]()
-        for events in (self.events, self.unit_events) if any(self.odd.values()) else ():
+        for events in (self.events, self.unit_events) if any(self.odd_fields.values()) else ():
             flags = events["flag_key"]
             names = events["event"]
-            odd = map(self.odd.get, events["offset"].to_numpy().tolist())
+            odd = map(self.odd_fields.get, events["offset"].to_numpy().tolist())
             combinations = Counter(
                 zip(flags.indices.to_numpy().tolist(), names.indices.to_numpy().tolist(), odd, strict=True)
             )
@@ -85,27 +85,27 @@ class Decoded(NamedTuple):
         return counts
 
 
-class Decoder:
+class BatchDecoder:
     """Decodes records under one set of contracts, and learns the names in their events. Not thread-safe."""
 
     def __init__(self, book: ContractBook, max_value_bytes: int, max_future_us: int) -> None:
         """Store the contracts, the longest value that is parsed, and how far ahead of the clock an event may be."""
         self.book = book
-        self._validator = RecordJudge(book, max_value_bytes, max_future_us)
+        self._validator = RecordValidator(book, max_value_bytes, max_future_us)
         fields = {metric.field for contract in book for metric in contract.fact_metrics if metric.field is not None}
         self._readers: Mapping[Kind, FastReader] = {kind: FastReader(kind, fields) for kind in MODELS}
-        self._spellings = {kind: Spellings(kind, reader) for kind, reader in self._readers.items()}
-        self._insights = {kind: Insights(reader) for kind, reader in self._readers.items()}
+        self._spellings = {kind: SpellingReader(kind, reader) for kind, reader in self._readers.items()}
+        self._insights = {kind: InsightReader(reader) for kind, reader in self._readers.items()}
         self._names: Mapping[Kind, NameCombinations] = {kind: NameCombinations(kind, book) for kind in MODELS}
 
-    def decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: int) -> Decoded:
+    def decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: int) -> DecodedBatch:
         """Decode records of one partition of one topic, given in offset order.
 
         Event times are compared with `now_us`, or with the broker's time if the record has one. Raises nothing for any
         record: one that causes an unforeseen error is refused as `internal`. Raises MemoryError for more than 2 GiB.
         """
         if not records:
-            return Decoded(_NO_EVENTS, ())
+            return DecodedBatch(_NO_EVENTS, ())
         try:
             return self._decode(kind, topic, records, now_us)
         except MemoryError:
@@ -113,13 +113,13 @@ class Decoder:
         except Exception as error:  # noqa: BLE001 - one record must not stop the others
             if len(records) == 1:
                 unforeseen = problem(type(error).__name__, (), f"unforeseen {type(error).__name__} in the decoder")
-                return Decoded(_NO_EVENTS, (refuse(records[0], "internal", "decode", [unforeseen]),))
+                return DecodedBatch(_NO_EVENTS, (refuse(records[0], "internal", "decode", [unforeseen]),))
             half = len(records) // 2
             return _concatenate_results(
                 [self.decode(kind, topic, part, now_us) for part in (records[:half], records[half:])]
             )
 
-    def _decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: int) -> Decoded:
+    def _decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: int) -> DecodedBatch:
         texts = list(map(_VALUE, records))
         headers = list(map(_HEADERS, records))
         values = pa.array(texts, pa.binary())
@@ -140,7 +140,7 @@ class Decoder:
                 self._keep_quoted_fields(kind, records[row], structs[row], names.quoted_fields[combinations[row]])
 
         rows = EventRows(records, headers, values, checksums, structs, combinations, event_times, record_times)
-        refusals: tuple[Refusal, ...] = ()
+        refusals: tuple[RecordRefusal, ...] = ()
         if is_invalid.any():
             refusals = tuple(
                 refused.get(row) or self._explain_refusal(kind, records[row], now_us)
@@ -148,20 +148,20 @@ class Decoder:
             )
             rows = rows.where(~is_invalid)
 
-        events = event_batch(kind, topic, rows, names, self._readers[kind])
+        events = build_event_batch(kind, topic, rows, names, self._readers[kind])
         odd_by_offset = {records[row].offset: fields for row, fields in odd.items()}
         for refusal in refusals:
             odd_by_offset.pop(refusal.record.offset, None)
         if names.without_flag and (is_unit_event := np.isin(rows.combinations, names.without_flag)).any():
-            return Decoded(
+            return DecodedBatch(
                 events.filter(pa.array(~is_unit_event)), refusals, odd_by_offset, events.filter(pa.array(is_unit_event))
             )
-        return Decoded(events, refusals, odd_by_offset)
+        return DecodedBatch(events, refusals, odd_by_offset)
 
     def _keep_quoted_fields(self, kind: Kind, record: Record, event: Struct, names: Sequence[str]) -> None:
         """Add these fields to an outcome's attributes if they are text. Few flags need it, so it parses again."""
         if kind == "outcome" and names and record.value:
-            envelope = open_envelope(kind, record.value, record.headers, self.book) or Opened(record.value)
+            envelope = open_envelope(kind, record.value, record.headers, self.book) or EnvelopeContent(record.value)
             fields = from_json(envelope.text)
             if texts := {name: fields[name] for name in names if isinstance(fields.get(name), str) and fields[name]}:
                 event.attributes = {**(event.attributes or {}), **texts}
@@ -177,10 +177,10 @@ class Decoder:
         if (pc.max(pc.binary_length(values)).as_py() or 0) > max_bytes:
             texts = [None if text and len(text) > max_bytes else text for text in texts]
         if pc.any(pc.less(pc.binary_slice(values, 0, 1), _NO_MAGIC_BYTE)).as_py():
-            texts = [text and (unframed(text) or text) for text in texts]
+            texts = [text and (strip_registry_framing(text) or text) for text in texts]
         if any(headers):  # a CloudEvent that only headers mark may look like a plain event
             texts = [
-                None if record_headers and in_headers(record_headers) else text
+                None if record_headers and has_cloudevent_headers(record_headers) else text
                 for record_headers, text in zip(headers, texts, strict=True)
             ]
         return texts
@@ -210,7 +210,7 @@ class Decoder:
                 parsed = self._spellings[kind].read(text) if text else None
                 result, odd_fields = parsed or self._read_single_record(kind, records[row], now_us)
 
-                if type(result) is Refusal:
+                if type(result) is RecordRefusal:
                     rows.refusals[row] = result
                     rows.structs.append(reader.blank)
                 else:
@@ -225,7 +225,7 @@ class Decoder:
 
     def _read_single_record(
         self, kind: Kind, record: Record, now_us: int
-    ) -> tuple[Struct | Refusal, tuple[OddField, ...] | None]:
+    ) -> tuple[Struct | RecordRefusal, tuple[OddField, ...] | None]:
         """Read a record that is in an envelope or needs full validation, and learn its names and spelling.
 
         Return the event or the refusal, and the event's odd fields if its form is not standard.
@@ -235,22 +235,22 @@ class Decoder:
                 return parsed
         except Exception:  # noqa: BLE001, S110 - any type, which means: let the model judge
             pass
-        verdict = self._validator.judge(kind, record, now_us)
-        if isinstance(verdict, Refusal):
+        verdict = self._validator.validate(kind, record, now_us)
+        if isinstance(verdict, RecordRefusal):
             return verdict, None
 
         reader = self._readers[kind]
         reader.learn(verdict.as_sent)
         fields = from_json(verdict.envelope.text)
         self._spellings[kind].learn(None if SPEC_VERSION in fields else fields)  # it would read envelopes as events
-        return _fill_from_envelope(reader.struct_of(verdict.event), verdict.envelope), verdict.odd
+        return _fill_from_envelope(reader.to_struct(verdict.event), verdict.envelope), verdict.odd
 
     def _read_envelope(self, kind: Kind, record: Record) -> _ParsedEvent | None:
         """Read an envelope whose event has known names and a known spelling; return None or raise for other records."""
         value = record.value
         if value is None or len(value) > self._validator.max_value_bytes:
             return None
-        if not in_headers(record.headers) and (insight := self._insights[kind].read(value)) is not None:
+        if not has_cloudevent_headers(record.headers) and (insight := self._insights[kind].read(value)) is not None:
             return insight
 
         envelope = open_envelope(kind, value, record.headers, self.book)
@@ -264,7 +264,7 @@ class Decoder:
             odd = ()
         return event, odd
 
-    def _read_opened(self, kind: Kind, envelope: Opened) -> _ParsedEvent | None:
+    def _read_opened(self, kind: Kind, envelope: EnvelopeContent) -> _ParsedEvent | None:
         """Read the event in an envelope, if it has known names and a known spelling."""
         try:
             return _fill_from_envelope(self._readers[kind].decode(envelope.text), envelope), None
@@ -272,9 +272,9 @@ class Decoder:
             spelled = self._spellings[kind].read(envelope.text)
         return spelled and (_fill_from_envelope(spelled[0], envelope), spelled[1])
 
-    def _explain_refusal(self, kind: Kind, record: Record, now_us: int) -> Refusal:
-        verdict = self._validator.judge(kind, record, now_us)
-        if not isinstance(verdict, Refusal):
+    def _explain_refusal(self, kind: Kind, record: Record, now_us: int) -> RecordRefusal:
+        verdict = self._validator.validate(kind, record, now_us)
+        if not isinstance(verdict, RecordRefusal):
             raise TypeError("a valid record was not accepted")
         return verdict
 
@@ -284,8 +284,8 @@ class Decoder:
         """Return record times and event times in µs, and the rows whose event time is not accepted."""
         count = len(records)
         milliseconds = np.fromiter(map(_TIMESTAMP, records), np.int64, count)
-        event_times = np.clip(milliseconds, 0, LATEST // 1000 + 1) * 1000
-        record_times = np.minimum(event_times, LATEST // 1000 * 1000)  # as `contracts.times.record_time` does
+        event_times = np.clip(milliseconds, 0, MAX_TIME // 1000 + 1) * 1000
+        record_times = np.minimum(event_times, MAX_TIME // 1000 * 1000)  # as `contracts.times.record_time` does
         stated_times = _stated_times([struct.timestamp for struct in structs])
         is_stated = stated_times != _NO_TIME
         if not is_stated.all():
@@ -293,12 +293,12 @@ class Decoder:
                 if record_headers and (copied := copied_time(record_headers)) is not None:
                     event_times[row] = copied
         event_times[is_stated] = stated_times[is_stated]
-        is_invalid = event_times < EARLIEST
+        is_invalid = event_times < MIN_TIME
         # Usually no event is ahead of the broker's clock or of ours, so there is no need to choose between them.
         if (event_times > np.minimum(record_times, now_us) + self._validator.max_future_us).any():
-            appended = np.fromiter(map(_TIMESTAMP_TYPE, records), np.int64, count) == APPENDED
-            clocks = np.where(appended & (record_times >= EARLIEST), record_times, now_us)
-            is_invalid |= (event_times > clocks + self._validator.max_future_us) | (event_times > LATEST)
+            appended = np.fromiter(map(_TIMESTAMP_TYPE, records), np.int64, count) == LOG_APPEND_TIME
+            clocks = np.where(appended & (record_times >= MIN_TIME), record_times, now_us)
+            is_invalid |= (event_times > clocks + self._validator.max_future_us) | (event_times > MAX_TIME)
         return record_times, event_times, is_invalid
 
 
@@ -313,9 +313,9 @@ def _stated_times(timestamps: Sequence[str | int | None]) -> npt.NDArray[np.int6
 
     is_text = np.array(texts.is_valid(), np.bool_)
     times[is_text], _ = parse_times(texts.drop_null())
-    for row in np.flatnonzero(is_text & (times < EARLIEST)).tolist():
+    for row in np.flatnonzero(is_text & (times < MIN_TIME)).tolist():
         text = cast("str", timestamps[row])
-        times[row] = _NO_TIME if text in UNSET else unix_time(text) or 0
+        times[row] = _NO_TIME if text in UNSET_TIMES else unix_time(text) or 0
     return times
 
 
@@ -330,22 +330,22 @@ def _keep_texts(event: Struct, odd: Sequence[OddField], named: frozenset[str]) -
     return tuple(ignored)
 
 
-def _fill_from_envelope(event: Struct, envelope: Opened) -> Struct:
+def _fill_from_envelope(event: Struct, envelope: EnvelopeContent) -> Struct:
     """Give the event the ID and time of its envelope, unless it has its own. Return the event."""
     event.event_id = event.event_id or envelope.event_id
-    if event.timestamp is None or event.timestamp in UNSET:
+    if event.timestamp is None or event.timestamp in UNSET_TIMES:
         # Only an event's own time may be unset or Unix time. 0 is too early, and so is refused.
-        is_allowed = envelope.time is None or (":" in envelope.time and envelope.time not in UNSET)
+        is_allowed = envelope.time is None or (":" in envelope.time and envelope.time not in UNSET_TIMES)
         event.timestamp = envelope.time if is_allowed else 0
     return event
 
 
-def _concatenate_results(parts: Sequence[Decoded]) -> Decoded:
+def _concatenate_results(parts: Sequence[DecodedBatch]) -> DecodedBatch:
     events = _concatenate_batches([part.events for part in parts])
     unit_events = _concatenate_batches([part.unit_events for part in parts])
     refusals = tuple(chain.from_iterable(part.refused for part in parts))
-    odd_fields = {offset: fields for part in parts for offset, fields in part.odd.items()}
-    return Decoded(events, refusals, odd_fields, unit_events)
+    odd_fields = {offset: fields for part in parts for offset, fields in part.odd_fields.items()}
+    return DecodedBatch(events, refusals, odd_fields, unit_events)
 
 
 def _concatenate_batches(batches: Sequence[pa.RecordBatch]) -> pa.RecordBatch:

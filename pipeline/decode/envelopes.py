@@ -25,15 +25,15 @@ import msgspec
 from pydantic_core import from_json, to_json
 
 from contracts.columns import Kind
-from contracts.dead_letters import Problem, Reason, problem
-from contracts.flags import DIMENSIONS, Contract, ContractBook, serving
-from contracts.records import Headers, unframed
+from contracts.dead_letters import Reason, ValidationProblem, problem
+from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook, variations_serving
+from contracts.records import Headers, strip_registry_framing
 from contracts.wire_forms import Json
 
 NO_FLAGS: Final = ContractBook()
 
 
-class Opened(msgspec.Struct, frozen=True, gc=False):
+class EnvelopeContent(msgspec.Struct, frozen=True, gc=False):
     """The event in an envelope, as JSON; and the ID and RFC 3339 time that count if the event has none itself."""
 
     text: bytes
@@ -41,38 +41,38 @@ class Opened(msgspec.Struct, frozen=True, gc=False):
     time: str | None = None
 
 
-class Broken(Exception):
+class InvalidRecord(Exception):
     """A record without a valid event; `args` are those of its refusal."""
 
-    def __init__(self, reason: Reason, *problems: Problem) -> None:
+    def __init__(self, reason: Reason, *problems: ValidationProblem) -> None:
         is_unreadable = reason in {"tombstone", "too_large", "not_json", "bad_framing"}
         super().__init__(reason, "decode" if is_unreadable else "validate", problems)
 
 
-def broken(reason: Reason, path: Sequence[str | int], text: str, kind: str = "") -> Broken:
+def invalid_field(reason: Reason, path: Sequence[str | int], text: str, kind: str = "") -> InvalidRecord:
     """Return the error for one invalid field. `kind` is the problem's type, and defaults to the reason."""
-    return Broken(reason, problem(kind or reason, path, text))
+    return InvalidRecord(reason, problem(kind or reason, path, text))
 
 
-def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook = NO_FLAGS) -> Opened | None:
+def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook = NO_FLAGS) -> EnvelopeContent | None:
     """Return the event in a record's envelope; None if the record has no envelope.
 
     `kind` is that of the record's topic. The contracts name the variations of FeatBit's events. The event may still
     break its contract. Raises InvalidRecord for an envelope without an event of the topic, and nothing else.
     """
     text = value.removeprefix(BOM_UTF8)
-    payload = unframed(text)
+    payload = strip_registry_framing(text)
     if payload is None:
-        bare = None if len(text) == len(value) else Opened(text)
+        bare = None if len(text) == len(value) else EnvelopeContent(text)
         return _open_cloudevent(text, headers) or _open_insight(kind, text, book) or bare
     if not payload.lstrip().startswith(b"{"):
-        raise broken(
+        raise invalid_field(
             "bad_framing",
             ("value",),
             "Input should be a JSON object after the schema ID; publish with a JSON serializer, not Avro or Protobuf",
             "schema_registry",
         )
-    return _open_cloudevent(payload, headers) or Opened(payload)
+    return _open_cloudevent(payload, headers) or EnvelopeContent(payload)
 
 
 # CloudEvents
@@ -105,7 +105,7 @@ _decode_envelope: Final = msgspec.json.Decoder(_Envelope).decode
 _encode_json: Final = msgspec.json.Encoder().encode
 
 
-def in_headers(headers: Headers) -> bool:
+def has_cloudevent_headers(headers: Headers) -> bool:
     """Return whether headers say that the record is a CloudEvent, whatever its value looks like."""
     content_type: bytes | None = None
     for name, value in headers:  # a loop: records with other headers, such as a trace, come here too
@@ -116,7 +116,7 @@ def in_headers(headers: Headers) -> bool:
     return content_type is not None and _media_type(content_type).startswith(_CLOUDEVENTS_MEDIA_TYPE)
 
 
-def _open_cloudevent(text: bytes, headers: Headers) -> Opened | None:
+def _open_cloudevent(text: bytes, headers: Headers) -> EnvelopeContent | None:
     """Return the event in a CloudEvent, or None if the record is not a CloudEvent. Raises InvalidRecord."""
     by_name = dict(headers)
     content_type = by_name.get(_CONTENT_TYPE)
@@ -124,10 +124,10 @@ def _open_cloudevent(text: bytes, headers: Headers) -> Opened | None:
     if media.startswith(_CLOUDEVENTS_MEDIA_TYPE):
         if media != f"{_CLOUDEVENTS_MEDIA_TYPE}+json":
             remedy = f"Input should be one event as {_CLOUDEVENTS_MEDIA_TYPE}+json; publish a record for each event"
-            raise broken("bad_framing", (_CONTENT_TYPE,), remedy, "cloudevents")
+            raise invalid_field("bad_framing", (_CONTENT_TYPE,), remedy, "cloudevents")
         envelope = _parse_envelope(text)
         if envelope is None:
-            raise broken(
+            raise invalid_field(
                 "bad_framing", ("value",), "Input should be a JSON object, the envelope of one event", "cloudevents"
             )
     elif _VERSION_HEADER in by_name:
@@ -154,7 +154,7 @@ def _extract_data(envelope: _Envelope) -> bytes:
     data = bytes(envelope.data)
     encoded = envelope.data_base64
     if (data in (b"", b"null")) == (encoded is None):
-        raise broken(
+        raise invalid_field(
             "bad_framing", ("data",), "Input should have the event as data, or else as data_base64", "cloudevents"
         )
     if encoded is None:
@@ -162,10 +162,12 @@ def _extract_data(envelope: _Envelope) -> bytes:
     try:
         return b64decode(encoded, validate=True)
     except (TypeError, ValueError):
-        raise broken("bad_framing", ("data_base64",), "Input should be the event in base64", "cloudevents") from None
+        raise invalid_field(
+            "bad_framing", ("data_base64",), "Input should be the event in base64", "cloudevents"
+        ) from None
 
 
-def _unwrap(envelope: _Envelope, text: bytes | None = None) -> Opened:
+def _unwrap(envelope: _Envelope, text: bytes | None = None) -> EnvelopeContent:
     """Return the event of an envelope, which is `text` in binary mode. Raises InvalidRecord."""
     source = envelope.source
     cloudevent_id = envelope.id
@@ -175,7 +177,7 @@ def _unwrap(envelope: _Envelope, text: bytes | None = None) -> Opened:
     )
     if not is_complete or envelope.specversion != "1.0" or not (time is None or type(time) is str):
         raise _attribute_error(envelope)
-    return Opened(_extract_data(envelope) if text is None else text, _event_id(source, cloudevent_id), time)
+    return EnvelopeContent(_extract_data(envelope) if text is None else text, _event_id(source, cloudevent_id), time)
 
 
 def _event_id(source: str, cloudevent_id: str) -> str:
@@ -184,13 +186,15 @@ def _event_id(source: str, cloudevent_id: str) -> str:
     return event_id if len(event_id) <= _MAX_ID_LENGTH else f"sha256:{hashlib.sha256(event_id.encode()).hexdigest()}"
 
 
-def _attribute_error(envelope: _Envelope) -> Broken:
+def _attribute_error(envelope: _Envelope) -> InvalidRecord:
     for name, value in zip(_ATTRIBUTES, _get_required_attributes(envelope), strict=True):
         if not value or not isinstance(value, str):
-            return broken("bad_framing", (name,), "Input should be a text that is not empty", "cloudevents")
+            return invalid_field("bad_framing", (name,), "Input should be a text that is not empty", "cloudevents")
     if envelope.specversion != "1.0":
-        return broken("bad_framing", ("specversion",), "Input should be 1.0; update the producer's SDK", "cloudevents")
-    return broken("bad_framing", ("time",), "Input should be an RFC 3339 time", "cloudevents")
+        return invalid_field(
+            "bad_framing", ("specversion",), "Input should be 1.0; update the producer's SDK", "cloudevents"
+        )
+    return invalid_field("bad_framing", ("time",), "Input should be an RFC 3339 time", "cloudevents")
 
 
 def _envelope_from_headers(headers: Mapping[str, bytes | None]) -> _Envelope:
@@ -214,7 +218,7 @@ def _media_type(content_type: bytes) -> str:
 
 _INSIGHT_FIELDS: Final = frozenset({"user", "variations", "metrics"})
 _LIST_BY_KIND: Final[Mapping[Kind, str]] = {"exposure": "variations", "outcome": "metrics"}
-_ROUTE: Final = (*DIMENSIONS.values(),)
+_ROUTE: Final = (*ROUTE_DIMENSIONS.values(),)
 _ASSIGNMENT: Final = ("flagKey", "experimentKey", "variation")
 _EXPOSURE_PROPERTIES: Final = ("assignmentUnit", *_ROUTE, "fallbackUsed", "failed", "cancelled", "reason")
 _BY_USER: Final = {"assignmentUnit": "user"}  # unless a property says otherwise
@@ -227,7 +231,7 @@ INSIGHT_MARK: Final = b'"keyId"'
 """Every insight contains it."""
 
 
-def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None:
+def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> EnvelopeContent | None:
     """Return the event in an insight, or in an array of one insight; otherwise None. Raises InvalidRecord.
 
     The contracts name the variations.
@@ -249,13 +253,13 @@ def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None
     ]
     if len(entries) != 1 or len(insights) != 1:
         text = f"Input should hold one evaluation or one metric, it holds {len(entries)}; publish a record for each"
-        raise broken("bad_framing", (), text, "featbit")
+        raise invalid_field("bad_framing", (), text, "featbit")
     ((name, user, entry),) = entries
     if not isinstance(entry, dict):
-        raise broken("bad_framing", (name, 0), "Input should be an object", "featbit")
+        raise invalid_field("bad_framing", (name, 0), "Input should be an object", "featbit")
     if _LIST_BY_KIND.get(kind) != name:
         text = "Input should be an evaluation in exposures, or a metric in outcomes; publish guardrails without FeatBit"
-        raise broken("schema_violation", (name,), text, "featbit")
+        raise invalid_field("schema_violation", (name,), text, "featbit")
     properties = _properties(user)
     event = (_to_exposure if kind == "exposure" else _to_outcome)(entry, properties)
     contract = book.flags.get(str(event.get("flagKey", ""))) or book.experiments.get(
@@ -268,13 +272,13 @@ def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None
         "timestamp": entry.get("timestamp"),
         "attributes": attributes or None,
     }
-    return Opened(to_json(event, inf_nan_mode="constants"))
+    return EnvelopeContent(to_json(event, inf_nan_mode="constants"))
 
 
-def _missing_fields(fields: Sequence[tuple[str, str]]) -> Broken:
+def _missing_fields(fields: Sequence[tuple[str, str]]) -> InvalidRecord:
     """Return the error of an event without some fields: their names, and where the producer should put them."""
     problems = [problem("missing", (field,), f"Field required; put it into {location}") for field, location in fields]
-    return Broken("schema_violation", *problems)
+    return InvalidRecord("schema_violation", *problems)
 
 
 def _is_insight(body: Json) -> bool:
@@ -298,7 +302,7 @@ def _properties(user: Mapping[str, Json]) -> dict[str, Json]:
         name = entry.get("name") if isinstance(entry, dict) else None
         if not isinstance(name, str):
             path = ("user", "customizedProperties", location)
-            raise broken("bad_framing", path, "Input should be an object with name and value", "featbit")
+            raise invalid_field("bad_framing", path, "Input should be an object with name and value", "featbit")
         if entry.get("value") is not None:
             properties[name] = entry["value"]
     return properties
@@ -314,7 +318,7 @@ def _to_exposure(evaluation: Mapping[str, Json], properties: Mapping[str, Json])
         raise _missing_fields(missing)
     if evaluation.get("sendToExperiment") is False:
         text = "Input should be true: an evaluation outside of experiments is no exposure"
-        raise broken("schema_violation", ("variations", 0, "sendToExperiment"), text, "featbit")
+        raise invalid_field("schema_violation", ("variations", 0, "sendToExperiment"), text, "featbit")
     call_fields = {name: properties[name] for name in _EXPOSURE_PROPERTIES if name in properties}
     return (
         {"event": "FlagValue", "flagKey": evaluation["featureFlagKey"], "variation": variation} | _BY_USER | call_fields
@@ -333,7 +337,7 @@ def _to_outcome(metric: Mapping[str, Json], properties: Mapping[str, Json]) -> d
     return {"event": metric["eventName"], **assignment, **measured}
 
 
-_serving: Final = lru_cache(maxsize=256)(serving)  # it parses the value again for each variation
+_serving: Final = lru_cache(maxsize=256)(variations_serving)  # it parses the value again for each variation
 
 
 def _resolve_variation(value: Json, contract: Contract | None) -> Json:
@@ -346,5 +350,5 @@ def _resolve_variation(value: Json, contract: Contract | None) -> Json:
     names = _serving(contract, value)
     if len(names) > 1:
         text = f"Input is what {' and '.join(names)} serve; name one in the user's custom property variation"
-        raise broken("schema_violation", ("variations", 0, "variation", "value"), text, "featbit")
+        raise invalid_field("schema_violation", ("variations", 0, "variation", "value"), text, "featbit")
     return names[0] if names else value[:_MAX_NAME_LENGTH]

@@ -20,10 +20,10 @@ from zlib_ng.zlib_ng import crc32
 from contracts.columns import EVENT, TIMESTAMP, Kind
 from contracts.flags import Contract, ContractBook
 from contracts.records import Headers, Record
-from pipeline.decode.envelopes import Broken
+from pipeline.decode.envelopes import InvalidRecord
 from pipeline.decode.fast_reader import FastReader, Struct
-from pipeline.decode.judge import assignment
-from sinks.formats.arrays import offsets
+from pipeline.decode.judge import resolve_assignment
+from sinks.formats.arrays import list_offsets
 
 _NAME_COLUMNS: Final[dict[Kind, tuple[str, ...]]] = {
     "exposure": ("assignment_unit", "model_route", "prompt_version", "retrieval_profile"),
@@ -89,8 +89,8 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         version = ""
         contracts: Iterable[Contract] = self._book
         try:
-            assigned = assignment(self._book, flag_key, experiment_key, variation)
-        except Broken:
+            assigned = resolve_assignment(self._book, flag_key, experiment_key, variation)
+        except InvalidRecord:
             self.without_contract.append(number)
         else:
             if assigned is None:
@@ -152,7 +152,9 @@ class EventRows:
         )
 
 
-def event_batch(kind: Kind, topic: str, rows: EventRows, names: NameCombinations, reader: FastReader) -> pa.RecordBatch:
+def build_event_batch(
+    kind: Kind, topic: str, rows: EventRows, names: NameCombinations, reader: FastReader
+) -> pa.RecordBatch:
     """Return the rows as one batch of the EVENT schema.
 
     Attributes, segments and headers are null if the record has none.
@@ -210,7 +212,7 @@ def _metric_column(structs: Sequence[Struct], reader: FastReader) -> pa.MapArray
     for index in range(len(names)):
         grid[:, index] = np.fromiter(map(attrgetter(f"metric_{index}"), structs), np.float64, count)
     is_present = ~np.isnan(grid)
-    has_others = reader.wide in set(map(type, structs))
+    has_others = reader.wide_struct in set(map(type, structs))
     if names and not has_others and is_present.all():
         return _uniform_map_column(names, grid.ravel())
 
@@ -230,7 +232,7 @@ def _metric_column(structs: Sequence[Struct], reader: FastReader) -> pa.MapArray
         numbers = np.insert(numbers, places, more_numbers)
 
     keys = pa.DictionaryArray.from_arrays(codes.astype(np.int32), pa.array([*code_of], pa.string()))
-    return pa.MapArray.from_arrays(offsets(rows, count), keys, pa.array(numbers))
+    return pa.MapArray.from_arrays(list_offsets(rows, count), keys, pa.array(numbers))
 
 
 def _offsets_of(records: Sequence[Record]) -> npt.NDArray[np.int64]:

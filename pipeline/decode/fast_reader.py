@@ -54,7 +54,7 @@ class FastReader:
     decode: Callable[[Any], Struct]
     """Parses a JSON text. Raises an exception of any type if the text needs the pydantic model's validation."""
 
-    checked: Callable[[Struct], Struct]
+    validate: Callable[[Struct], Struct]
     """Validates a struct of another type that has the same fields, and returns the event. Raises like `decode`."""
 
     fields: Mapping[str, StructField]
@@ -67,7 +67,7 @@ class FastReader:
         """Start with these names of metrics, if the kind has metrics."""
         self._model = MODELS[kind]
         names = set(metrics).difference(info.alias for info in self._model.model_fields.values())
-        self.metrics: tuple[str, ...] = tuple(sorted(filter(is_plain, names))) if kind == "outcome" else ()
+        self.metrics: tuple[str, ...] = tuple(sorted(filter(is_plain_name, names))) if kind == "outcome" else ()
         self._max_metrics = len(self.metrics) + _MAX_METRICS
         self._values: dict[str, set[str]] = {
             name: {_NOT_LEARNED_YET} for name in _LEARNED_FIELDS if name in self._model.model_fields
@@ -83,27 +83,27 @@ class FastReader:
                 values.add(value)
                 changed = True
         if isinstance(event, Outcome):
-            new_metrics = sorted(filter(is_plain, set(event.metrics).difference(self.metrics)))
+            new_metrics = sorted(filter(is_plain_name, set(event.metrics).difference(self.metrics)))
             if new_metrics and len(self.metrics) + len(new_metrics) <= self._max_metrics:
                 self.metrics = (*self.metrics, *new_metrics)
                 changed = True
         if changed:
             self._define_structs()
 
-    def struct_of(self, event: Event) -> Struct:
+    def to_struct(self, event: Event) -> Struct:
         """Return an event of the model as a struct; metrics that have no field are in `others`."""
         fields = {name: getattr(event, name) for name in type(event).model_fields}
         if event.timestamp is not None:
             fields["timestamp"] = format_time(event.timestamp, "microseconds")
         metrics = event.metrics if isinstance(event, Outcome) else {}
         fields |= {f"metric_{i}": metrics[name] for i, name in enumerate(self.metrics) if name in metrics}
-        return self.wide(**fields, others={name: metrics[name] for name in metrics if name not in self.metrics})
+        return self.wide_struct(**fields, others={name: metrics[name] for name in metrics if name not in self.metrics})
 
     def _define_structs(self) -> None:
         self.fields = {str(info.alias): self._define_field(name) for name, info in self._model.model_fields.items()}
         self.fields |= {name: StructField(f"metric_{i}", bool | float, math.nan) for i, name in enumerate(self.metrics)}
         struct = define_struct(self.fields)
-        self.wide = msgspec.defstruct(
+        self.wide_struct = msgspec.defstruct(
             f"Wide{self._model.__name__}",
             [("others", dict[str, float])],
             bases=(struct,),
@@ -114,14 +114,14 @@ class FastReader:
         self.decode = msgspec.json.Decoder(struct).decode
         by_attribute = {field.attribute: field for field in self.fields.values()}
         by_attribute["timestamp"] = StructField("timestamp", str | int | None)  # text, or µs
-        self.checked = partial(msgspec.convert, type=define_struct(by_attribute), from_attributes=True)
+        self.validate = partial(msgspec.convert, type=define_struct(by_attribute), from_attributes=True)
         required = {name for name, info in self._model.model_fields.items() if info.is_required()}
         self.blank = struct(**dict.fromkeys({*required, "variation"}, ""))
 
     def _define_field(self, name: str) -> StructField:
         info = self._model.model_fields[name]
         hint = Annotated[info.annotation, *info.metadata] if info.metadata else info.annotation
-        field_type = _fast(hint)
+        field_type = _to_msgspec_type(hint)
         values = self._values.get(name, set())
         if 0 < len(values) <= _MAX_VALUES:
             field_type = Literal[tuple(sorted(values))]
@@ -136,12 +136,12 @@ def define_struct(fields: Mapping[str, StructField]) -> type[Struct]:
     return msgspec.defstruct("Event", fields.values(), rename=names, kw_only=True, forbid_unknown_fields=True, gc=False)
 
 
-def is_plain(name: str) -> bool:
+def is_plain_name(name: str) -> bool:
     """Return whether the name needs no escapes in JSON, as msgspec requires of field names."""
     return json.dumps(name, ensure_ascii=False) == f'"{name}"'
 
 
-def _fast(hint: Any) -> Any:  # noqa: ANN401 -- types are values here
+def _to_msgspec_type(hint: Any) -> Any:  # noqa: ANN401 -- types are values here
     """Return the msgspec type that reads the same as the type of a model's field; TypeError if there is none."""
     origin = get_origin(hint)
     arguments = get_args(hint)
@@ -151,13 +151,13 @@ def _fast(hint: Any) -> Any:  # noqa: ANN401 -- types are values here
     elif hint == Number:
         msgspec_type = bool | float
     elif origin is Annotated:
-        msgspec_type = Annotated[_fast(arguments[0]), _length_constraint(*arguments[1:])]
+        msgspec_type = Annotated[_to_msgspec_type(arguments[0]), _length_constraint(*arguments[1:])]
     elif origin in (Union, UnionType):
-        msgspec_type = Union[tuple(map(_fast, arguments))]  # noqa: UP007 -- of as many as there are
+        msgspec_type = Union[tuple(map(_to_msgspec_type, arguments))]  # noqa: UP007 -- of as many as there are
     elif origin is dict:
-        msgspec_type = dict[_fast(arguments[0]), _fast(arguments[1])]  # type: ignore[misc]
+        msgspec_type = dict[_to_msgspec_type(arguments[0]), _to_msgspec_type(arguments[1])]  # type: ignore[misc]
     elif origin is tuple and arguments[1:] == (...,):
-        msgspec_type = list[_fast(arguments[0])]  # type: ignore[misc]
+        msgspec_type = list[_to_msgspec_type(arguments[0])]  # type: ignore[misc]
     elif origin is Literal or hint in (str, bool, NoneType):
         msgspec_type = hint
     else:

@@ -11,11 +11,11 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from contracts.limits import NAME_LENGTH, UNIT_ID_LENGTH
+from contracts.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from contracts.times import epoch_time
 from pipeline.decode.envelopes import FIELD_PROPERTIES, INSIGHT_MARK
 from pipeline.decode.fast_reader import FastReader
-from pipeline.decode.spellings import Spelled
+from pipeline.decode.spellings import SpelledEvent
 
 _MAX_TEMPLATES: Final = 1_000
 _MAX_TEMPLATE_BYTES: Final = 2**14  # bytes of an insight; its texts stay in memory
@@ -29,12 +29,12 @@ class _StrictStruct(msgspec.Struct, rename="camel", forbid_unknown_fields=True, 
 
 
 class _Property(_StrictStruct):
-    name: Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_LENGTH)]
+    name: Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_NAME_LENGTH)]
     value: str | None = None
 
 
 class _User(_StrictStruct):
-    key_id: Annotated[str, msgspec.Meta(min_length=1, max_length=UNIT_ID_LENGTH)]
+    key_id: Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_UNIT_ID_LENGTH)]
     name: str | None = None
     customized_properties: list[_Property] | None = None
 
@@ -70,17 +70,17 @@ class _Insight(_StrictStruct):
 _DECODE: Final = msgspec.json.Decoder(tuple[_Insight] | _Insight).decode
 
 
-class Insights:
+class InsightReader:
     """Reads the insights of one kind of event by filling in templates."""
 
     def __init__(self, reader: FastReader) -> None:
         """Start without templates; `reader` defines the structs of events."""
         self._reader = reader
-        self._templates: dict[Hashable, Spelled] = {}
+        self._templates: dict[Hashable, SpelledEvent] = {}
         self._learned_for = reader.fields
         self._value_attribute = ""  # the attribute that holds `numericValue`, once the reader has one
 
-    def read(self, value: bytes) -> Spelled | None:
+    def read(self, value: bytes) -> SpelledEvent | None:
         """Return the event in a record's value, or None unless the value is an insight with a known template."""
         if not self._templates or self._learned_for is not self._reader.fields:
             return None
@@ -91,7 +91,7 @@ class Insights:
             return None
         return replace(template, **varying_fields), odd
 
-    def learn(self, value: bytes, event: Spelled) -> None:
+    def learn(self, value: bytes, event: SpelledEvent) -> None:
         """Store a validated event as a template, if the record's value is an ordinary insight."""
         if INSIGHT_MARK not in value or len(value) > _MAX_TEMPLATE_BYTES:
             return

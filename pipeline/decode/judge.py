@@ -15,16 +15,16 @@ import msgspec
 from pydantic import ValidationError
 
 from contracts.columns import KINDS, Kind
-from contracts.dead_letters import TIMESTAMP_HEADER, Refusal, problems_of, refuse
+from contracts.dead_letters import TIMESTAMP_HEADER, RecordRefusal, problems_of, refuse
 from contracts.events import Event
-from contracts.flags import Contract, ContractBook, serving
-from contracts.limits import UNIT_ID_LENGTH
-from contracts.records import CutValue, Headers, Record
-from contracts.times import EARLIEST, LATEST, epoch_time, parse_time, record_time
-from contracts.wire_forms import OddField, read_event, standardized
-from pipeline.decode.envelopes import NO_FLAGS, Broken, Opened, broken, open_envelope
+from contracts.flags import Contract, ContractBook, variations_serving
+from contracts.limits import MAX_UNIT_ID_LENGTH
+from contracts.records import Headers, Record, TruncatedValue
+from contracts.times import MAX_TIME, MIN_TIME, epoch_time, parse_time, record_time
+from contracts.wire_forms import OddField, read_event, standardize
+from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, invalid_field, open_envelope
 
-APPENDED: Final = 1
+LOG_APPEND_TIME: Final = 1
 """Kafka's type of a record time that was set by the broker's clock; 0 is the producer's."""
 
 _IDENTIFYING_FIELDS: Final = ("flagKey", "experimentKey", "variation", "unitId")
@@ -32,29 +32,29 @@ _MAX_NAME_LENGTH: Final = 200  # characters; names from refused records are copi
 _MAX_PARSED_BYTES: Final = 1 << 20
 
 
-class Valid(NamedTuple):
+class ValidRecord(NamedTuple):
     """A valid event, with the content of its envelope and its odd fields."""
 
     event: Event
     as_sent: Event
     """The event before a served value in `variation` was replaced by the variation's name."""
-    envelope: Opened
+    envelope: EnvelopeContent
     odd: tuple[OddField, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class RecordJudge:
+class RecordValidator:
     """Validates records against one set of contracts, a size limit, and a limit on event times in the future."""
 
     book: ContractBook
     max_value_bytes: int
     max_future_us: int
 
-    def judge(self, kind: Kind, record: Record, now_us: int) -> Valid | Refusal:
+    def validate(self, kind: Kind, record: Record, now_us: int) -> ValidRecord | RecordRefusal:
         """Return the event in a record of a topic of this kind, or the first reason to refuse the record."""
         try:
             return self._validate_or_raise(kind, record, now_us)
-        except Broken as error:
+        except InvalidRecord as error:
             return refuse(record, *error.args)
         except ValidationError as invalid:
             problems = problems_of(invalid)
@@ -62,36 +62,38 @@ class RecordJudge:
                 return refuse(record, "not_json", "decode", problems)
             return refuse(record, "schema_violation", "validate", problems)
 
-    def _validate_or_raise(self, kind: Kind, record: Record, now_us: int) -> Valid:
+    def _validate_or_raise(self, kind: Kind, record: Record, now_us: int) -> ValidRecord:
         value = record.value
         max_bytes = self.max_value_bytes
         if value is None:
-            raise broken("tombstone", (), "Input should have a value; a record without one deletes nothing")
+            raise invalid_field("tombstone", (), "Input should have a value; a record without one deletes nothing")
         if len(value) > max_bytes:
-            size = value.whole[0] if isinstance(value, CutValue) else len(value)
-            raise broken("too_large", (), f"Input should have at most {max_bytes} bytes, it has {size}")
-        envelope = open_envelope(kind, value, record.headers, self.book) or Opened(value)
+            size = value.whole[0] if isinstance(value, TruncatedValue) else len(value)
+            raise invalid_field("too_large", (), f"Input should have at most {max_bytes} bytes, it has {size}")
+        envelope = open_envelope(kind, value, record.headers, self.book) or EnvelopeContent(value)
         event, odd = read_event(kind, envelope.text)
         as_sent = event
         time = _event_time(event, envelope, record)
-        if time < EARLIEST:
-            raise broken(
+        if time < MIN_TIME:
+            raise invalid_field(
                 "schema_violation",
                 ("timestamp",),
                 "Field required, as the time of the envelope or record is not in or after the year 2000",
                 "missing",
             )
-        assigned = assignment(self.book, event.flag_key, event.experiment_key, event.variation)
+        assigned = resolve_assignment(self.book, event.flag_key, event.experiment_key, event.variation)
         if assigned is not None and assigned[1] != event.variation:
             event = event.model_copy(update={"variation": assigned[1]})
-        clock = record_time(record.timestamp) if record.timestamp_type == APPENDED else 0
-        ahead = time - (clock if clock >= EARLIEST else now_us)
-        if ahead > self.max_future_us or time > LATEST:
-            raise broken("future_timestamp", ("timestamp",), f"Input is {ahead // 1_000_000} s ahead of the clock")
-        return Valid(event, as_sent, envelope, odd)
+        clock = record_time(record.timestamp) if record.timestamp_type == LOG_APPEND_TIME else 0
+        ahead = time - (clock if clock >= MIN_TIME else now_us)
+        if ahead > self.max_future_us or time > MAX_TIME:
+            raise invalid_field(
+                "future_timestamp", ("timestamp",), f"Input is {ahead // 1_000_000} s ahead of the clock"
+            )
+        return ValidRecord(event, as_sent, envelope, odd)
 
 
-def assignment(
+def resolve_assignment(
     book: ContractBook, flag_key: str | None, experiment_key: str | None, variation: str | None
 ) -> tuple[Contract, str] | None:
     """Return the contract and variation that an event refers to, or None if it gives none of the three names.
@@ -104,22 +106,26 @@ def assignment(
     if experiment_key is None:
         contract = book.flags.get(flag_key or "")
         if contract is None:
-            raise broken("unknown_flag", ("flagKey",), f"no contract has the flag {flag_key!r}")
+            raise invalid_field("unknown_flag", ("flagKey",), f"no contract has the flag {flag_key!r}")
     else:
         contract = book.experiments.get(experiment_key)
         if contract is None:
-            raise broken("unknown_flag", ("experimentKey",), f"no contract has the experiment {experiment_key!r}")
+            raise invalid_field(
+                "unknown_flag", ("experimentKey",), f"no contract has the experiment {experiment_key!r}"
+            )
         if flag_key not in {None, contract.flag_key}:
-            raise broken(
+            raise invalid_field(
                 "schema_violation", ("experimentKey",), "Input should be an experiment on the flag that flagKey names"
             )
 
     names: Sequence[str] = [variation or ""]
     if variation and variation not in contract.variations:
-        names = serving(contract, variation)
+        names = variations_serving(contract, variation)
     if len(names) == 1 and names[0] in contract.variations:
         return contract, names[0]
-    raise broken("unknown_variation", ("variation",), f"the flag {contract.flag_key!r} has no variation {variation!r}")
+    raise invalid_field(
+        "unknown_variation", ("variation",), f"the flag {contract.flag_key!r} has no variation {variation!r}"
+    )
 
 
 def copied_time(headers: Headers) -> int | None:
@@ -128,7 +134,7 @@ def copied_time(headers: Headers) -> int | None:
     return _parse_time_or_zero((times[-1] or b"").decode(errors="replace")) if times else None
 
 
-def _event_time(event: Event, envelope: Opened, record: Record) -> int:
+def _event_time(event: Event, envelope: EnvelopeContent, record: Record) -> int:
     """Return the time that counts, in µs: the event's own, else its envelope's, else a copy's, else the record's."""
     if event.timestamp is not None:
         return event.timestamp
@@ -137,7 +143,7 @@ def _event_time(event: Event, envelope: Opened, record: Record) -> int:
     copied = copied_time(record.headers)
     if copied is not None:
         return copied
-    return record_time(record.timestamp) if record.timestamp <= LATEST // 1000 else LATEST + 1
+    return record_time(record.timestamp) if record.timestamp <= MAX_TIME // 1000 else MAX_TIME + 1
 
 
 def _parse_time_or_zero(text: str) -> int:
@@ -156,12 +162,12 @@ class RecordNames(NamedTuple):
     event_time: int | None = None
 
 
-def names_in(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
+def extract_names(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
     """Extract the flag, variation, unit and time from a record that may be invalid. Raises nothing.
 
     If the value has no readable unit ID, the record's key is used.
     """
-    body = fields_in(record, book)
+    body = extract_fields(record, book)
     flag = body.get("flagKey")
     variation = body.get("variation")
     unit = body.get("unitId")
@@ -169,23 +175,23 @@ def names_in(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
     return RecordNames(
         flag=_truncate_name(flag) or _truncate_name(body.get("experimentKey")),
         variation=_truncate_name(variation),
-        unit=unit[:UNIT_ID_LENGTH] or None,
+        unit=unit[:MAX_UNIT_ID_LENGTH] or None,
         event_time=_stated_time(body.get("timestamp")),
     )
 
 
-def fields_in(record: Record, book: ContractBook = NO_FLAGS) -> Mapping[str, Any]:
+def extract_fields(record: Record, book: ContractBook = NO_FLAGS) -> Mapping[str, Any]:
     """Return the fields of a record that may be invalid, spelt and typed as workers read them. Raises nothing."""
     value = record.value
     if value is None or len(value) > _MAX_PARSED_BYTES:
         return {}
     body = _parse_object(value)
     for kind in KINDS if body.keys().isdisjoint(_IDENTIFYING_FIELDS) else ():  # an envelope of any topic
-        with suppress(Broken):
+        with suppress(InvalidRecord):
             if envelope := open_envelope(kind, value, record.headers, book):
                 body = _parse_object(envelope.text)
             break
-    fields, _ = standardized("exposure", body)  # it has all fields that say whose a record is
+    fields, _ = standardize("exposure", body)  # it has all fields that say whose a record is
     return fields
 
 
@@ -196,7 +202,7 @@ def _stated_time(timestamp: object) -> int | None:
         time = _parse_time_or_zero(timestamp)
     elif isinstance(timestamp, int | float):
         time = epoch_time(timestamp) or 0
-    return time if EARLIEST <= time <= LATEST else None
+    return time if MIN_TIME <= time <= MAX_TIME else None
 
 
 def _parse_object(text: bytes) -> Mapping[str, Any]:

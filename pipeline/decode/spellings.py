@@ -14,22 +14,22 @@ from typing import Any, Final, Self
 import msgspec
 
 from contracts.columns import Kind
-from contracts.limits import RECORD_DEPTH
+from contracts.limits import MAX_RECORD_DEPTH
 from contracts.wire_forms import (
     FIELD_READERS,
     NO_FALLBACK,
     FieldReader,
     Json,
     OddField,
-    field_meant,
+    canonical_field,
+    fields_of_similar_kinds,
     is_other_kind,
-    read_other,
-    resembled,
+    read_extra_field,
     unix_time,
 )
-from pipeline.decode.fast_reader import FastReader, Struct, StructField, define_struct, is_plain
+from pipeline.decode.fast_reader import FastReader, Struct, StructField, define_struct, is_plain_name
 
-Spelled = tuple[Struct, tuple[OddField, ...]]
+SpelledEvent = tuple[Struct, tuple[OddField, ...]]
 """An event, and its odd fields."""
 
 _MAX_SPELLINGS: Final = 4  # trying a spelling that does not match takes 1 µs
@@ -40,7 +40,7 @@ _NO_NUMBER: Final = str | list[Any] | dict[str, Any] | None
 
 
 @dataclass(frozen=True, slots=True)
-class Spelling:
+class ProducerSpelling:
     """How a producer's events differ from the standard form."""
 
     names: Mapping[str, str] = field(default_factory=dict)
@@ -52,50 +52,50 @@ class Spelling:
     """
 
     @classmethod
-    def of(cls, kind: Kind, sent: Mapping[str, Json]) -> Self | None:
+    def from_event(cls, kind: Kind, sent: Mapping[str, Json]) -> Self | None:
         """Return the spelling of a valid event; None if it names a field twice, or has a name that needs escapes."""
         readers = FIELD_READERS[kind]
         names: dict[str, str] = {}
         converted_fields: set[str] = set()
         for name, value in sent.items():
-            standard_name = name if name in readers else field_meant(kind, name, value)
-            if standard_name in names or not is_plain(name):
+            standard_name = name if name in readers else canonical_field(kind, name, value)
+            if standard_name in names or not is_plain_name(name):
                 return None
             if standard_name is not None:
                 names[standard_name] = name
                 if not _is_same(readers[standard_name](value, []), value):
                     converted_fields.add(standard_name)
-            elif not _is_same(read_other(kind, name, value, []), value) or value is None:
-                if field_meant(kind, name, None) is not None:  # with other values, it has another meaning
+            elif not _is_same(read_extra_field(kind, name, value, []), value) or value is None:
+                if canonical_field(kind, name, None) is not None:  # with other values, it has another meaning
                     return None
                 converted_fields.add(name)
         if kind == "exposure" and sent.get(names.get("fallbackUsed", "")) is None:
             converted_fields.add("fallbackUsed")
         return cls(names, frozenset(converted_fields))
 
-    def merged(self, other: "Spelling") -> "Spelling | None":
+    def merge(self, other: "ProducerSpelling") -> "ProducerSpelling | None":
         """Return the spelling that includes both; None if they name a field differently, or it would be too large."""
         names = {**self.names, **other.names}
         converted_fields = self.converted_fields | other.converted_fields
         if not self.names.items() <= names.items() or len(converted_fields) > _MAX_FIELDS:
             return None
-        return Spelling(names, converted_fields)
+        return ProducerSpelling(names, converted_fields)
 
 
-class Spellings:
+class SpellingReader:
     """Learns the spellings of one kind of event, and reads events in these spellings."""
 
     def __init__(self, kind: Kind, reader: FastReader) -> None:
         """Start without spellings; `reader` knows the names of metrics, and checks the results."""
         self._kind = kind
         self._reader = reader
-        self._spellings: list[Spelling] = []
-        self._readers: list[Callable[[bytes], Spelled]] = []
+        self._spellings: list[ProducerSpelling] = []
+        self._readers: list[Callable[[bytes], SpelledEvent]] = []
         self._compiled_for = reader.fields
 
-    def read(self, text: bytes) -> Spelled | None:
+    def read(self, text: bytes) -> SpelledEvent | None:
         """Return the event in a JSON text, or None if the text needs full validation."""
-        if len(text) > 2 * RECORD_DEPTH and text.count(b"{") + text.count(b"[") >= RECORD_DEPTH:
+        if len(text) > 2 * MAX_RECORD_DEPTH and text.count(b"{") + text.count(b"[") >= MAX_RECORD_DEPTH:
             return None  # it may be deeper than the model allows
         for read in self._readers:
             try:
@@ -107,17 +107,17 @@ class Spellings:
     def learn(self, sent: Mapping[str, Json] | None) -> None:
         """Learn the spelling of an event that the model has accepted, and the names that the reader has learned."""
         before = [*self._spellings]
-        if sent is not None and (spelling := Spelling.of(self._kind, sent)) is not None:
+        if sent is not None and (spelling := ProducerSpelling.from_event(self._kind, sent)) is not None:
             self._add(spelling)
         if self._spellings != before or self._compiled_for is not self._reader.fields:
             self._compiled_for = self._reader.fields
             self._readers = [_compile(self._kind, spelling, self._reader) for spelling in self._spellings]
 
-    def _add(self, new: Spelling) -> None:
+    def _add(self, new: ProducerSpelling) -> None:
         if not new.converted_fields and all(standard_name == name for standard_name, name in new.names.items()):
             return  # as services should send it
         for index, known in enumerate(self._spellings):
-            if (merged := known.merged(new)) is not None:
+            if (merged := known.merge(new)) is not None:
                 self._spellings[index] = merged
                 return
         if len(self._spellings) < _MAX_SPELLINGS and len(new.converted_fields) <= _MAX_FIELDS:
@@ -131,7 +131,7 @@ def _is_same(standard: Json, sent: Json) -> bool:
     return standard == sent and isinstance(standard, bool) == isinstance(sent, bool)
 
 
-def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[bytes], Spelled]:
+def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Callable[[bytes], SpelledEvent]:
     """Return a function that reads JSON texts in this spelling, and raises ValueError for other texts."""
     readers = FIELD_READERS[kind]
     renamed = set(spelling.names.values()).difference(readers)
@@ -145,7 +145,7 @@ def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[by
         if standard not in spelling.converted_fields:
             fields[name] = known
         elif standard in readers:
-            is_metric_if_number = field_meant(kind, name, 0) is None and name != standard
+            is_metric_if_number = canonical_field(kind, name, 0) is None and name != standard
             fields[name] = StructField(known.attribute, _NO_NUMBER if is_metric_if_number else Any, None)
             steps.append((known.attribute, _FAST_FIELD_READERS.get(standard, readers[standard])))
         else:
@@ -161,18 +161,18 @@ def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[by
         steps.append((f"other_{number}", _ignored_field_reader(kind, name)))
 
     decode = msgspec.json.Decoder(define_struct(fields)).decode
-    if ambiguous_names := resembled(kind, fields.keys()):
+    if ambiguous_names := fields_of_similar_kinds(kind, fields.keys()):
         distinctive_metrics = [
             fields[name].attribute for name in reader.metrics if name not in ambiguous_names | renamed
         ]
         decode = partial(_decode_ambiguous_outcome, decode, distinctive_metrics)
 
-    def read(text: bytes) -> Spelled:
+    def read(text: bytes) -> SpelledEvent:
         event = decode(text)
         odd: list[OddField] = []
         for attribute, read_field in steps:
             setattr(event, attribute, read_field(getattr(event, attribute), odd))
-        return event if is_checked else reader.checked(event), tuple(odd)
+        return event if is_checked else reader.validate(event), tuple(odd)
 
     return read
 
@@ -200,7 +200,7 @@ _FAST_FIELD_READERS: Final[Mapping[str, FieldReader]] = {"timestamp": _read_time
 
 
 def _read_metric(name: str, value: Json, odd: list[OddField]) -> float:
-    number = read_other("outcome", name, value, odd)
+    number = read_extra_field("outcome", name, value, odd)
     return nan if number is None else number
 
 
@@ -215,7 +215,7 @@ def _ignored_field_reader(kind: Kind, name: str) -> FieldReader:
             return
         if last_text is None or value != last_text:
             odd_fields: list[OddField] = []
-            if read_other(kind, name, value, odd_fields) is not None:
+            if read_extra_field(kind, name, value, odd_fields) is not None:
                 raise ValueError("a metric that the reader has not learned")
             last_text = value if isinstance(value, str) else None
             last_odd = odd_fields

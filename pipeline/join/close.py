@@ -18,19 +18,29 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, TIMESTAMP, utf8
-from contracts.records import unframed
-from pipeline.join.facts import OF_EVENTS, OF_OPENERS, Facts, kept_attributes
-from pipeline.join.fates import FATES, JOINED, LATE, NO_EXPOSURE, UNDECIDED, Events, Fates, decide, read_events
+from contracts.columns import EVENT, TIMESTAMP, plain_schema
+from contracts.records import strip_registry_framing
+from pipeline.join.facts import FACT_EVENT_COLUMNS, OPENER_COLUMNS, FactBuilder, kept_attributes
+from pipeline.join.fates import (
+    FATES,
+    JOINED,
+    LATE,
+    NO_EXPOSURE,
+    UNDECIDED,
+    EventFates,
+    JoinEvents,
+    decide_fates,
+    read_events,
+)
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, count_rows, pieces_at, rows_where
-from pipeline.join.parts import Part, free_memory, parts
+from pipeline.join.parts import ClosePart, free_memory, split_into_parts
 from pipeline.runtime.allocator import releasing_memory
 from sinks.committing.manifest import Horizon
-from sinks.formats.arrays import Booleans, Coded, table_of, times
-from sinks.formats.positions import ORIGIN, with_positions
+from sinks.formats.arrays import Booleans, DictionaryColumn, build_table, to_microseconds
+from sinks.formats.positions import ORIGIN_COLUMNS, with_positions
 from sinks.formats.tables import EVENTS, UNJOINED
 
-MEMORY: Final = 10**9
+DEFAULT_CLOSE_MEMORY: Final = 10**9
 """Bytes that a close may take by default."""
 
 _MEMORY_PER_PIECE_RATIO: Final = 24
@@ -46,18 +56,21 @@ DEAD_LETTERS: Final = pa.schema(
     [
         pa.field("reason", pa.string(), nullable=False),
         pa.field("record_time", pa.int64(), nullable=False),  # µs
-        *(utf8(EVENT).field(name) for name in ("topic", "offset", "flag_key", "variation", "key", "value", "headers")),
-        utf8(EVENT).field("kind"),
+        *(
+            plain_schema(EVENT).field(name)
+            for name in ("topic", "offset", "flag_key", "variation", "key", "value", "headers")
+        ),
+        plain_schema(EVENT).field("kind"),
         *(pa.field(name, pa.int32(), nullable=False) for name in ("generation", "partition")),
     ]
 )
 """The dead letters of a close: the record as it was read, with the reason `late` or `no_exposure`."""
 
-_JOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*OF_EVENTS, *EVENTS.names, *ORIGIN}]
-_UNJOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*UNJOINED.names, *ORIGIN}]
-_DEAD_LETTER_COLUMNS: Final = [name for name in EVENT.names if name in {*DEAD_LETTERS.names, *ORIGIN}]
+_JOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*FACT_EVENT_COLUMNS, *EVENTS.names, *ORIGIN_COLUMNS}]
+_UNJOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*UNJOINED.names, *ORIGIN_COLUMNS}]
+_DEAD_LETTER_COLUMNS: Final = [name for name in EVENT.names if name in {*DEAD_LETTERS.names, *ORIGIN_COLUMNS}]
 
-Write: TypeAlias = Callable[[str, pa.Table], None]
+WriteRows: TypeAlias = Callable[[str, pa.Table], None]
 """Takes the name of one of the lake's tables, and some rows of it."""
 
 _FateCodes: TypeAlias = npt.NDArray[np.int8]
@@ -65,7 +78,7 @@ _FateCodes: TypeAlias = npt.NDArray[np.int8]
 
 
 @dataclass(frozen=True, slots=True)
-class Closed:
+class CloseResult:
     """The result of a close, besides the rows that it has written."""
 
     is_waiting: Booleans
@@ -85,7 +98,9 @@ class Closed:
     """Yields rows of `DEAD_LETTERS`, once, for as long as the sources can be read."""
 
 
-def close(inputs: CloseInput, write: Write, memory: int = MEMORY, free: Callable[[], int] = free_memory) -> Closed:
+def close(
+    inputs: CloseInput, write: WriteRows, memory: int = DEFAULT_CLOSE_MEMORY, free: Callable[[], int] = free_memory
+) -> CloseResult:
     """Decide all events that are due at the watermark, and write rows of the tables facts, events and unjoined.
 
     Takes about 10 ms, plus 0.1 µs per open event, plus 1 to 2 µs per event of the selected units. Units are decided in
@@ -96,7 +111,7 @@ def close(inputs: CloseInput, write: Write, memory: int = MEMORY, free: Callable
     piece_bytes = min(memory // _MEMORY_PER_PIECE_RATIO, _PIECE_BYTES)
     fate = np.full(count_rows(inputs.sources), UNDECIDED, np.int8)
     with releasing_memory() if len(fate) > _LARGE_CLOSE_EVENTS else nullcontext():
-        for part in parts(inputs, memory, free):
+        for part in split_into_parts(inputs, memory, free):
             fate[part.row_ids] = _close_units(inputs, part, write, piece_bytes)
     _write_unjoined(inputs, fate, write, piece_bytes)
 
@@ -105,7 +120,7 @@ def close(inputs: CloseInput, write: Write, memory: int = MEMORY, free: Callable
     past_windows = {}
     for flag, horizon in inputs.horizons.items():
         # The last window that may take an event starts `allowed_earliness` after it.
-        past = inputs.passed - horizon.longest_window - inputs.allowed_earliness
+        past = inputs.lateness_cutoff - horizon.longest_window - inputs.allowed_earliness
         # Closing everything does not advance this time further, because events that arrive later must not be late.
         decided_through = max(past, horizon.decided_through)
         horizons[flag] = horizon.model_copy(update={"decided_through": decided_through})
@@ -115,7 +130,7 @@ def close(inputs: CloseInput, write: Write, memory: int = MEMORY, free: Callable
 
     is_waiting = fate == UNDECIDED
     is_waiting[: inputs.first_new] = False
-    return Closed(
+    return CloseResult(
         is_waiting=is_waiting,
         must_drop=_find_exposures_to_drop(inputs, fate == LATE, horizons),
         horizons=horizons,
@@ -125,10 +140,10 @@ def close(inputs: CloseInput, write: Write, memory: int = MEMORY, free: Callable
     )
 
 
-def _close_units(inputs: CloseInput, part: Part, write: Write, piece_bytes: int) -> _FateCodes:
+def _close_units(inputs: CloseInput, part: ClosePart, write: WriteRows, piece_bytes: int) -> _FateCodes:
     """Decide all events of some units, and write their facts and joined events. Return the fate of each event."""
     events, windows = read_events(inputs, part.row_ids, part.closed_windows, piece_bytes)
-    fates = decide(inputs, events, windows)
+    fates = decide_fates(inputs, events, windows)
     _write_events_and_facts(inputs, events, fates, write, piece_bytes)
     return fates.fate
 
@@ -141,23 +156,27 @@ def _find_exposures_to_drop(inputs: CloseInput, is_late: Booleans, horizons: Map
     """
     must_drop = np.zeros_like(is_late)
     for row_ids, events in rows_where(inputs.sources, is_late, ["kind", "flag_key", "event_time"]):
-        is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
-        decided_through = Coded.of(events["flag_key"]).numbers(lambda flag: horizons[flag].decided_through)
-        must_drop[row_ids] = is_exposure & (times(events["event_time"]) > decided_through)
+        is_exposure = DictionaryColumn.encode(events["kind"]).where("exposure".__eq__)
+        decided_through = DictionaryColumn.encode(events["flag_key"]).map_to_integers(
+            lambda flag: horizons[flag].decided_through
+        )
+        must_drop[row_ids] = is_exposure & (to_microseconds(events["event_time"]) > decided_through)
     return must_drop
 
 
 # Rows of the lake's tables, in pieces of about `piece_bytes`
 
 
-def _write_events_and_facts(inputs: CloseInput, events: Events, fates: Fates, write: Write, piece_bytes: int) -> None:
+def _write_events_and_facts(
+    inputs: CloseInput, events: JoinEvents, fates: EventFates, write: WriteRows, piece_bytes: int
+) -> None:
     """Write the joined events, and the facts of the windows that close."""
     windows = fates.windows
     closing = fates.closing
     opener = windows.opener[closing]
     start = windows.start[closing]
-    variation = events.variation.at(opener)
-    facts = Facts(events.contract.at(opener), start, windows.end[closing], windows.crossing()[closing])
+    variation = events.variation.take(opener)
+    facts = FactBuilder(events.contract.take(opener), start, windows.end[closing], windows.crossing()[closing])
 
     # `windows` includes windows that stay open, but only closing windows get a fact number.
     fact_of_window = np.full(len(windows), -1)
@@ -172,36 +191,39 @@ def _write_events_and_facts(inputs: CloseInput, events: Events, fates: Fates, wr
         facts.add(rows, fact, events.rank[event], is_mismatched)
 
         values = rows["values"].combine_chunks()
-        is_result = Coded.of(rows["kind"]).where("exposure".__ne__)
+        is_result = DictionaryColumn.encode(rows["kind"]).where("exposure".__ne__)
         computed = {
-            "fact_variation": variation.at(fact).texts(),
+            "fact_variation": variation.take(fact).map_to_strings(),
             "window_start": pa.array(start[fact], TIMESTAMP),
-            "attributes": kept_attributes(events.contract.at(event), rows["attributes"], is_result),
+            "attributes": kept_attributes(events.contract.take(event), rows["attributes"], is_result),
             "mismatched": pa.array(is_mismatched),
             "values": pa.MapArray.from_arrays(values.offsets, values.keys, values.items),  # none instead of null
         }
-        write("events", table_of(rows, computed, EVENTS))
+        write("events", build_table(rows, computed, EVENTS))
 
-    for piece, rows in pieces_at(inputs.sources, events.row_ids[opener], OF_OPENERS, piece_bytes):
+    for piece, rows in pieces_at(inputs.sources, events.row_ids[opener], OPENER_COLUMNS, piece_bytes):
         write("facts", facts.rows(piece, rows, inputs.partition, inputs.checkpoint))
 
 
-def _write_unjoined(inputs: CloseInput, fate: _FateCodes, write: Write, piece_bytes: int) -> None:
+def _write_unjoined(inputs: CloseInput, fate: _FateCodes, write: WriteRows, piece_bytes: int) -> None:
     row_ids = np.flatnonzero(fate > JOINED)
     for piece, rows in _records_at(inputs, row_ids, _UNJOINED_COLUMNS, piece_bytes):
         value = rows["value"]
         if pc.any(pc.is_in(pc.binary_slice(value, 0, 1), pa.array([b"\0", b"\1"]))).as_py():
             # Schema-registry framing, which need not be text, is left out.
-            value = pa.array([unframed(framed) or framed for framed in value.to_pylist()], pa.binary())
-        reason = Coded(fate[row_ids[piece]].astype(np.int64), FATES)
-        write("unjoined", table_of(rows, {"reason": reason.texts(), "value": value.cast(pa.string())}, UNJOINED))
+            value = pa.array([strip_registry_framing(framed) or framed for framed in value.to_pylist()], pa.binary())
+        reason = DictionaryColumn(fate[row_ids[piece]].astype(np.int64), FATES)
+        write(
+            "unjoined",
+            build_table(rows, {"reason": reason.map_to_strings(), "value": value.cast(pa.string())}, UNJOINED),
+        )
 
 
 def _dead_letters(inputs: CloseInput, fate: _FateCodes, piece_bytes: int) -> Iterator[pa.Table]:
     """Yield the dead letters of the events that are late or have no exposure."""
     for reason in (LATE, NO_EXPOSURE):
         for _, rows in _records_at(inputs, np.flatnonzero(fate == reason), _DEAD_LETTER_COLUMNS, piece_bytes):
-            yield table_of(rows, {"reason": FATES[reason]}, DEAD_LETTERS)
+            yield build_table(rows, {"reason": FATES[reason]}, DEAD_LETTERS)
 
 
 def _records_at(

@@ -13,35 +13,43 @@ import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
 from contracts.fates import MARKS, Mark
-from contracts.flags import DIMENSIONS, REPORTED, UNUSED_STATES, Contract
-from pipeline.join.metrics import OF_OUTCOMES, FactMetrics
-from sinks.formats.arrays import Booleans, Coded, Integers, entries, offsets, table_of, times
+from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, UNUSED_STATES, Contract
+from pipeline.join.metrics import OUTCOME_COLUMNS, FactMetrics
+from sinks.formats.arrays import (
+    Booleans,
+    DictionaryColumn,
+    Integers,
+    build_table,
+    list_offsets,
+    map_entries,
+    to_microseconds,
+)
 from sinks.formats.tables import FACTS
 from unit_metrics.unit_values.eligibility import find_excluded, is_other_unit
 
-_ROUTE: Final = ("assignment_unit", *REPORTED)
+_ROUTE: Final = ("assignment_unit", *ROUTE_COLUMNS)
 _EXPOSURE_COLUMNS: Final = ["event_time", "variation", "segments", "fallback_used", "failed", "cancelled", *_ROUTE]
-OF_EVENTS: Final = sorted({"kind", *_EXPOSURE_COLUMNS, *OF_OUTCOMES})
+FACT_EVENT_COLUMNS: Final = sorted({"kind", *_EXPOSURE_COLUMNS, *OUTCOME_COLUMNS})
 """The columns that facts need of their events."""
-OF_OPENERS: Final = sorted({"flag_key", "unit_id", "variation", "contract_version", "attributes", *_ROUTE})
+OPENER_COLUMNS: Final = sorted({"flag_key", "unit_id", "variation", "contract_version", "attributes", *_ROUTE})
 """The columns that facts need of the exposures that opened their windows."""
 
-Count = Literal["exposures", "fallbacks", "failures", "outcomes", "guardrails"]
+CountColumn = Literal["exposures", "fallbacks", "failures", "outcomes", "guardrails"]
 
 
-class Facts:
+class FactBuilder:
     """Builds the facts of some windows, numbered from 0. Add their events in any order and in any number of pieces."""
 
-    def __init__(self, contract: Coded, start: Integers, end: Integers, crosses: Booleans) -> None:
+    def __init__(self, contract: DictionaryColumn, start: Integers, end: Integers, crosses: Booleans) -> None:
         """Take the windows: their contracts, times in µs, and whether a window of another variation overlaps them."""
         self._contract = contract
         self._start = start
         self._end = end
-        self._state = contract.paired(_latest_state_changes(contract.values, start))
+        self._state = contract.zip_with(_latest_state_changes(contract.values, start))
         self._last_exposure = start.copy()
         self._metrics = FactMetrics(contract, start)
 
-        names: tuple[Count | Mark, ...] = (*get_args(Count), *MARKS)
+        names: tuple[CountColumn | Mark, ...] = (*get_args(CountColumn), *MARKS)
         self._counts = {name: np.zeros(len(start), np.int64) for name in names}
         # These two depend on the window alone, all others on its events.
         self._counts["crossover"] += crosses
@@ -49,7 +57,7 @@ class Facts:
 
     def add(self, events: pa.Table, fact: Integers, rank: Integers, is_mismatched: Booleans) -> None:
         """Add joined events: the fact of each, its rank among all events, and whether it names another variation."""
-        kind = Coded.of(events["kind"])
+        kind = DictionaryColumn.encode(events["kind"])
         is_exposure = kind.where("exposure".__eq__)
         is_outcome = kind.where("outcome".__eq__)
         is_guardrail = kind.where("guardrail".__eq__)
@@ -64,11 +72,11 @@ class Facts:
 
         # An outcome that names another variation may result from that variation. It is counted, but is in no metric.
         is_measured = is_outcome & ~is_mismatched
-        outcomes = events.select(OF_OUTCOMES).filter(pa.array(is_measured))
+        outcomes = events.select(OUTCOME_COLUMNS).filter(pa.array(is_measured))
         self._metrics.add(outcomes, fact[is_measured], rank[is_measured])
 
     def _add_exposures(self, exposures: pa.Table, fact: Integers) -> None:
-        np.maximum.at(self._last_exposure, fact, times(exposures["event_time"]))
+        np.maximum.at(self._last_exposure, fact, to_microseconds(exposures["event_time"]))
 
         fell_back = exposures["fallback_used"].to_numpy()
         failed = pc.fill_null(exposures["failed"], fill_value=False).to_numpy()
@@ -77,40 +85,43 @@ class Facts:
         self._count("failures", fact[failed])
         self._count("fallback_contaminated", fact[fell_back])
 
-        contract = self._contract.at(fact)
-        route = contract.paired(*(Coded.of(exposures[name]) for name in ("variation", *REPORTED)))
+        contract = self._contract.take(fact)
+        route = contract.zip_with(*(DictionaryColumn.encode(exposures[name]) for name in ("variation", *ROUTE_COLUMNS)))
         # A fallback runs another route on purpose, and a call without an answer may not know its route.
         self._count("route_drift", fact[route.where(_has_route_drift) & ~fell_back & ~failed & ~cancelled])
 
-        unit = contract.paired(Coded.of(exposures["assignment_unit"]))
+        unit = contract.zip_with(DictionaryColumn.encode(exposures["assignment_unit"]))
         self._count("assignment_unit_mismatch", fact[unit.where(is_other_unit)])
         self._count("excluded_unit", fact[find_excluded(contract, exposures["segments"].combine_chunks())])
 
-    def _count(self, name: Count | Mark, fact: Integers) -> None:
+    def _count(self, name: CountColumn | Mark, fact: Integers) -> None:
         self._counts[name] += np.bincount(fact, minlength=len(self._start))
 
     def rows(self, fact_range: slice, openers: pa.Table, partition: int, checkpoint: int) -> pa.Table:
         """Return some facts, given the exposures that opened their windows."""
-        contract = self._contract.at(fact_range)
+        contract = self._contract.take(fact_range)
         marked = np.column_stack([self._counts[mark][fact_range] > 0 for mark in MARKS])
         row, mark = np.nonzero(marked)
 
         computed: dict[str, pa.Array | int] = {
-            "experiment_key": contract.texts(lambda contract: contract.experiment_key),
-            "state": self._state.at(fact_range).texts(Contract.state_at),
+            "experiment_key": contract.map_to_strings(lambda contract: contract.experiment_key),
+            "state": self._state.take(fact_range).map_to_strings(Contract.state_at),
             "window_start": pa.array(self._start[fact_range], TIMESTAMP),
             "window_end": pa.array(self._end[fact_range], TIMESTAMP),
             "last_exposure_at": pa.array(self._last_exposure[fact_range], TIMESTAMP),
-            **{name: pa.array(self._counts[name][fact_range]) for name in get_args(Count)},
-            **{name: Coded.of(openers[name]).texts(lambda reported: reported or "") for name in DIMENSIONS},
+            **{name: pa.array(self._counts[name][fact_range]) for name in get_args(CountColumn)},
+            **{
+                name: DictionaryColumn.encode(openers[name]).map_to_strings(lambda reported: reported or "")
+                for name in ROUTE_DIMENSIONS
+            },
             "metrics": self._metrics.maps[fact_range],
-            "flags": pa.ListArray.from_arrays(offsets(row, len(openers)), pa.array(MARKS).take(pa.array(mark))),
+            "flags": pa.ListArray.from_arrays(list_offsets(row, len(openers)), pa.array(MARKS).take(pa.array(mark))),
             "clean": pa.array(~marked.any(axis=1)),
             "attributes": kept_attributes(contract, openers["attributes"]),
             "partition": partition,
             "checkpoint": checkpoint,
         }
-        return table_of(openers, computed, FACTS)
+        return build_table(openers, computed, FACTS)
 
 
 # ── Rules, called once for each combination of values ─────────────────────────────────────────────────────────────────
@@ -127,19 +138,21 @@ def _is_wrong_state(contract: Contract, at: int) -> bool:
     return bool(contract.states) and contract.state_at(at) in UNUSED_STATES
 
 
-def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> Coded:
+def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> DictionaryColumn:
     """Return for each time the latest state change of any experiment up to then."""
     changes = sorted({0, *(since for contract in contracts for _, since in contract.states)})
-    return Coded(np.searchsorted(changes, time, "right") - 1, changes)
+    return DictionaryColumn(np.searchsorted(changes, time, "right") - 1, changes)
 
 
-def kept_attributes(contract: Coded, attributes: pa.ChunkedArray, is_result: Booleans | None = None) -> pa.MapArray:
+def kept_attributes(
+    contract: DictionaryColumn, attributes: pa.ChunkedArray, is_result: Booleans | None = None
+) -> pa.MapArray:
     """Return the attributes that the contracts keep. Outcomes and guardrails, `is_result`, also keep named fields."""
-    keys, values, row = entries(attributes)
-    named = contract.at(row).paired(Coded.of(keys))
+    keys, values, row = map_entries(attributes)
+    named = contract.take(row).zip_with(DictionaryColumn.encode(keys))
     keep = named.where(lambda contract, key: contract.attributes is None or key in contract.attributes)
     if is_result is not None:
         keep |= is_result[row] & named.where(lambda contract, key: key in contract.named_fields)
     kept_keys = keys.filter(pa.array(keep))
     kept_values = values.filter(pa.array(keep))
-    return pa.MapArray.from_arrays(offsets(row[keep], len(attributes)), kept_keys, kept_values)
+    return pa.MapArray.from_arrays(list_offsets(row[keep], len(attributes)), kept_keys, kept_values)

@@ -17,9 +17,9 @@ import pyarrow.compute as pc
 from contracts.columns import KINDS
 from contracts.fates import UNJOINED_REASONS
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, pieces_at, rows_at
-from pipeline.join.windows import Windows, opening
-from sinks.formats.arrays import Booleans, Coded, Integers, is_first, is_shared, times
-from sinks.formats.segments import Source
+from pipeline.join.windows import JoinWindows, find_openers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, equals_neighbour, is_run_start, to_microseconds
+from sinks.formats.segments import SegmentReader
 
 FATES: Final = ("undecided", "decided_before", "joined", *UNJOINED_REASONS)
 UNDECIDED, _DECIDED_BEFORE, JOINED, LATE, _DUPLICATE, _OUTSIDE_WINDOW, NO_EXPOSURE = range(len(FATES))
@@ -30,7 +30,7 @@ _MIN_BLOCK_BYTES: Final = 256
 
 
 @dataclass(frozen=True, slots=True)
-class Events:
+class JoinEvents:
     """The events of some units, as parallel arrays."""
 
     row_ids: RowIds
@@ -41,14 +41,14 @@ class Events:
     """The event's position by time. Ties within one unit and kind are ordered by their bytes, then by offset."""
     copy: Integers
     """A number that duplicates share, of which only the first counts in a window; -1 if there is no duplicate."""
-    kind: Coded
-    flag: Coded
-    variation: Coded
-    contract: Coded
+    kind: DictionaryColumn
+    flag: DictionaryColumn
+    variation: DictionaryColumn
+    contract: DictionaryColumn
 
 
 @dataclass(frozen=True, slots=True)
-class Fates:
+class EventFates:
     """The fates of events, and their windows."""
 
     fate: npt.NDArray[np.int8]
@@ -57,12 +57,12 @@ class Fates:
     """The window that each event falls to, -1 without one."""
     is_mismatched: Booleans
     """Whether the event's window belongs to another variation."""
-    windows: Windows
+    windows: JoinWindows
     closing: Integers
     """The windows that close now, in the order of the exposures that opened them."""
 
 
-def decide(inputs: CloseInput, events: Events, closed: Windows) -> Fates:
+def decide_fates(inputs: CloseInput, events: JoinEvents, closed: JoinWindows) -> EventFates:
     """Decide the events, given the windows of their units that earlier closes have closed."""
     is_new = events.row_ids >= inputs.first_new
     is_exposure = events.kind.where("exposure".__eq__)
@@ -71,7 +71,7 @@ def decide(inputs: CloseInput, events: Events, closed: Windows) -> Fates:
     # before opening windows, or their windows could capture other events.
     is_past = _is_past(inputs, events, closed, is_new, is_exposure)
     # Include closed windows: an event in a closed window is past, and must not join the next best window instead.
-    windows = closed.joined_by(_open_windows(events, np.flatnonzero(is_exposure & ~is_past)))
+    windows = closed.merge(_open_windows(events, np.flatnonzero(is_exposure & ~is_past)))
     window = windows.of_assignment(events.assignment, events.time)
     unmatched = np.flatnonzero((window < 0) & ~is_exposure)
     window[unmatched] = _next_best_window(inputs, events, unmatched, windows)
@@ -83,12 +83,12 @@ def decide(inputs: CloseInput, events: Events, closed: Windows) -> Fates:
     closes = ~is_closed & (windows.end <= inputs.due_through)
     joined = np.flatnonzero(~is_past & np.append(closes, [False])[window])
     # An event without a window waits until every exposure that could still give it one would be late.
-    longest_window = events.flag.numbers(inputs.longest_window)
+    longest_window = events.flag.map_to_integers(inputs.longest_window)
     last_end = events.time + inputs.allowed_earliness + longest_window
     expired = np.flatnonzero(~is_past & (window < 0) & (last_end <= inputs.due_through))
     # The reason looks back for one window length, so it does not depend on how long closed windows are remembered.
     since = events.time[expired] - longest_window[expired]
-    follows_window = windows.ended(events.unit[expired], since, events.time[expired])
+    follows_window = windows.any_ended(events.unit[expired], since, events.time[expired])
 
     # Later lines override earlier lines. `is_past` comes last, because a past event may still lie in a window.
     fate = np.full(len(window), UNDECIDED, np.int8)
@@ -98,39 +98,43 @@ def decide(inputs: CloseInput, events: Events, closed: Windows) -> Fates:
     fate[is_past] = np.where(is_new[is_past], LATE, _DECIDED_BEFORE)
     closing = np.flatnonzero(closes)
     # Facts are read by the row IDs of their openers, which must ascend.
-    return Fates(fate, window, is_mismatched, windows, closing[np.argsort(windows.opener[closing])])
+    return EventFates(fate, window, is_mismatched, windows, closing[np.argsort(windows.opener[closing])])
 
 
-def _is_past(inputs: CloseInput, events: Events, closed: Windows, is_new: Booleans, is_exposure: Booleans) -> Booleans:
+def _is_past(
+    inputs: CloseInput, events: JoinEvents, closed: JoinWindows, is_new: Booleans, is_exposure: Booleans
+) -> Booleans:
     """Return which events lie in an already decided time, or are exposures that a closed window excludes."""
     # A new exposure is late sooner: it could open a window for an outcome that was decided without it.
-    late_through = events.flag.numbers(inputs.late_through) + is_exposure * inputs.allowed_earliness
-    is_past: Booleans = events.time <= np.where(is_new, late_through, events.flag.numbers(inputs.decided_through))
+    late_through = events.flag.map_to_integers(inputs.late_through) + is_exposure * inputs.allowed_earliness
+    is_past: Booleans = events.time <= np.where(
+        is_new, late_through, events.flag.map_to_integers(inputs.decided_through)
+    )
     if len(closed):
         new = np.flatnonzero(is_exposure & is_new)
         old = np.flatnonzero(is_exposure & ~is_new)
         # A window may open only after all closed windows of its unit. An earlier window might overlap them; their facts
         # would then lack the mark `crossover`, and might contain its events.
-        is_past[new] |= closed.ended(events.unit[new], after=events.time[new], through=END_OF_TIME)
+        is_past[new] |= closed.any_ended(events.unit[new], after=events.time[new], through=END_OF_TIME)
         # An old exposure may still be open after another variation's window has closed, so check only its own
         # variation.
         is_past[old] |= closed.of_assignment(events.assignment[old], events.time[old]) >= 0
     return is_past
 
 
-def _open_windows(events: Events, exposures: Integers) -> Windows:
+def _open_windows(events: JoinEvents, exposures: Integers) -> JoinWindows:
     """Return the windows that these exposures open."""
     # By rank, not by time: of two exposures at the same time, the same one must open the window in every run.
     exposures = exposures[np.argsort(events.assignment[exposures] * len(events.rank) + events.rank[exposures])]
     assignment = events.assignment[exposures]
     start = events.time[exposures]
-    end = start + events.contract.at(exposures).numbers(lambda contract: contract.window_us)
-    opens = opening(assignment, start, end)
+    end = start + events.contract.take(exposures).map_to_integers(lambda contract: contract.window_us)
+    opens = find_openers(assignment, start, end)
     opener = exposures[opens]
-    return Windows(events.unit[opener], assignment[opens], start[opens], end[opens], opener)
+    return JoinWindows(events.unit[opener], assignment[opens], start[opens], end[opens], opener)
 
 
-def _next_best_window(inputs: CloseInput, events: Events, unmatched: Integers, windows: Windows) -> Integers:
+def _next_best_window(inputs: CloseInput, events: JoinEvents, unmatched: Integers, windows: JoinWindows) -> Integers:
     """Return the window of outcomes and guardrails that no window of their own variation contains, -1 without one."""
     unit = events.unit[unmatched]
     assignment = events.assignment[unmatched]
@@ -151,14 +155,16 @@ def _is_copy(window: Integers, copy: Integers, rank: Integers) -> Booleans:
     # Compare only within a window, because another close may decide the events of other windows.
     with_copies = np.flatnonzero(copy >= 0)
     with_copies = with_copies[np.lexsort((rank[with_copies], copy[with_copies], window[with_copies]))]
-    is_copy[with_copies] = ~is_first(window[with_copies], copy[with_copies])
+    is_copy[with_copies] = ~is_run_start(window[with_copies], copy[with_copies])
     return is_copy
 
 
 # ── Reading the events in order ───────────────────────────────────────────────────────────────────────────────────────
 
 
-def read_events(inputs: CloseInput, row_ids: RowIds, closed: pa.Table, piece_bytes: int) -> tuple[Events, Windows]:
+def read_events(
+    inputs: CloseInput, row_ids: RowIds, closed: pa.Table, piece_bytes: int
+) -> tuple[JoinEvents, JoinWindows]:
     """Read the events with these row IDs. Return them and the closed windows, with units numbered consistently."""
     # Large columns are read later, in pieces, and only for the events that need them.
     rows = rows_at(
@@ -169,15 +175,15 @@ def read_events(inputs: CloseInput, row_ids: RowIds, closed: pa.Table, piece_byt
         pa.concat_tables([rows.select(_ASSIGNMENT_COLUMNS), closed.select(_ASSIGNMENT_COLUMNS)])
     )
     count = len(rows)
-    time = times(rows["event_time"])
-    kind = Coded.of(rows["kind"])
-    version = Coded.of(rows["contract_version"])
-    rank, copy = in_order(time, unit[:count] * len(KINDS) + kind.codes, inputs.sources, row_ids, piece_bytes)
+    time = to_microseconds(rows["event_time"])
+    kind = DictionaryColumn.encode(rows["kind"])
+    version = DictionaryColumn.encode(rows["contract_version"])
+    rank, copy = rank_events(time, unit[:count] * len(KINDS) + kind.codes, inputs.sources, row_ids, piece_bytes)
     if rows["event_id"].null_count < count:
         ids = rows["event_id"].combine_chunks().dictionary_encode().indices.fill_null(-1).to_numpy().astype(np.int64)
         # Only the first event of a kind and ID counts. The numbers of other copies are less than `count`.
         copy = np.where(ids < 0, copy, count + ids * len(KINDS) + kind.codes)
-    events = Events(
+    events = JoinEvents(
         row_ids=row_ids,
         unit=unit[:count],
         assignment=assignment[:count],
@@ -185,30 +191,30 @@ def read_events(inputs: CloseInput, row_ids: RowIds, closed: pa.Table, piece_byt
         rank=rank,
         copy=copy,
         kind=kind,
-        flag=Coded.of(rows["flag_key"]),
-        variation=Coded.of(rows["variation"]),
-        contract=Coded(version.codes, [inputs.contracts[name] for name in version.values]),
+        flag=DictionaryColumn.encode(rows["flag_key"]),
+        variation=DictionaryColumn.encode(rows["variation"]),
+        contract=DictionaryColumn(version.codes, [inputs.contracts[name] for name in version.values]),
     )
-    start = times(closed["window_start"])
-    end = times(closed["window_end"])
-    return events, Windows.sorted(unit[count:], assignment[count:], start, end, np.full(len(start), -1))
+    start = to_microseconds(closed["window_start"])
+    end = to_microseconds(closed["window_end"])
+    return events, JoinWindows.sorted(unit[count:], assignment[count:], start, end, np.full(len(start), -1))
 
 
 def _number_units(rows: pa.Table) -> tuple[Integers, Integers]:
     """Return numbers for unit and assignment of each row; assignments are in the order of units, then of variations."""
     ids = np.concatenate([chunk.indices for chunk in rows["unit_id"].dictionary_encode().chunks])
-    flag = Coded.of(rows["flag_key"])
-    variation = Coded.of(rows["variation"])
+    flag = DictionaryColumn.encode(rows["flag_key"])
+    variation = DictionaryColumn.encode(rows["variation"])
     unit = ids * np.int64(len(flag.values)) + flag.codes
     if len(flag.values) > 1:  # without gaps again, since others allocate arrays by the highest number
         unit = pa.array(unit).dictionary_encode().indices.to_numpy().astype(np.int64)
     # Sorted, so that of two windows that start at once the same one comes first in every run.
     names = {name: number for number, name in enumerate(sorted(variation.values))}
-    return unit, unit * len(names) + variation.numbers(names.__getitem__)
+    return unit, unit * len(names) + variation.map_to_integers(names.__getitem__)
 
 
-def in_order(
-    time: Integers, unit_and_kind: Integers, sources: Sequence[Source], row_ids: RowIds, piece_bytes: int
+def rank_events(
+    time: Integers, unit_and_kind: Integers, sources: Sequence[SegmentReader], row_ids: RowIds, piece_bytes: int
 ) -> tuple[Integers, Integers]:
     """Return the rank of each event, and a number that duplicates share. Row IDs must ascend.
 
@@ -219,7 +225,7 @@ def in_order(
     rank = np.empty_like(order)
     copy = np.full(len(order), -1)
     rank[order] = np.arange(len(order))
-    places = np.flatnonzero(is_shared(time[order]))
+    places = np.flatnonzero(equals_neighbour(time[order]))
     rows = order[places]
     rank[rows] = places[_run_starts(time[rows])]
     # To read the bytes of all events would take longer than the rest of the close, and few have the same time and unit.
@@ -250,7 +256,7 @@ def _break_ties(rank: Integers, rows: Integers, key: Integers) -> Integers:
     key = key[order]
     before = rank[rows]
     rank[rows] = before + _run_starts(key) - _run_starts(before)
-    return np.sort(rows[is_shared(key)])
+    return np.sort(rows[equals_neighbour(key)])
 
 
 def _dense_rank(column: pa.Array | pa.ChunkedArray) -> Integers:
@@ -259,5 +265,5 @@ def _dense_rank(column: pa.Array | pa.ChunkedArray) -> Integers:
 
 def _run_starts(key: Integers) -> Integers:
     """Return for each entry the index at which its run of equal keys starts."""
-    first = np.flatnonzero(is_first(key))
+    first = np.flatnonzero(is_run_start(key))
     return np.repeat(first, np.diff(first, append=len(key)))

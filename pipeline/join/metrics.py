@@ -14,13 +14,21 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.conditions import Condition
 from contracts.flags import Contract, Metric
-from sinks.formats.arrays import Coded, Integers, entries, is_shared, meet, offsets, times
+from sinks.formats.arrays import (
+    DictionaryColumn,
+    Integers,
+    equals_neighbour,
+    list_offsets,
+    map_entries,
+    meet_conditions,
+    to_microseconds,
+)
 from unit_metrics.unit_values.aggregating import Numbers, aggregate_groups
 
-OF_OUTCOMES: Final = ["event", "event_time", "checksum", "values", "attributes"]
+OUTCOME_COLUMNS: Final = ["event", "event_time", "checksum", "values", "attributes"]
 """The columns that metrics need of outcomes."""
 
 
@@ -29,7 +37,7 @@ class _Fields:
     """The numeric fields of some outcomes, one entry for each."""
 
     outcome: Integers
-    name: Coded
+    name: DictionaryColumn
     value: Numbers
 
 
@@ -57,7 +65,7 @@ _NO_READER: Final = _Reader(position=0, window_us=-(2**62))  # no outcome is wit
 class FactMetrics:
     """The metrics of some windows. Add their outcomes in any order and in any number of pieces, then read `maps`."""
 
-    def __init__(self, contract: Coded, start: Integers) -> None:
+    def __init__(self, contract: DictionaryColumn, start: Integers) -> None:
         """Take the contract of each window, and its start in µs."""
         self._contract = contract
         self._start = start
@@ -72,10 +80,10 @@ class FactMetrics:
         if any(metric.field is None for metric in self._cells.metrics):
             fields = _with_counter(fields, len(outcomes))
 
-        event = self._contract.at(window).paired(Coded.of(outcomes["event"]))
-        source = event.at(fields.outcome).paired(fields.name)  # contract, event and field decide who reads a value
+        event = self._contract.take(window).zip_with(DictionaryColumn.encode(outcomes["event"]))
+        source = event.take(fields.outcome).zip_with(fields.name)  # contract, event and field decide who reads a value
         readers_by_source = [self._cells.readers(*combination) for combination in source.values]
-        time = times(outcomes["event_time"])
+        time = to_microseconds(outcomes["event_time"])
         since_start = (time - self._start[window])[fields.outcome]
 
         first_number = sum(keys.shape[1] for keys in self._sort_keys)
@@ -90,7 +98,7 @@ class FactMetrics:
             counts = since_start < lengths[source.codes]
             for number, reader in enumerate(readers):
                 if reader.after_us or reader.where:
-                    is_wanted = meet(reader.where, outcomes)[fields.outcome]
+                    is_wanted = meet_conditions(reader.where, outcomes)[fields.outcome]
                     is_wanted &= (since_start >= reader.after_us) | (reader.after_us == 0)
                     counts &= is_wanted | (source.codes != number)
 
@@ -116,8 +124,8 @@ class FactMetrics:
         metric = self._cells.metric_of(filled_cells, window)
         values = _reduce(metric, slot_of_cell[readings.cell], readings.value)
 
-        names = metric.texts(lambda metric: metric.name)
-        return pa.MapArray.from_arrays(offsets(window, len(self._start)), names, pa.array(values))
+        names = metric.map_to_strings(lambda metric: metric.name)
+        return pa.MapArray.from_arrays(list_offsets(window, len(self._start)), names, pa.array(values))
 
     def _take_readings(self) -> _Readings:
         """Return all readings by event time, those of one time by checksum, and free their pieces.
@@ -141,7 +149,7 @@ class _Cells:
     Sorting by name makes equal facts equal bytes, whatever the order in the flag file.
     """
 
-    def __init__(self, contract: Coded) -> None:
+    def __init__(self, contract: DictionaryColumn) -> None:
         """Take the contract of each window."""
         self.metrics: list[Metric] = []
         """The metrics of all contracts, one contract after another."""
@@ -153,7 +161,7 @@ class _Cells:
             self._first_metric[version] = len(self.metrics)
             self.metrics += self._metrics_of[version]
 
-        cells_per_window = contract.numbers(lambda version: len(version.fact_metrics))
+        cells_per_window = contract.map_to_integers(lambda version: len(version.fact_metrics))
         self._first_cell: Integers = np.append(0, np.cumsum(cells_per_window))
         self.count = int(self._first_cell[-1])
 
@@ -172,10 +180,10 @@ class _Cells:
     def window_of(self, cell: Integers) -> Integers:
         return np.searchsorted(self._first_cell, cell, "right") - 1
 
-    def metric_of(self, cell: Integers, window: Integers) -> Coded:
-        first_metric = self._contract.at(window).numbers(self._first_metric.__getitem__)
+    def metric_of(self, cell: Integers, window: Integers) -> DictionaryColumn:
+        first_metric = self._contract.take(window).map_to_integers(self._first_metric.__getitem__)
         position = cell - self._first_cell[window]
-        return Coded(first_metric + position, self.metrics)
+        return DictionaryColumn(first_metric + position, self.metrics)
 
 
 def _number_in_order(rank: Integers, checksum: Integers, time: Integers) -> Integers:
@@ -185,7 +193,7 @@ def _number_in_order(rank: Integers, checksum: Integers, time: Integers) -> Inte
     have the bytes, and use the checksum too.
     """
     order = np.argsort(rank, kind="stable")
-    tied = np.flatnonzero(is_shared(time[order]))
+    tied = np.flatnonzero(equals_neighbour(time[order]))
     order[tied] = order[tied][np.lexsort((checksum[order[tied]], time[order[tied]]))]
 
     place = np.empty_like(order)
@@ -194,8 +202,8 @@ def _number_in_order(rank: Integers, checksum: Integers, time: Integers) -> Inte
 
 
 def _fields_of(outcomes: pa.Table) -> _Fields:
-    names, values, outcome = entries(outcomes["values"])
-    return _Fields(outcome, Coded.of(names), values.to_numpy())
+    names, values, outcome = map_entries(outcomes["values"])
+    return _Fields(outcome, DictionaryColumn.encode(names), values.to_numpy())
 
 
 def _with_counter(fields: _Fields, outcomes: int) -> _Fields:
@@ -203,12 +211,12 @@ def _with_counter(fields: _Fields, outcomes: int) -> _Fields:
     code = len(fields.name.values)
     return _Fields(
         outcome=np.append(fields.outcome, np.arange(outcomes)),
-        name=Coded(np.append(fields.name.codes, np.full(outcomes, code)), [*fields.name.values, None]),
+        name=DictionaryColumn(np.append(fields.name.codes, np.full(outcomes, code)), [*fields.name.values, None]),
         value=np.append(fields.value, np.ones(outcomes)),
     )
 
 
-def _reduce(metric: Coded, slot: Integers, value: Numbers) -> Numbers:
+def _reduce(metric: DictionaryColumn, slot: Integers, value: Numbers) -> Numbers:
     """Return the value of each slot, given its metric, and the slot and value of each reading."""
     result = np.zeros(len(metric.codes))
     sizes = np.bincount(slot, minlength=len(result))
@@ -217,6 +225,6 @@ def _reduce(metric: Coded, slot: Integers, value: Numbers) -> Numbers:
         has_aggregate = metric.where(lambda metric, wanted=(aggregate, kind): (metric.aggregate, metric.kind) == wanted)
         rows = np.flatnonzero(has_aggregate[slot])
         if len(rows):
-            readings = value[rows] if traits(aggregate).reads_values else np.ones(len(rows))
+            readings = value[rows] if aggregate_traits(aggregate).reads_values else np.ones(len(rows))
             np.copyto(result, aggregate_groups(example, readings, slot[rows], sizes), where=has_aggregate)
     return result

@@ -13,10 +13,10 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.times import LATEST
+from contracts.times import MAX_TIME
 from sinks.formats.arrays import Booleans, Integers
-from sinks.formats.parquet import gathered
-from sinks.formats.segments import RESIDUE, SEGMENT, Source
+from sinks.formats.parquet import coalesce_tables
+from sinks.formats.segments import RESIDUE, SEGMENT, SegmentReader
 
 if TYPE_CHECKING:
     from contracts.flags import Contract
@@ -44,11 +44,11 @@ class CloseInput:
     """The horizon of every flag, by flag key."""
     contracts: Mapping[str, "Contract"]
     """Every version that the events name; none of their windows is longer than the horizon's."""
-    old: Sequence[Source]
+    old: Sequence[SegmentReader]
     """The events that earlier closes left undecided, and some that they decided."""
-    new: Sequence[Source]
+    new: Sequence[SegmentReader]
     """All events since the last close."""
-    residue: Sequence[Source]
+    residue: Sequence[SegmentReader]
     """The windows that earlier closes closed, for as long as an event may need them."""
     everything: bool = False
     """Whether the input is complete, so that all windows close."""
@@ -58,19 +58,19 @@ class CloseInput:
     generation: int = 1
 
     @property
-    def sources(self) -> Sequence[Source]:
+    def sources(self) -> Sequence[SegmentReader]:
         """All sources of events, in the order by which row IDs number them."""
         return [*self.old, *self.new]
 
     @property
-    def passed(self) -> int:
+    def lateness_cutoff(self) -> int:
         """The watermark less the allowed lateness: windows that end by then close."""
         return self.watermark - self.allowed_lateness
 
     @property
     def due_through(self) -> int:
         """The end of the last window that closes now."""
-        return END_OF_TIME if self.everything else self.passed
+        return END_OF_TIME if self.everything else self.lateness_cutoff
 
     @property
     def first_new(self) -> int:
@@ -99,24 +99,24 @@ class CloseInput:
 # ── Rows by ID ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def count_rows(sources: Sequence[Source]) -> int:
+def count_rows(sources: Sequence[SegmentReader]) -> int:
     return sum(source.rows for source in sources)
 
 
-def spans(sources: Sequence[Source]) -> list[slice]:
+def row_id_spans(sources: Sequence[SegmentReader]) -> list[slice]:
     """Return the row IDs of each source."""
     bounds = accumulate((source.rows for source in sources), initial=0)
     return [slice(first, end) for first, end in pairwise(bounds)]
 
 
 def scan(
-    sources: Sequence[Source], columns: Sequence[str], through: int = LATEST
+    sources: Sequence[SegmentReader], columns: Sequence[str], through: int = MAX_TIME
 ) -> Iterator[tuple[slice, pa.RecordBatch]]:
     """Yield some columns of all rows, a batch at a time, each with its row IDs.
 
     Leaves out sources whose events are all after the time `through`, in µs.
     """
-    for source, span in zip(sources, spans(sources), strict=True):
+    for source, span in zip(sources, row_id_spans(sources), strict=True):
         if source.since > through:
             continue
         first = span.start
@@ -127,38 +127,38 @@ def scan(
 
 
 def rows_where(
-    sources: Sequence[Source], is_wanted: Booleans, columns: Sequence[str]
+    sources: Sequence[SegmentReader], is_wanted: Booleans, columns: Sequence[str]
 ) -> Iterator[tuple[RowIds, pa.Table]]:
     """Yield some columns of the wanted rows, a batch at a time, each with its row IDs."""
-    for source, span in zip(sources, spans(sources), strict=True):
+    for source, span in zip(sources, row_id_spans(sources), strict=True):
         for indices, rows in _read(source, np.flatnonzero(is_wanted[span]), columns):
             yield span.start + indices, rows
 
 
 def pieces_at(
-    sources: Sequence[Source], row_ids: RowIds, columns: Sequence[str], size: int
+    sources: Sequence[SegmentReader], row_ids: RowIds, columns: Sequence[str], size: int
 ) -> Iterator[tuple[slice, pa.Table]]:
     """Yield the rows with these ascending IDs, about `size` bytes at a time, and which of the IDs they have."""
     first = 0
-    for rows in gathered(_read_by_id(sources, row_ids, columns), len(row_ids), size):
+    for rows in coalesce_tables(_read_by_id(sources, row_ids, columns), len(row_ids), size):
         yield slice(first, first + len(rows)), rows
         first += len(rows)
 
 
-def rows_at(sources: Sequence[Source], row_ids: RowIds, columns: Sequence[str]) -> pa.Table:
+def rows_at(sources: Sequence[SegmentReader], row_ids: RowIds, columns: Sequence[str]) -> pa.Table:
     """Return some columns, of few bytes each, of the rows with these ascending IDs."""
     schema = {field.name: field for field in (*RESIDUE, *SEGMENT)}
     empty = pa.schema([schema[name] for name in columns]).empty_table()
     return pa.concat_tables([empty, *_read_by_id(sources, row_ids, columns)]).unify_dictionaries()
 
 
-def _read_by_id(sources: Sequence[Source], row_ids: RowIds, columns: Sequence[str]) -> Iterator[pa.Table]:
-    for source, span in zip(sources, spans(sources), strict=True):
+def _read_by_id(sources: Sequence[SegmentReader], row_ids: RowIds, columns: Sequence[str]) -> Iterator[pa.Table]:
+    for source, span in zip(sources, row_id_spans(sources), strict=True):
         for _, rows in _read(source, _between(row_ids, span.start, span.stop) - span.start, columns):
             yield rows
 
 
-def _read(source: Source, indices: Integers, columns: Sequence[str]) -> Iterator[tuple[Integers, pa.Table]]:
+def _read(source: SegmentReader, indices: Integers, columns: Sequence[str]) -> Iterator[tuple[Integers, pa.Table]]:
     """Yield the indices and rows of a source at these ascending indices. Skips batches without such rows."""
     if not len(indices):
         return

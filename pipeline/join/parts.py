@@ -19,9 +19,9 @@ import pyarrow.compute as pc
 
 from contracts.errors import OutOfMemory
 from pipeline.join.open_events import CloseInput, RowIds, count_rows, rows_at, rows_where, scan
-from sinks.formats.arrays import Booleans, Coded, times
-from sinks.formats.parquet import gathered
-from sinks.formats.segments import RESIDUE, Source, count_ranges, hash_ranges
+from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
+from sinks.formats.parquet import coalesce_tables
+from sinks.formats.segments import RESIDUE, SegmentReader, hash_range_count, hash_ranges
 
 PART_EVENTS: Final = 600_000
 """The maximum events per part. They take about 130 MB, like reading a backlog; larger parts save little CPU time."""
@@ -34,7 +34,7 @@ _SELECT_ALL_RATIO: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class ClosePart:
     """All events and closed windows of some units."""
 
     row_ids: RowIds
@@ -50,7 +50,7 @@ class _Selection:
     closed_windows: Booleans
 
 
-def parts(inputs: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[Part]:
+def split_into_parts(inputs: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[ClosePart]:
     """Yield the units that may have events to decide, in parts that fit into `memory` bytes.
 
     Raises OutOfMemory if a part needs more than both `memory` and `free()` bytes.
@@ -61,7 +61,7 @@ def parts(inputs: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[
         return
 
     event_bytes = _EVENT_BYTES + 2 * _count_id_bytes(inputs.sources, selection.events) // events
-    count = count_ranges(max(events / PART_EVENTS, events * event_bytes / memory))
+    count = hash_range_count(max(events / PART_EVENTS, events * event_bytes / memory))
     part_of_event = _assign_parts(inputs.sources, selection.events, count)
     part_of_window = _assign_parts(inputs.residue, selection.closed_windows, count)
     del selection  # a byte for each open event
@@ -74,7 +74,7 @@ def parts(inputs: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[
                 f"partition {inputs.partition}: to close a unit with up to {len(row_ids):,} events takes "
                 f"{needed / 1e9:.1f} GB, {free() / 1e9:.1f} GB are free; give the worker more memory"
             )
-        yield Part(row_ids, rows_at(inputs.residue, np.flatnonzero(part_of_window == number), RESIDUE.names))
+        yield ClosePart(row_ids, rows_at(inputs.residue, np.flatnonzero(part_of_window == number), RESIDUE.names))
 
 
 def free_memory(machine: Path = Path("/proc/meminfo"), container: Path = Path("/sys/fs/cgroup")) -> int:
@@ -93,12 +93,14 @@ def free_memory(machine: Path = Path("/proc/meminfo"), container: Path = Path("/
     return free
 
 
-def _count_id_bytes(sources: Sequence[Source], is_selected: Booleans) -> int:
+def _count_id_bytes(sources: Sequence[SegmentReader], is_selected: Booleans) -> int:
     """Return the size of the selected events' IDs. The rest of an event always takes about the same in a part."""
     return sum(ids.nbytes for _, ids in rows_where(sources, is_selected, ["unit_id", "event_id"]))
 
 
-def _assign_parts(sources: Sequence[Source], is_selected: Booleans, count: int) -> npt.NDArray[np.unsignedinteger]:
+def _assign_parts(
+    sources: Sequence[SegmentReader], is_selected: Booleans, count: int
+) -> npt.NDArray[np.unsignedinteger]:
     """Return which of `count` parts each row is in; `count` for rows that are not selected."""
     part = np.full(len(is_selected), count, np.min_scalar_type(count))
     for row_ids, rows in rows_where(sources, is_selected, ["unit_hash"]):
@@ -143,12 +145,12 @@ def _find_due_events(inputs: CloseInput) -> Booleans:
     first_new = inputs.first_new
     is_due = np.zeros(count_rows(inputs.sources), np.bool_)
     for span, events in scan(inputs.sources, ["flag_key", "event_time"], max(through.values(), default=0)):
-        flag = Coded.of(events["flag_key"])
-        time = times(events["event_time"])
-        is_due[span] = time <= flag.numbers(through.__getitem__)
+        flag = DictionaryColumn.encode(events["flag_key"])
+        time = to_microseconds(events["event_time"])
+        is_due[span] = time <= flag.map_to_integers(through.__getitem__)
         # Old segments still contain decided events, because skipping these costs less than rewriting the segment.
         if span.start < first_new:
-            is_due[span] &= time > flag.numbers(inputs.decided_through)
+            is_due[span] &= time > flag.map_to_integers(inputs.decided_through)
     return is_due
 
 
@@ -156,12 +158,12 @@ def _find_windows_with_new_events(inputs: CloseInput) -> Booleans:
     """Return which closed windows are of a unit that has a new event."""
     has_new_events = np.zeros(count_rows(inputs.residue), np.bool_)
     arrivals = chain.from_iterable(source.tables(["unit_hash"]) for source in inputs.new)
-    for arrived in gathered(arrivals, PART_EVENTS, sys.maxsize):
+    for arrived in coalesce_tables(arrivals, PART_EVENTS, sys.maxsize):
         has_new_events |= _find_units(inputs.residue, arrived["unit_hash"])
     return has_new_events
 
 
-def _find_units(sources: Sequence[Source], unit_hashes: pa.ChunkedArray) -> Booleans:
+def _find_units(sources: Sequence[SegmentReader], unit_hashes: pa.ChunkedArray) -> Booleans:
     """Return which rows have one of these hashes."""
     wanted = np.sort(unit_hashes.to_numpy())
     # Most rows are of other units. A table of bits excludes them in a fraction of the time that a search takes.

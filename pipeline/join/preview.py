@@ -8,17 +8,17 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.flags import Contract
-from pipeline.join.fates import FATES, decide, read_events
+from pipeline.join.fates import FATES, decide_fates, read_events
 from pipeline.join.open_events import CloseInput
 from sinks.committing.manifest import Horizon
 from sinks.formats.arrays import Booleans
-from sinks.formats.segments import RESIDUE, in_memory
+from sinks.formats.segments import RESIDUE, in_memory_segment
 
 _PIECE_BYTES: Final = 32 * 2**20
 
 
 @dataclass(frozen=True, slots=True)
-class Preview:
+class JoinPreview:
     """What the join makes of each event."""
 
     is_duplicate: Booleans
@@ -28,7 +28,7 @@ class Preview:
     """Whether its window overlaps one of another variation."""
 
 
-def preview(events: pa.Table, contracts: Iterable[Contract]) -> Preview:
+def preview_join(events: pa.Table, contracts: Iterable[Contract]) -> JoinPreview:
     """Join at least one row of `EVENT`, as if there were no other events and none were late."""
     versions = {contract.version: contract for contract in contracts}
     inputs = CloseInput(
@@ -40,10 +40,10 @@ def preview(events: pa.Table, contracts: Iterable[Contract]) -> Preview:
         horizons={contract.flag_key: Horizon(longest_window=contract.window_us) for contract in versions.values()},
         contracts=versions,
         old=(),
-        new=[in_memory(events.unify_dictionaries().combine_chunks())],
+        new=[in_memory_segment(events.unify_dictionaries().combine_chunks())],
         residue=(),
         everything=True,
     )
-    fates = decide(inputs, *read_events(inputs, np.arange(len(events)), RESIDUE.empty_table(), _PIECE_BYTES))
+    fates = decide_fates(inputs, *read_events(inputs, np.arange(len(events)), RESIDUE.empty_table(), _PIECE_BYTES))
     crosses = np.append(fates.windows.crossing(), [False])  # the window of an event without one is -1
-    return Preview(fates.fate == FATES.index("duplicate"), fates.is_mismatched, crosses[fates.window])
+    return JoinPreview(fates.fate == FATES.index("duplicate"), fates.is_mismatched, crosses[fates.window])

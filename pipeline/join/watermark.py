@@ -46,11 +46,11 @@ class JointWatermark:
             self._latest[topic] = event_time
         self._end_at[topic] = self._follows_from = None
 
-    def at_end(self, topic: str, now: int) -> None:
+    def mark_at_end(self, topic: str, now: int) -> None:
         """Mark the topic as at its end, as a fetch response said at the processing time `now`."""
         self._end_at[topic] = now
 
-    def reach(self, time: int) -> None:
+    def advance_to(self, time: int) -> None:
         """Move the watermark to a time, unless it is further."""
         self._watermark = time if self._watermark is None else max(self._watermark, time)
 
@@ -63,7 +63,7 @@ class JointWatermark:
         # never read may begin with any event time, so the watermark cannot move yet.
         known = [time for time in behind or self._latest.values() if time is not None]
         if known and None not in behind:
-            self.reach((min if behind else max)(known) - self._out_of_orderness)
+            self.advance_to((min if behind else max)(known) - self._out_of_orderness)
         if behind:
             self._follows_from = None
         elif self._follows_from is None:

@@ -8,10 +8,10 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from sinks.formats.arrays import Booleans, Integers, is_first, is_shared
+from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
 
 
-class Timeline:
+class GroupedInstants:
     """Instants in groups, such as the starts of the windows of each unit.
 
     A group and an instant are one number, so that a single sorted array answers for all groups at once.
@@ -43,13 +43,13 @@ class Timeline:
         # Groups without an instant may have higher numbers. They all come after the last instant.
         return np.minimum(group, self._groups) * self._width + offset
 
-    def before(self, group: Integers, instant: Integers | int) -> Integers:
+    def count_before(self, group: Integers, instant: Integers | int) -> Integers:
         """Return how many instants of its group, and of all groups with lower numbers, are before each instant."""
         return np.searchsorted(self._keys, self.key(group, instant))
 
 
 @dataclass(frozen=True, slots=True)
-class Windows:
+class JoinWindows:
     """Metric windows `[start, end)`, sorted by assignment and start. The windows of one assignment do not overlap."""
 
     unit: Integers
@@ -63,20 +63,20 @@ class Windows:
     @classmethod
     def sorted(
         cls, unit: Integers, assignment: Integers, start: Integers, end: Integers, opener: Integers
-    ) -> "Windows":
+    ) -> "JoinWindows":
         return cls(unit, assignment, start, end, opener).at(np.lexsort((start, assignment)))
 
-    def at(self, rows: Integers) -> "Windows":
-        return Windows(self.unit[rows], self.assignment[rows], self.start[rows], self.end[rows], self.opener[rows])
+    def at(self, rows: Integers) -> "JoinWindows":
+        return JoinWindows(self.unit[rows], self.assignment[rows], self.start[rows], self.end[rows], self.opener[rows])
 
     def __len__(self) -> int:
         return len(self.unit)
 
-    def joined_by(self, others: "Windows") -> "Windows":
+    def merge(self, others: "JoinWindows") -> "JoinWindows":
         if not len(self):
             return others
         names = ("unit", "assignment", "start", "end", "opener")
-        return Windows.sorted(*(np.concatenate([getattr(self, name), getattr(others, name)]) for name in names))
+        return JoinWindows.sorted(*(np.concatenate([getattr(self, name), getattr(others, name)]) for name in names))
 
     def of_assignment(self, assignment: Integers, time: Integers) -> Integers:
         """Return the window of the assignment that holds each time, -1 without one."""
@@ -84,7 +84,7 @@ class Windows:
             return np.full(len(assignment), -1)
         # Windows of one assignment do not overlap, so only the last one that has started by then can hold the time. It
         # may be one of an earlier assignment, or none.
-        latest = Timeline(self.assignment, self.start).before(assignment, time + 1) - 1
+        latest = GroupedInstants(self.assignment, self.start).count_before(assignment, time + 1) - 1
         return np.where((latest >= 0) & (self.assignment[latest] == assignment) & (time < self.end[latest]), latest, -1)
 
     def of_unit(self, unit: Integers, time: Integers) -> Integers:
@@ -93,7 +93,7 @@ class Windows:
         if not len(windows):
             return np.full(len(unit), -1)
         windows = windows[np.lexsort((self.start[windows], self.unit[windows]))]
-        ends = Timeline(self.unit[windows], self.end[windows])
+        ends = GroupedInstants(self.unit[windows], self.end[windows])
         # The latest end so far. The window that first takes it beyond a time is the first that can hold this time.
         latest_end = np.maximum.accumulate(ends.key(self.unit[windows], self.end[windows]))
         first = np.append(windows, -1)[np.searchsorted(latest_end, ends.key(unit, time + 1))]
@@ -114,21 +114,23 @@ class Windows:
         same_variation = earlier.of_assignment(assignment, time)
         return np.append(windows, -1)[np.where(same_variation >= 0, same_variation, earlier.of_unit(unit, time))]
 
-    def ended(self, unit: Integers, after: Integers, through: Integers | int) -> Booleans:
+    def any_ended(self, unit: Integers, after: Integers, through: Integers | int) -> Booleans:
         """Return whether a window of the unit ended in each `(after, through]`."""
         windows = self._windows_of_units(unit)
-        ends = Timeline(self.unit[windows], self.end[windows])
-        return ends.before(unit, through + 1) > ends.before(unit, after + 1)
+        ends = GroupedInstants(self.unit[windows], self.end[windows])
+        return ends.count_before(unit, through + 1) > ends.count_before(unit, after + 1)
 
     def crossing(self) -> Booleans:
         """Return which windows overlap one of another variation of their unit."""
         is_crossing = np.zeros(len(self), np.bool_)
-        shared_rows = np.flatnonzero(is_shared(self.unit))
+        shared_rows = np.flatnonzero(equals_neighbour(self.unit))
         unit = self.unit[shared_rows]
         start = self.start[shared_rows]
         end = self.end[shared_rows]
         # Count the windows that start before a window's end, minus those that end by its start. This compares no pairs.
-        overlapping = Timeline(unit, start).before(unit, end) - Timeline(unit, end).before(unit, start + 1)
+        overlapping = GroupedInstants(unit, start).count_before(unit, end) - GroupedInstants(unit, end).count_before(
+            unit, start + 1
+        )
         # Each window overlaps itself. Any other overlapping window must belong to another variation.
         is_crossing[shared_rows] = overlapping > 1
         return is_crossing
@@ -140,22 +142,22 @@ class Windows:
         return np.flatnonzero(is_wanted[self.unit])
 
 
-def opening(assignment: Integers, start: Integers, end: Integers) -> Booleans:
+def find_openers(assignment: Integers, start: Integers, end: Integers) -> Booleans:
     """Return which exposures open a window, given the start and end of the window that each exposure would open.
 
     Exposures must be sorted by assignment and time. An assignment's first exposure opens a window, and so does the
     first exposure at or after each window's end. With windows of length 10, exposures at 0, 4, 12 and 21 open windows
     at 0 and 12.
     """
-    is_opener = is_first(assignment)
-    shared_rows = np.flatnonzero(is_shared(assignment))
+    is_opener = is_run_start(assignment)
+    shared_rows = np.flatnonzero(equals_neighbour(assignment))
     assignment = assignment[shared_rows]
     start = start[shared_rows]
     end = end[shared_rows]
     opens = np.append(is_opener[shared_rows], True)
     # Link each exposure to the exposure that would open the next window. Following the links one by one would take as
     # many steps as an assignment has windows.
-    next_opener = np.append(Timeline(assignment, start).before(assignment, end), len(shared_rows))
+    next_opener = np.append(GroupedInstants(assignment, start).count_before(assignment, end), len(shared_rows))
     # Pointer jumping: after n rounds, the first 2**n windows of every assignment are found.
     while not opens[next_opener[opens]].all():
         opens[next_opener[opens]] = True

@@ -49,7 +49,7 @@ class BackgroundTasks:
             _check_client(consumer)
 
 
-def refusal(error: Exception) -> EvidenceError:
+def explain_refusal(error: Exception) -> EvidenceError:
     """Return why Kafka does not let this worker read, and what to do."""
     match error:
         case GroupAuthorizationFailedError() | TopicAuthorizationFailedError():
@@ -71,7 +71,7 @@ def _check_client(consumer: Any) -> None:  # noqa: ANN401 - aiokafka is untyped
     if coordinator is None:  # not started yet
         return
     if (error := coordinator._pending_exception) is not None:  # noqa: SLF001 - it waits until somebody takes it
-        raise refusal(error)
+        raise explain_refusal(error)
     tasks = (consumer._client._sync_task, consumer._fetcher._fetch_task, coordinator._coordination_task)  # noqa: SLF001
     for task in tasks:
         if task.done():

@@ -29,10 +29,10 @@ from aiokafka.errors import (
 from aiokafka.structs import OffsetAndMetadata, TopicPartition
 from faust.types import TP, ConsumerMessage, StreamT
 
-from pipeline.read.background_tasks import refusal
+from pipeline.read.background_tasks import explain_refusal
 from pipeline.read.faust_driver import driver
-from pipeline.runtime.kafka.connection import connection
-from pipeline.runtime.kafka.fetch import Fetch, fetch_whole_batches
+from pipeline.runtime.kafka.connection import aiokafka_options
+from pipeline.runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
 from pipeline.runtime.settings import Settings
 
 STREAM_BUFFER: Final = 16
@@ -59,7 +59,7 @@ A worker that joins while a broker starts may see no topics, and gets no partiti
 COMMIT_S: Final = 10.0
 """How long a commit to the group may take. aiokafka retries a commit forever if its topic was deleted."""
 
-END_NEWS_MS: Final = 2000
+END_REPORT_INTERVAL_MS: Final = 2000
 """How often a topic that stays at its end is reported again. A report costs 100 µs and is valid for 10 s."""
 
 _DAY_S: Final = 86_400.0
@@ -68,8 +68,8 @@ _DAY_S: Final = 86_400.0
 def make_app(
     settings: Settings,
     next_offsets: Callable[[set[TP]], Awaitable[Mapping[TP, int]]],
-    read: Callable[[str, int, Fetch], Awaitable[None]],
-    failed: Callable[[Exception], None],
+    on_fetch: Callable[[str, int, PartitionFetch], Awaitable[None]],
+    on_error: Callable[[Exception], None],
     *,
     is_live: bool = False,
 ) -> faust.App:
@@ -95,7 +95,7 @@ def make_app(
         web_enabled=False,  # its server takes any number of connections: see `pipeline.runtime.web_server`
         autodiscover=False,
     )
-    connection_options = connection(settings)
+    connection_options = aiokafka_options(settings)
 
     def new_consumer() -> AIOKafkaConsumer:
         return AIOKafkaConsumer(
@@ -116,16 +116,16 @@ def make_app(
             metadata_max_age_ms=METADATA_MS,
         )
 
-    app.transport = Transport(app.conf.broker_consumer, app)
+    app.transport = WholeFetchTransport(app.conf.broker_consumer, app)
     app.boot_strategy.enable_kafka_producer = False  # it would connect to the default address
     app._create_directories = lambda: None  # noqa: SLF001 - they are for tables, which this app does not have
     app.new_consumer = new_consumer
     app.next_offsets = next_offsets
-    app.failed = failed
+    app.failed = on_error
 
     async def read_all(stream: StreamT[Any]) -> None:
         async for event in stream.events():
-            await read(event.message.topic, event.message.partition, event.message.value)
+            await on_fetch(event.message.topic, event.message.partition, event.message.value)
 
     async def rebalanced(*_: object, **__: object) -> None:
         if not app.consumer.assignment():  # then Faust seeks nothing, and asks for no offsets
@@ -153,7 +153,7 @@ class _Report:
 class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
     """The thread of the aiokafka consumer; positions are read and set in its event loop only."""
 
-    def _create_worker_consumer(self, _transport: "Transport") -> AIOKafkaConsumer:
+    def _create_worker_consumer(self, _transport: "WholeFetchTransport") -> AIOKafkaConsumer:
         fetch_whole_batches()
         self._reported: dict[TP, _Report] = {}
         return self.app.new_consumer()
@@ -189,12 +189,12 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
         active_partitions: set[TP],
         timeout: float | None = None,  # noqa: ASYNC109 - Faust's signature
         max_records: int | None = None,
-    ) -> dict[TP, Fetch]:
+    ) -> dict[TP, PartitionFetch]:
         try:
             drained = await super()._fetch_records(consumer, active_partitions, timeout, max_records)
         except OffsetOutOfRangeError as error:
             lost = error.args[0].items()
-            return {tp: Fetch(tp, offset, offset, (), offset, at_end=False, lost=True) for tp, offset in lost}
+            return {tp: PartitionFetch(tp, offset, offset, (), offset, at_end=False, lost=True) for tp, offset in lost}
         except NoOffsetForPartitionError:  # aiokafka looked for a committed offset before the seek
             return {}
         fetches = {tp: self._report(consumer, tp, drained.get(tp, ())) for tp in active_partitions}
@@ -202,7 +202,7 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
             return {}
         return {tp: fetch for tp, fetch in fetches.items() if fetch is not None}
 
-    def _report(self, consumer: Any, tp: TP, batches: Sequence[memoryview]) -> Fetch | None:  # noqa: ANN401
+    def _report(self, consumer: Any, tp: TP, batches: Sequence[memoryview]) -> PartitionFetch | None:  # noqa: ANN401
         """Return what is new in the partition, or None.
 
         There is no `await` between the fetch and this call, so the position is the one after `batches`.
@@ -220,12 +220,12 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
         responded_at = state.timestamp or 0
         at_end = not batches and responded_at != last.responded_at and state.position >= (state.highwater or 0)
         if state.position == last.next_offset and not batches:
-            stale = abs(responded_at - last.responded_at) >= END_NEWS_MS
+            stale = abs(responded_at - last.responded_at) >= END_REPORT_INTERVAL_MS
             if not at_end or (last.at_end and not stale):
                 return None
         self._reported[tp] = _Report(state.position, responded_at, at_end=at_end, state=state)
         end = max(state.position, state.highwater if state.lso in {None, -1} else state.lso)
-        return Fetch(tp, last.next_offset, state.position, batches, end, at_end=at_end)
+        return PartitionFetch(tp, last.next_offset, state.position, batches, end, at_end=at_end)
 
 
 class WholeFetchConsumer(driver.Consumer):  # type: ignore[misc]
@@ -265,7 +265,7 @@ class WholeFetchConsumer(driver.Consumer):  # type: ignore[misc]
         try:
             fetches, active = await self._wait_next_records(timeout)
         except (GroupAuthorizationFailedError, TopicAuthorizationFailedError) as error:  # Faust would log a traceback
-            self.app.failed(refusal(error))
+            self.app.failed(explain_refusal(error))
             await self.wait_until_stopped()
             return
         generation = self.app.consumer_generation_id
@@ -299,7 +299,7 @@ class WholeFetchConsumer(driver.Consumer):  # type: ignore[misc]
                 )
 
 
-class Transport(driver.Transport):  # type: ignore[misc]
+class WholeFetchTransport(driver.Transport):  # type: ignore[misc]
     """Faust's aiokafka transport with `WholeFetchConsumer`."""
 
     Consumer = WholeFetchConsumer

@@ -17,7 +17,7 @@ _REMEDY: Final = "continue this lake with: evidence topics adopt"
 _LAKE_PREFIX: Final = "evidence-lake="
 
 
-def beginning(topic: str, state: TopicOffsets, partition: int) -> TopicState:
+def initial_topic_state(topic: str, state: TopicOffsets, partition: int) -> TopicState:
     """Return where a partition without a manifest starts in a topic: at its first record."""
     first = state.first[partition]
     return TopicState(
@@ -69,10 +69,10 @@ def check_continuity(manifest: Manifest, states: Mapping[str, TopicOffsets], lak
         first = state.first[manifest.partition]
         end = state.end[manifest.partition]
         if saved.next_offset < first:  # an offset beyond the end is found only by a fetch
-            raise lost_offsets(saved.name, manifest.partition, saved.next_offset, first, end)
+            raise lost_offsets_error(saved.name, manifest.partition, saved.next_offset, first, end)
 
 
-def adopt_ids(manifest: Manifest, states: Mapping[str, TopicOffsets]) -> Manifest:
+def adopt_topic_ids(manifest: Manifest, states: Mapping[str, TopicOffsets]) -> Manifest:
     """Return the manifest with missing topic IDs filled in, so that the next manifest stores them."""
     topics = {
         kind: saved.model_copy(update={"topic_id": states[saved.name].topic_id})
@@ -83,7 +83,7 @@ def adopt_ids(manifest: Manifest, states: Mapping[str, TopicOffsets]) -> Manifes
     return manifest.model_copy(update={"topics": topics})
 
 
-def lost_offsets(topic: str, partition: int, next_offset: int, first: int, end: int) -> OffsetsLost:
+def lost_offsets_error(topic: str, partition: int, next_offset: int, first: int, end: int) -> OffsetsLost:
     """Return the error for a next offset that the topic does not have."""
     if next_offset < first:
         cause = "the records between were deleted unread (retention, or delete-records)"
@@ -94,7 +94,7 @@ def lost_offsets(topic: str, partition: int, next_offset: int, first: int, end: 
     )
 
 
-def lake_mark(lake_id: str) -> str:
+def commit_metadata(lake_id: str) -> str:
     """Return the metadata that names the lake in each commit to the group."""
     return _LAKE_PREFIX + lake_id
 

@@ -14,7 +14,7 @@ _MMAP_THRESHOLD: Final = -3, 32 * 2**20  # the largest that glibc accepts: small
 _ARENA_MAX: Final = -8, 1  # heaps: by default each thread has its own, which keeps what the thread needed at its peak
 
 
-def hold_memory() -> None:
+def retain_freed_memory() -> None:
     """Keep freed memory in the process, and let all threads and Arrow use the same heap.
 
     Getting a page back from the system takes 1 to 8 µs, since it is filled with zeros. For buffers of a megabyte that

@@ -23,14 +23,14 @@ _PROTOCOL_LOG.disabled = True  # aiohttp logs each malformed request with its te
 class HttpServer:
     """Answers one request per connection."""
 
-    def __init__(self, app: web.Application, *, most_connections: int, seconds: float) -> None:
+    def __init__(self, app: web.Application, *, max_connections: int, timeout_s: float) -> None:
         """Give each client `timeout_s` to send its request, and the same again to read the response."""
         app.middlewares.insert(0, self._handle)
         self._runner = web.AppRunner(
             app, access_log=None, logger=_PROTOCOL_LOG, shutdown_timeout=1, max_field_size=_MAX_HEADER_BYTES
         )
-        self._max_connections = most_connections
-        self._timeout_s = seconds
+        self._max_connections = max_connections
+        self._timeout_s = timeout_s
         self._server: asyncio.Server | None = None
         self._deadlines: dict[asyncio.Transport, asyncio.TimerHandle] = {}
         """By connection, oldest first; cancelled while its request is handled."""

@@ -17,10 +17,10 @@ from pydantic import SecretStr
 from pipeline.runtime.settings import Settings
 
 # At INFO, these libraries log more than changes of the worker's state.
-CHATTY: Final = ("faust", "mode", "aiokafka", "asyncio", "pipeline.read.consumer")
+VERBOSE_LOGGERS: Final = ("faust", "mode", "aiokafka", "asyncio", "pipeline.read.consumer")
 
 LIBRARIES: Final = ("faust", "mode", "aiokafka", "asyncio")
-OURS: Final = ("contracts", "sinks", "unit_metrics", "signals", "pipeline")
+OWN_PACKAGES: Final = ("contracts", "sinks", "unit_metrics", "signals", "pipeline")
 
 _SASL_BYTES: Final = r"""(?<=sasl_auth_bytes=)b(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
 """Matches the SASL payload in aiokafka's DEBUG lines, which contains a password or allows guessing it."""
@@ -34,7 +34,7 @@ def configure(settings: Settings) -> None:
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_Formatter(secret_pattern, as_json=settings.log_format == "json"))
     logging.basicConfig(level=settings.log_level, handlers=[handler], force=True)
-    for name in CHATTY:
+    for name in VERBOSE_LOGGERS:
         logging.getLogger(name).setLevel(logging.WARNING if settings.log_level == "INFO" else logging.NOTSET)
 
 
@@ -83,4 +83,4 @@ def _is_lost_connection(record: logging.LogRecord, error: BaseException) -> bool
     if isinstance(error, OSError | TimeoutError) or type(error).__module__.split(".")[0] == "aiokafka":
         return True
     frames = traceback.walk_tb(error.__traceback__)
-    return not any(frame.f_globals.get("__name__", "").split(".")[0] in OURS for frame, _ in frames)
+    return not any(frame.f_globals.get("__name__", "").split(".")[0] in OWN_PACKAGES for frame, _ in frames)

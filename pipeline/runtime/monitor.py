@@ -19,7 +19,7 @@ from pipeline.runtime.web_server import WebServer
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
-class Definition(NamedTuple):
+class PrometheusMetric(NamedTuple):
     """The type, labels and help text of a Prometheus metric. A metric's name ends in its base unit."""
 
     kind: Literal["counter", "gauge", "histogram"]
@@ -27,16 +27,16 @@ class Definition(NamedTuple):
     help: str
 
 
-Sample = tuple[str, list[str], float]
+PrometheusSample = tuple[str, list[str], float]
 """The name of a metric, the values of its labels, and its value."""
 
 
 @dataclass(eq=False)
-class Monitor(Collector):
+class ProcessMonitor(Collector):
     """Serves the metrics and health of a process, calling `samples` or `why_not_live` for each request."""
 
-    definitions: Mapping[str, Definition]
-    samples: Callable[[], Iterable[Sample]]
+    definitions: Mapping[str, PrometheusMetric]
+    samples: Callable[[], Iterable[PrometheusSample]]
     why_not_live: Callable[[], list[str]] = list
 
     def collect(self) -> Iterator[Metric]:

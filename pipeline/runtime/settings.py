@@ -26,8 +26,8 @@ from pydantic import (
 from contracts.durations import DAY, Duration
 from contracts.errors import SettingsError
 from contracts.flags import Contract
-from contracts.records import LONGEST_VALUE
-from pipeline.runtime.tokens import Tokens, TokenSource, tokens_for
+from contracts.records import MAX_VALUE_BYTES
+from pipeline.runtime.tokens import TokenCache, TokenSource, tokens_for
 from signals.signal import SIGNALS_TOPIC
 from sinks.storage import is_bucket
 
@@ -39,7 +39,7 @@ _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,245}", re.ASCII)  # Kafka's 249 le
 _BROKER: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(\d{1,5})", re.ASCII)
 _MAX_PORT: Final = 65_535
 
-LONGEST_SESSION: Final = 90_000_000
+MAX_SESSION: Final = 90_000_000
 """The longest session timeout, in µs.
 
 It equals the request timeout, because a request to join the group may wait for dead members to time out.
@@ -62,7 +62,7 @@ def _validate_topic(value: str) -> str:
 
 
 def _validate_session(value: int) -> int:
-    if value > LONGEST_SESSION:
+    if value > MAX_SESSION:
         raise ValueError("partitions of a dead worker would wait that long; set at most 90s")
     return value
 
@@ -144,7 +144,7 @@ class Settings(BaseModel):
         "5m", "How long all topics must be idle before the watermark follows the clock"
     )
     max_future: Duration = _setting("10m", "How far ahead of the clock an event time may be")
-    max_value_bytes: Size = _setting("1MiB", "Size limit of a record's value", le=LONGEST_VALUE)
+    max_value_bytes: Size = _setting("1MiB", "Size limit of a record's value", le=MAX_VALUE_BYTES)
     max_buffered_rows: int = _setting(1_000_000, "Events in memory at which reading waits for a checkpoint", gt=0)
     max_buffered_bytes: Size = _setting(
         "1GiB", "Bytes of events in memory at which reading waits for a checkpoint; at most 48 MiB per partition"
@@ -248,7 +248,7 @@ class Settings(BaseModel):
             raise ValueError(f"{PREFIX}KAFKA_SSL_CERT and {PREFIX}KAFKA_SSL_KEY go together; set both or neither")
         return self
 
-    def too_short(self, contracts: Iterable[Contract]) -> str | None:
+    def retention_problem(self, contracts: Iterable[Contract]) -> str | None:
         """Return what is wrong if rows would be deleted before the windows of these contracts have closed."""
         longest = max(contracts, key=lambda contract: contract.window_us, default=None)
         for name in ("keep_events", "keep_facts"):
@@ -275,7 +275,7 @@ class Settings(BaseModel):
         """Whether connections to the brokers are TLS."""
         return self.kafka_security_protocol in {"SSL", "SASL_SSL"}
 
-    def tokens(self) -> Tokens:
+    def tokens(self) -> TokenCache:
         """Return the tokens for OAUTHBEARER, which all clients of this process share."""
         source = TokenSource(
             msk_region=self.kafka_msk_region,
@@ -320,7 +320,7 @@ class SettingRow(NamedTuple):
     meaning: str
 
 
-def describe() -> Iterator[SettingRow]:
+def describe_settings() -> Iterator[SettingRow]:
     """Yield every setting, with its default as a user would write it."""
     for name, field in Settings.model_fields.items():
         default = field.get_default(call_default_factory=True, validated_data={})
@@ -332,7 +332,7 @@ def load(**overrides: object) -> Settings:
 
     Raises SettingsError for unknown names and wrong values.
     """
-    known = [row.name for row in describe()]
+    known = [row.name for row in describe_settings()]
     variables = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
     for name in sorted(variables.keys() - known):
         suggestions = difflib.get_close_matches(name, known, n=1)

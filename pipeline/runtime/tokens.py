@@ -22,7 +22,7 @@ from urllib.parse import quote, urlencode
 from urllib.request import Request, urlopen
 
 from contracts.errors import KafkaUnavailable, SettingsError
-from sinks.extras import remedy
+from sinks.extras import install_hint
 
 log = logging.getLogger(__name__)
 
@@ -50,28 +50,31 @@ class TokenSource:
 
 
 @dataclass(frozen=True, slots=True)
-class Token:
+class AccessToken:
     """A token, valid until `expires_at` (s)."""
 
     value: str = field(repr=False)
     expires_at: float
 
 
-class Tokens:
+class TokenCache:
     """Caches and renews the token of a source, for both Kafka client libraries. Thread-safe."""
 
     def __init__(
-        self, fetch: Callable[[], Token], extensions: Mapping[str, str] = {}, clock: Callable[[], float] = time.time
+        self,
+        fetch: Callable[[], AccessToken],
+        extensions: Mapping[str, str] = {},
+        clock: Callable[[], float] = time.time,
     ) -> None:
         """Fetch nothing yet. `extensions` are sent with each token."""
         self._fetch = fetch
         self._extensions = dict(extensions)
         self._clock = clock
         self._lock = threading.Lock()
-        self._token = Token("", 0.0)
+        self._token = AccessToken("", 0.0)
         self._renew_at = 0.0
 
-    def current(self) -> Token:
+    def current(self) -> AccessToken:
         """Return a valid token. Raises KafkaUnavailable if the last one has expired and there is no other."""
         with self._lock:
             now = self._clock()
@@ -99,10 +102,10 @@ class Tokens:
 
 
 @cache
-def tokens_for(source: TokenSource) -> Tokens:
+def tokens_for(source: TokenSource) -> TokenCache:
     """Return the tokens of a connection with OAUTHBEARER, the same for the whole process."""
 
-    def fetch() -> Token:
+    def fetch() -> AccessToken:
         if source.msk_region is not None:
             return _from_iam(source.msk_region)
         if source.command is not None:
@@ -110,15 +113,15 @@ def tokens_for(source: TokenSource) -> Tokens:
         return _from_provider(source)
 
     pairs = [part.strip().partition("=") for part in source.extensions.split(",") if part.strip()]
-    return Tokens(fetch, {name: value for name, _, value in pairs})
+    return TokenCache(fetch, {name: value for name, _, value in pairs})
 
 
-def _from_iam(region: str) -> Token:
+def _from_iam(region: str) -> AccessToken:
     try:
         from aws_msk_iam_sasl_signer import MSKAuthTokenProvider  # noqa: PLC0415 - an extra
     except ModuleNotFoundError:
         raise SettingsError(
-            f"EVIDENCE_KAFKA_MSK_REGION={region}: support for Amazon MSK is not installed; {remedy('msk')}"
+            f"EVIDENCE_KAFKA_MSK_REGION={region}: support for Amazon MSK is not installed; {install_hint('msk')}"
         ) from None
     # MSK rejects a reauthentication under another principal, and the SDK would name each session after its start time.
     os.environ.setdefault("AWS_ROLE_SESSION_NAME", "evidence-pipeline")
@@ -130,10 +133,10 @@ def _from_iam(region: str) -> Token:
             f"no token for Amazon MSK in {region} ({cause}); give this process a role, or set AWS_PROFILE or "
             "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
         ) from None
-    return Token(value, expires_ms / 1_000)
+    return AccessToken(value, expires_ms / 1_000)
 
 
-def _from_command(command: str) -> Token:
+def _from_command(command: str) -> AccessToken:
     try:
         process = subprocess.run(  # noqa: S603 - the operator's own command
             shlex.split(command),
@@ -153,7 +156,7 @@ def _from_command(command: str) -> Token:
     raise KafkaUnavailable(f"no token from EVIDENCE_KAFKA_TOKEN_COMMAND ({cause}); correct it, and try it in a shell")
 
 
-def _from_provider(source: TokenSource) -> Token:
+def _from_provider(source: TokenSource) -> AccessToken:
     url = source.url or ""
     grant = {"grant_type": "client_credentials"} | ({"scope": source.scope} if source.scope else {})
     client = f"{quote(source.client_id, safe='')}:{quote(source.client_secret, safe='')}"
@@ -172,7 +175,7 @@ def _from_provider(source: TokenSource) -> Token:
     )
 
 
-def _parse_token(text: str) -> Token:
+def _parse_token(text: str) -> AccessToken:
     """Parse a token endpoint's JSON response, or a bare token. Raises ValueError if there is no token."""
     text = text.strip()
     lifetime_s = None
@@ -182,7 +185,7 @@ def _parse_token(text: str) -> Token:
         lifetime_s = answer.get("expires_in")
     if not text or not text.isascii() or any(part.isspace() for part in text):
         raise ValueError("there is no token in its output")
-    return Token(text, _expiry(text) if lifetime_s is None else time.time() + float(lifetime_s))
+    return AccessToken(text, _expiry(text) if lifetime_s is None else time.time() + float(lifetime_s))
 
 
 def _expiry(token: str) -> float:

@@ -11,9 +11,9 @@ from pipeline.runtime.http_server import HttpServer
 
 log = logging.getLogger(__name__)
 
-MOST_CONNECTIONS: Final = 32
+MAX_CONNECTIONS: Final = 32
 
-SECONDS: Final = 5.0
+CLIENT_TIMEOUT_S: Final = 5.0
 """How long a client may take to send its request, and to read the response."""
 
 
@@ -25,7 +25,7 @@ class WebServer:
         self._pages = pages
         app = web.Application()
         app.router.add_get("/{path:.*}", self._answer)
-        self._server = HttpServer(app, most_connections=MOST_CONNECTIONS, seconds=SECONDS)
+        self._server = HttpServer(app, max_connections=MAX_CONNECTIONS, timeout_s=CLIENT_TIMEOUT_S)
 
     async def start(self, host: str, port: int) -> None:
         """Start to listen. If the port is taken, only log a warning, so that a second worker on the host can run."""

@@ -11,15 +11,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
-from signals.rule_progress import Rules
+from signals.rule_progress import RuleGroup
 
 if TYPE_CHECKING:  # commands import this module, too
     from pipeline.owned_partitions import OwnedPartition
 
-UNHEARD: Final = 60_000_000
+MAX_FETCH_SILENCE: Final = 60_000_000
 """µs. Each topic is fetched twice a second, and a failover of a broker takes less than this."""
 
-SLOW: Final = 30_000_000
+MAX_TAKEOVER_TIME: Final = 30_000_000
 """µs. Taking over all partitions takes a second, in a bucket a few."""
 
 _OVERDUE_INTERVALS: Final = 5
@@ -52,7 +52,7 @@ class WorkerState:
     """Paths of flag files of this worker that are not used, because something is wrong in them."""
     disk: tuple[int, int] | None
     """Free and total bytes of the lake's disk; None if unknown."""
-    rule_lags: Mapping[tuple[str, Rules], int] = field(default_factory=dict)
+    rule_lags: Mapping[tuple[str, RuleGroup], int] = field(default_factory=dict)
     """How far rollback rules are behind the clock, by flag and kind; empty unless this worker evaluates them."""
 
 
@@ -65,7 +65,7 @@ class DiskSpace:
         self._measuring: asyncio.Future[None] | None = None
         self._bytes: tuple[int, int] | None = None
 
-    def measured(self) -> tuple[int, int] | None:
+    def poll(self) -> tuple[int, int] | None:
         """Start a new measurement, and return the last known free and total bytes, if any."""
         if self._lake is not None and (self._measuring is None or self._measuring.done()):
             self._measuring = asyncio.ensure_future(self._measure(self._lake))
@@ -99,7 +99,7 @@ def overdue_after(checkpoint_interval: int) -> int:
 
 def why_not_ready(worker: WorkerState) -> Iterator[NotReady]:
     """Yield why the worker is not ready; nothing if it is."""
-    if worker.taking_over_for > SLOW:
+    if worker.taking_over_for > MAX_TAKEOVER_TIME:
         seconds = worker.taking_over_for // 1_000_000
         message = f"partitions have been taken over for {seconds} s; check that the lake's disk or bucket answers"
         yield NotReady("unassigned", None, message)
@@ -109,12 +109,14 @@ def why_not_ready(worker: WorkerState) -> Iterator[NotReady]:
         number = owned.partition.number
         waiting = owned.waiting_for(worker.mono)
         if waiting > overdue_after(worker.checkpoint_interval):
-            cause = owned.trouble or worker.unacknowledged_why or "its checkpoint takes long; see the worker's log"
+            cause = (
+                owned.checkpoint_error or worker.unacknowledged_why or "its checkpoint takes long; see the worker's log"
+            )
             message = f"partition {number}: nothing was written to the lake for {waiting // 1_000_000} s: {cause}"
             yield NotReady("not_durable", number, message)
         for topic, fetches in owned.fetches.items():
             silence = worker.mono - fetches.fetched_at
-            if silence > UNHEARD and not worker.full:
+            if silence > MAX_FETCH_SILENCE and not worker.full:
                 message = (
                     f"partition {number}: Kafka has sent no answer for {topic} for {silence // 1_000_000} s; check "
                     "that the partition's leader is up, and that no producer left a transaction open"

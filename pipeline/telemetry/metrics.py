@@ -16,100 +16,100 @@ from prometheus_client.registry import Collector
 
 from contracts.fates import UNJOINED_REASONS
 from contracts.flags import ContractBook
-from pipeline.runtime.monitor import Definition
+from pipeline.runtime.monitor import PrometheusMetric
 from pipeline.telemetry.health import WorkerState, why_not_ready
-from pipeline.write.staging import Maintenance
-from pipeline.write.unsaved import Unsaved
+from pipeline.write.staging import MaintenanceStep
+from pipeline.write.unsaved import PartitionBuffer
 from signals.signal import Signal
 from sinks.committing.manifest import Manifest
 
-METRICS: Final[Mapping[str, Definition]] = {
-    "evidence_ready": Definition("gauge", (), "1 while all partitions make progress; see /readyz."),
-    "evidence_assigned_partitions": Definition("gauge", (), "Partitions that this worker owns."),
-    "evidence_topic_partitions": Definition(
+METRICS: Final[Mapping[str, PrometheusMetric]] = {
+    "evidence_ready": PrometheusMetric("gauge", (), "1 while all partitions make progress; see /readyz."),
+    "evidence_assigned_partitions": PrometheusMetric("gauge", (), "Partitions that this worker owns."),
+    "evidence_topic_partitions": PrometheusMetric(
         "gauge", (), "Partitions per topic; all workers together should own this many."
     ),
-    "evidence_outdated_flag_files": Definition(
+    "evidence_outdated_flag_files": PrometheusMetric(
         "gauge", (), "Flag files of this worker that are not used, because another worker has newer ones."
     ),
-    "evidence_invalid_flag_files": Definition(
+    "evidence_invalid_flag_files": PrometheusMetric(
         "gauge", ("file",), "1 for a flag file with an error; its last valid version stays in use."
     ),
-    "evidence_records_total": Definition("counter", ("topic",), "Records read."),
-    "evidence_dead_letters_total": Definition(
+    "evidence_records_total": PrometheusMetric("counter", ("topic",), "Records read."),
+    "evidence_dead_letters_total": PrometheusMetric(
         "counter",
         ("flag_key", "variation", "reason"),
         "Dead letters, by the flag and variation in the record; `other` if no flag file has them.",
     ),
-    "evidence_misplaced_total": Definition(
+    "evidence_misplaced_total": PrometheusMetric(
         "counter",
         ("partitioner",),
         "Records in the wrong partition, by the partitioner that the producer uses instead of murmur2.",
     ),
-    "evidence_odd_fields_total": Definition(
+    "evidence_odd_fields_total": PrometheusMetric(
         "counter",
         ("flag_key", "event", "field"),
         "Fields of accepted events that were ignored, or that are missing; `evidence doctor` says why.",
     ),
-    "evidence_unacknowledged_seconds": Definition(
+    "evidence_unacknowledged_seconds": PrometheusMetric(
         "gauge", (), "Age of the oldest dead letter or copy that no broker has accepted; checkpoints wait for it."
     ),
-    "evidence_lag_records": Definition("gauge", ("topic", "partition"), "Consumer lag in records."),
-    "evidence_lag_seconds": Definition(
+    "evidence_lag_records": PrometheusMetric("gauge", ("topic", "partition"), "Consumer lag in records."),
+    "evidence_lag_seconds": PrometheusMetric(
         "gauge", ("topic", "partition"), "Age of the newest record read; 0 if there are no newer ones."
     ),
-    "evidence_uncommitted_records": Definition(
+    "evidence_uncommitted_records": PrometheusMetric(
         "gauge", ("topic", "partition"), "Records that were read but are not in the lake yet."
     ),
-    "evidence_watermark_lag_seconds": Definition(
+    "evidence_watermark_lag_seconds": PrometheusMetric(
         "gauge", ("partition",), "How far the watermark is behind the clock; no window closes while it is stuck."
     ),
-    "evidence_closed_through_timestamp_seconds": Definition(
+    "evidence_closed_through_timestamp_seconds": PrometheusMetric(
         "gauge", ("partition",), "Event time up to which windows are closed."
     ),
-    "evidence_checkpoint_age_seconds": Definition(
+    "evidence_checkpoint_age_seconds": PrometheusMetric(
         "gauge", ("partition",), "How long the oldest uncommitted record has waited for a checkpoint."
     ),
-    "evidence_checkpoint_duration_seconds": Definition(
+    "evidence_checkpoint_duration_seconds": PrometheusMetric(
         "histogram", ("kind",), "Duration of checkpoints, by whether they closed windows."
     ),
-    "evidence_checkpoint_size_bytes": Definition(
+    "evidence_checkpoint_size_bytes": PrometheusMetric(
         "histogram", ("kind",), "Bytes that checkpoints wrote; if they are small, raise EVIDENCE_CHECKPOINT_INTERVAL."
     ),
-    "evidence_storage_failures_total": Definition(
+    "evidence_storage_failures_total": PrometheusMetric(
         "counter", (), "Checkpoints that failed with a storage error; the worker retries them."
     ),
-    "evidence_maintenance_failures_total": Definition(
+    "evidence_maintenance_failures_total": PrometheusMetric(
         "counter", ("step",), "Failures of `merge`, `archive`, `retention` or `compaction`; the worker retries them."
     ),
-    "evidence_fenced_total": Definition(
+    "evidence_fenced_total": PrometheusMetric(
         "counter", (), "Checkpoints that were fenced by another worker; their records are read again."
     ),
-    "evidence_open_events": Definition(
+    "evidence_open_events": PrometheusMetric(
         "gauge", ("partition",), "Events whose window is not closed yet; they grow with traffic times window length."
     ),
-    "evidence_state_bytes": Definition("gauge", ("partition",), "Size of the files that the next close reads."),
-    "evidence_buffered_bytes": Definition(
+    "evidence_state_bytes": PrometheusMetric("gauge", ("partition",), "Size of the files that the next close reads."),
+    "evidence_buffered_bytes": PrometheusMetric(
         "gauge", ("partition",), "Events in memory; EVIDENCE_MAX_BUFFERED_BYTES limits them."
     ),
-    "evidence_lake_free_bytes": Definition("gauge", (), "Free space on the lake's disk."),
-    "evidence_lake_size_bytes": Definition("gauge", (), "Size of the lake's disk."),
-    "evidence_facts_total": Definition("counter", ("flag_key",), "Facts published."),
-    "evidence_marked_facts_total": Definition(
+    "evidence_lake_free_bytes": PrometheusMetric("gauge", (), "Free space on the lake's disk."),
+    "evidence_lake_size_bytes": PrometheusMetric("gauge", (), "Size of the lake's disk."),
+    "evidence_facts_total": PrometheusMetric("counter", ("flag_key",), "Facts published."),
+    "evidence_marked_facts_total": PrometheusMetric(
         "counter", ("flag_key", "mark"), "Facts with this mark; a fact may have several."
     ),
-    "evidence_unjoined_total": Definition(
+    "evidence_unjoined_total": PrometheusMetric(
         "counter", ("reason",), "Valid records that belong to no fact: late, duplicate and so on."
     ),
-    "evidence_rules_lag_seconds": Definition(
+    "evidence_rules_lag_seconds": PrometheusMetric(
         "gauge",
         ("flag_key", "rules"),
         "How far the evaluation of a flag's `window` or `segment` rollback rules is behind the clock.",
     ),
-    "evidence_rollback_signal_timestamp_seconds": Definition(
+    "evidence_rollback_signal_timestamp_seconds": PrometheusMetric(
         "gauge", ("flag_key", "rule", "variation", "segment", "severity"), "When a rollback signal was last raised."
     ),
-    "evidence_rollback_signal_end_timestamp_seconds": Definition(
+    "evidence_rollback_signal_end_timestamp_seconds": PrometheusMetric(
         "gauge",
         ("flag_key", "rule", "variation", "segment", "severity"),
         "When that signal last ended, or 0; it is open while this is earlier than when it was raised.",
@@ -129,7 +129,7 @@ _BUCKETS: Final = {
 _US_PER_SECOND: Final = 1_000_000
 
 
-class Metrics(Collector):
+class WorkerMetrics(Collector):
     """The metrics of one worker. Safe to use from several threads."""
 
     def __init__(self, topics: Sequence[str], state: Callable[[], WorkerState]) -> None:
@@ -156,7 +156,7 @@ class Metrics(Collector):
             ("evidence_records_total", topics),
             ("evidence_misplaced_total", ("crc32", "fnv1a", "unknown")),
             ("evidence_unjoined_total", UNJOINED_REASONS),
-            ("evidence_maintenance_failures_total", get_args(Maintenance)),
+            ("evidence_maintenance_failures_total", get_args(MaintenanceStep)),
         ):
             for label in known:
                 self.count(name, label, by=0)
@@ -177,7 +177,7 @@ class Metrics(Collector):
         counter = self._counters[name]
         (counter.labels(*labels) if labels else counter).inc(by)
 
-    def signal(self, signal: Signal) -> None:
+    def record_signal(self, signal: Signal) -> None:
         """Record the state of a rollback signal, whichever worker raised or ended it.
 
         Only the latest times are kept. So alerts can take the greatest of all workers, dead ones included.
@@ -189,11 +189,11 @@ class Metrics(Collector):
             since = signal.time if signal.ended is not None else max(signal.time, ended + _US_PER_SECOND)
             self._signals = self._signals | {labels: (max(raised, since), max(ended, signal.ended or 0))}
 
-    def use(self, contracts: ContractBook) -> None:
+    def set_contracts(self, contracts: ContractBook) -> None:
         """Use the flags and variations of the flag files in force as labels."""
         self._variations = {key: frozenset(contract.variations) for key, contract in contracts.flags.items()}
 
-    def dead_letter(self, headers: Iterable[tuple[str, bytes | None]]) -> None:
+    def record_dead_letter(self, headers: Iterable[tuple[str, bytes | None]]) -> None:
         """Count a dead letter that a broker accepted, by its headers."""
         names = {name: (value or b"").decode() for name, value in headers if name.startswith("evidence.dlq.")}
         flag = names.get("evidence.dlq.flag", OTHER)
@@ -202,7 +202,7 @@ class Metrics(Collector):
         labels = (OTHER, OTHER) if variations is None else (flag, variation if variation in variations else OTHER)
         self.count("evidence_dead_letters_total", *labels, names["evidence.dlq.reason"])
 
-    def committed(self, base: Manifest, now: Manifest, unsaved: Unsaved, seconds: float) -> None:
+    def record_checkpoint(self, base: Manifest, now: Manifest, unsaved: PartitionBuffer, seconds: float) -> None:
         """Count a checkpoint on top of `base`."""
         for partitioner, count in unsaved.misplaced.items():
             self.count("evidence_misplaced_total", partitioner, by=count)
@@ -218,7 +218,7 @@ class Metrics(Collector):
         self._duration.labels(kind).observe(seconds)
         self._size.labels(kind).observe(_bytes_written(base, now))
 
-    def published(self, facts: pa.Table) -> None:
+    def record_facts(self, facts: pa.Table) -> None:
         """Count the facts of a close."""
         for row in facts["flag_key"].value_counts().to_pylist():
             self.count("evidence_facts_total", row["values"], by=row["counts"])
@@ -303,6 +303,6 @@ class Metrics(Collector):
 
 def _bytes_written(base: Manifest, now: Manifest) -> int:
     """Return the bytes of the files that are new in `now`."""
-    live = base.live()
+    live = base.state_file_names()
     new = [file for file in (*now.segments, *now.residue) if file.name not in live]
-    return sum(file.size for file in (*new, *now.unpublished()))
+    return sum(file.size for file in (*new, *now.unpublished_files()))

@@ -9,10 +9,10 @@ from aiohttp import web
 
 from pipeline.runtime.monitor import CONTENT_TYPE
 from pipeline.telemetry.health import WorkerState, why_not_ready
-from pipeline.telemetry.metrics import Metrics
+from pipeline.telemetry.metrics import WorkerMetrics
 
 
-def pages(metrics: Metrics, state: Callable[[], WorkerState]) -> dict[str, Callable[[], web.Response]]:
+def worker_pages(metrics: WorkerMetrics, state: Callable[[], WorkerState]) -> dict[str, Callable[[], web.Response]]:
     """Return the worker's pages, by path."""
 
     def readyz() -> web.Response:

@@ -24,19 +24,19 @@ from typing import Final, Literal
 
 import pyarrow as pa
 
-from pipeline.join.close import MEMORY
+from pipeline.join.close import DEFAULT_CLOSE_MEMORY
 from pipeline.runtime.kafka.producer import OutgoingRecord
-from pipeline.write.dead_letters import DeadLetters
-from pipeline.write.staging import Staging, Tolerated
-from pipeline.write.unsaved import Unsaved
-from sinks.committing.archives import archived
-from sinks.committing.commit import COMMIT_STEPS, Committer, fencing
+from pipeline.write.dead_letters import DeadLetterFactory
+from pipeline.write.staging import FailureHandler, StagedCheckpoint
+from pipeline.write.unsaved import PartitionBuffer
+from sinks.committing.archives import archive_long_lists
+from sinks.committing.commit import COMMIT_STEPS, ManifestCommitter, detect_fencing
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest, TopicState
-from sinks.formats.parquet import Stamp
+from sinks.formats.parquet import FileOrigin
 from sinks.storage import Storage
 
-Closes = Literal["nothing", "due", "everything"]
+CloseMode = Literal["nothing", "due", "everything"]
 """Which windows a checkpoint closes: `due` are those that the watermark has passed."""
 
 STEPS: Final = ("stage", "flush", *COMMIT_STEPS)
@@ -44,7 +44,7 @@ STEPS: Final = ("stage", "flush", *COMMIT_STEPS)
 
 
 @dataclass
-class Checkpointer:
+class CheckpointWriter:
     """Runs steps 2 to 6 for any partition. Calls block for as long as disks and brokers take.
 
     Use one partition from one thread at a time; different partitions may run at once.
@@ -61,7 +61,7 @@ class Checkpointer:
     new_id: Callable[[], str]
     """Returns a new hexadecimal name for each attempt."""
     allowed_lateness: int
-    memory: int = MEMORY
+    memory: int = DEFAULT_CLOSE_MEMORY
     """The approximate memory limit of a close, in bytes."""
     on_step: Callable[[str], None] = lambda _: None
     """Called with each of STEPS as it begins."""
@@ -69,24 +69,24 @@ class Checkpointer:
     """Called with flag key and marks of the facts of a close, once they are committed."""
     on_events: Callable[[Sequence[pa.RecordBatch], int], None] = lambda _events, _partition: None
     """Called with the new events and the partition, before they are committed; again if an attempt is repeated."""
-    tolerated: Tolerated = lambda _step, _partition: nullcontext()
+    tolerated: FailureHandler = lambda _step, _partition: nullcontext()
     """Decides whether a failed merge or archive fails the checkpoint; by default it does."""
 
     def __post_init__(self) -> None:
         """Remember attempts that may have committed."""
-        self._committer = Committer(self.storage, self.on_step)
+        self._committer = ManifestCommitter(self.storage, self.on_step)
 
-    def checkpoint(self, base: Manifest, unsaved: Unsaved, closes: Closes = "nothing") -> Manifest:
+    def checkpoint(self, base: Manifest, unsaved: PartitionBuffer, closes: CloseMode = "nothing") -> Manifest:
         """Make `unsaved` durable on top of `base`, and close windows.
 
         Returns the new manifest. After StorageUnavailable, call it again with the same arguments. Raises Fenced if
         another writer has committed first: then nothing of `unsaved` is in the lake, and the partition must continue
         from the newest manifest. Raises KafkaUnavailable if `flush` gave up; then nothing is committed.
         """
-        already_committed = self._committer.earlier(base)
+        already_committed = self._committer.finish_failed_commit(base)
         if already_committed is not None:
             return already_committed
-        stamp = Stamp(
+        stamp = FileOrigin(
             lake_id=base.lake_id,
             partition=base.partition,
             seq=base.seq + 1,
@@ -98,11 +98,11 @@ class Checkpointer:
         )
         self.on_events(unsaved.events, base.partition)
         self.on_step("stage")
-        staging = Staging(self.storage, self.contracts, base, unsaved, stamp, self.tolerated)
+        staging = StagedCheckpoint(self.storage, self.contracts, base, unsaved, stamp, self.tolerated)
         watermark = None if closes == "nothing" else unsaved.watermark
         if closes == "everything" and watermark is None and (unsaved.events or base.segments):
             watermark = 0  # an empty topic may leave the watermark unknown; all windows close all the same
-        with fencing(self.storage, base):
+        with detect_fencing(self.storage, base):
             if watermark is None:
                 staging.write_events()
             else:
@@ -110,18 +110,18 @@ class Checkpointer:
                 staging.write_close(watermark, self.allowed_lateness, self.memory, everything=everything)
             staging.write_records()
         self.on_step("flush")
-        dead_letters = DeadLetters(base.group, base.pipeline_version)
+        dead_letters = DeadLetterFactory(base.group, base.pipeline_version)
         logs = {kind: base.log(topic.name) for kind, topic in base.topics.items()}
-        with fencing(self.storage, base):  # a close reads its dead letters now, from the segments of `base`
+        with detect_fencing(self.storage, base):  # a close reads its dead letters now, from the segments of `base`
             for table in staging.dead_letters:
                 for batch in table.to_batches(max_chunksize=1_000):
                     for row in batch.to_pylist():
-                        self.send(dead_letters.closed(row, logs[row["kind"]], self.clock()))
+                        self.send(dead_letters.for_unjoined(row, logs[row["kind"]], self.clock()))
                 self.flush()
         self.flush()
         manifest = staging.manifest(self.clock())
         with self.tolerated("archive", base.partition):
-            manifest = archived(self.storage, manifest, stamp)
+            manifest = archive_long_lists(self.storage, manifest, stamp)
 
         def count_facts() -> None:
             for facts in staging.facts:

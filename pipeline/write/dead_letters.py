@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, Refusal, replay_count
-from contracts.records import CutValue, Record
+from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, RecordRefusal, replay_count
+from contracts.records import Record, TruncatedValue
 from contracts.times import record_time
 from pipeline.decode.judge import RecordNames
 from pipeline.runtime.kafka.producer import OutgoingRecord
-from sinks.committing.manifest import Log
+from sinks.committing.manifest import PartitionLog
 
 _CLOSE_MESSAGES: Final = {
     "late": "it came after its metric window was closed; readouts count it, but its fact does not",
@@ -22,13 +22,13 @@ CUT_BYTES: Final = 65_536
 
 
 @dataclass(frozen=True, slots=True)
-class DeadLetters:
+class DeadLetterFactory:
     """Makes dead letters, whose headers name this consumer group and this version of the software."""
 
     group: str
     version: str
 
-    def refused(self, refusal: Refusal, names: RecordNames, log: Log, now: int) -> OutgoingRecord:
+    def for_refusal(self, refusal: RecordRefusal, names: RecordNames, log: PartitionLog, now: int) -> OutgoingRecord:
         """Return the dead letter of a refused record, at `now` (µs)."""
         record = refusal.record
         return _to_record(
@@ -49,13 +49,13 @@ class DeadLetters:
                 key=record.key,
                 value=record.value,
                 original_headers=tuple(record.headers),
-                cut=record.value.whole if isinstance(record.value, CutValue) else None,
+                cut=record.value.whole if isinstance(record.value, TruncatedValue) else None,
                 flag=names.flag,
                 variation=names.variation,
             )
         )
 
-    def closed(self, row: Mapping[str, Any], target: Log, now: int) -> OutgoingRecord:
+    def for_unjoined(self, row: Mapping[str, Any], target: PartitionLog, now: int) -> OutgoingRecord:
         """Return the dead letter of an event that a close has not joined, at `now` (µs).
 
         `row` has the schema `join.close.DEAD_LETTERS`. The details mark rerouted copies, which may be late only because
@@ -66,18 +66,18 @@ class DeadLetters:
         rerouted = any(name == ORIGIN_HEADER for name, _ in headers)
         details = [{"type": "rerouted", "loc": [], "msg": "a copy of a misplaced record"}] * rerouted
         record = Record(row["offset"], row["record_time"] // 1_000, 0, row["key"], row["value"], headers)
-        refusal = Refusal(row["reason"], "close", _CLOSE_MESSAGES[row["reason"]], json.dumps(details), record)
+        refusal = RecordRefusal(row["reason"], "close", _CLOSE_MESSAGES[row["reason"]], json.dumps(details), record)
         # Use the decoded names: an envelope may hold a served value, which only the flag file maps to a variation.
         names = RecordNames(row["flag_key"], row["variation"])
-        letter = self.refused(refusal, names, Log(row["generation"], row["topic"], row["partition"]), now)
+        letter = self.for_refusal(refusal, names, PartitionLog(row["generation"], row["topic"], row["partition"]), now)
         return _redirect(letter, target.topic + DLQ_SUFFIX, target.partition)
 
 
 def _redirect(letter: OutgoingRecord, topic: str, partition: int) -> OutgoingRecord:
-    if (letter.topic, letter.partition) == (topic, partition) or letter.shrunk is None:
+    if (letter.topic, letter.partition) == (topic, partition) or letter.shrink is None:
         return letter
-    shrunk = letter.shrunk
-    return replace(letter, topic=topic, partition=partition, shrunk=lambda: _redirect(shrunk(), topic, partition))
+    shrunk = letter.shrink
+    return replace(letter, topic=topic, partition=partition, shrink=lambda: _redirect(shrunk(), topic, partition))
 
 
 def _to_record(letter: DeadLetter) -> OutgoingRecord:
@@ -89,6 +89,6 @@ def _to_record(letter: DeadLetter) -> OutgoingRecord:
         value=letter.value,
         headers=letter.headers(),
         timestamp=letter.failed_at_us // 1000,
-        shrunk=lambda: _to_record(letter.truncated(limit)),
-        other_timestamp=letter.timestamp_us // 1000,
+        shrink=lambda: _to_record(letter.truncate(limit)),
+        fallback_timestamp=letter.timestamp_us // 1000,
     )

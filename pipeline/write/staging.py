@@ -22,29 +22,47 @@ from typing import Final, Literal, TypeAlias, TypeVar
 import numpy as np
 import pyarrow as pa
 
-from pipeline.join.close import Closed, close
-from pipeline.join.open_events import CloseInput, rows_where, spans
+from pipeline.join.close import CloseResult, close
+from pipeline.join.open_events import CloseInput, row_id_spans, rows_where
 from pipeline.join.parts import PART_EVENTS
-from pipeline.write.unsaved import Unsaved
+from pipeline.write.unsaved import PartitionBuffer
 from sinks.committing.contract_store import ContractStore
-from sinks.committing.manifest import Close, ContractUse, FileRef, Horizon, Manifest, ResidueRef, SegmentRef, merged
-from sinks.formats.arrays import Coded, table_of, times
-from sinks.formats.parquet import Stamp, gathered
+from sinks.committing.manifest import (
+    Close,
+    ContractUse,
+    FileRef,
+    Horizon,
+    Manifest,
+    ResidueRef,
+    SegmentRef,
+    merge_ranges,
+)
+from sinks.formats.arrays import DictionaryColumn, build_table, to_microseconds
+from sinks.formats.parquet import FileOrigin, coalesce_tables
 from sinks.formats.positions import as_ranges
-from sinks.formats.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored, write_residue, write_segment
+from sinks.formats.segments import (
+    RESIDUE,
+    SEGMENT,
+    SegmentReader,
+    in_memory_segment,
+    open_segment,
+    with_unit_hashes,
+    write_residue,
+    write_segment,
+)
 from sinks.formats.table_writer import TableWriter
 from sinks.formats.tables import REFUSED, UNIT_EVENTS
-from sinks.maintenance.rewriting import after_removal, fates_of
-from sinks.storage import Storage, StoredFile, parallel
+from sinks.maintenance.rewriting import count_by_fate, record_removal
+from sinks.storage import Storage, StoredFile, parallel_map
 
 _F = TypeVar("_F", SegmentRef, ResidueRef)
 _WriteFile: TypeAlias = Callable[..., _F | None]
 """`write_segment` or `write_residue`."""
 
-Maintenance = Literal["merge", "archive", "retention", "compaction"]
+MaintenanceStep = Literal["merge", "archive", "retention", "compaction"]
 """The steps that no record waits for."""
 
-Tolerated: TypeAlias = Callable[[Maintenance, int], AbstractContextManager[None]]
+FailureHandler: TypeAlias = Callable[[MaintenanceStep, int], AbstractContextManager[None]]
 """Returns the context of a step in a partition. If that suppresses an error, the step is left for later."""
 
 _SIZE_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70, 1_000_000: 10}
@@ -63,7 +81,7 @@ _WAITING_SHARE: Final = 0.04
 """Limits on the rows that are buffered per close to fill a day's file: in bytes, and as a share of the memory."""
 
 
-class Staging:
+class StagedCheckpoint:
     """The files of one checkpoint: what `unsaved` adds to `base`."""
 
     def __init__(  # noqa: PLR0913, PLR0917 - what a checkpoint has, one argument each
@@ -71,9 +89,9 @@ class Staging:
         storage: Storage,
         contracts: ContractStore,
         base: Manifest,
-        unsaved: Unsaved,
-        stamp: Stamp,
-        tolerated: Tolerated,
+        unsaved: PartitionBuffer,
+        stamp: FileOrigin,
+        tolerated: FailureHandler,
     ) -> None:
         """Write nothing yet."""
         self.dead_letters: Iterable[pa.Table] = ()
@@ -121,7 +139,7 @@ class Staging:
             horizons=self._horizons,
             contracts={version: self._contracts.load(version) for version in sorted(self._uses)},
             old=self._open_sources(old),
-            new=[*self._open_sources(new), *map(in_memory, _as_tables(self._unsaved.events))],
+            new=[*self._open_sources(new), *map(in_memory_segment, _as_tables(self._unsaved.events))],
             residue=self._open_sources(base.residue),
             everything=everything,
             strict_through=base.strict_through,
@@ -150,10 +168,10 @@ class Staging:
         """Write the records that need no close: refused records, and events that name a unit but no flag."""
         origin = {"generation": self._base.generation, "partition": self._base.partition}
         refused = [record._asdict() | origin for record in self._unsaved.refused]
-        tables = TableWriter(self._storage, self._stamp, waiting=0)
+        tables = TableWriter(self._storage, self._stamp, max_buffered_bytes=0)
         self._write(tables, "refused", pa.Table.from_pylist(refused, schema=REFUSED))
         for events in _as_tables(self._unsaved.unit_events):
-            self._write(tables, "unit_events", table_of(events, origin, UNIT_EVENTS))
+            self._write(tables, "unit_events", build_table(events, origin, UNIT_EVENTS))
         self._files += tables.finish()
 
     def manifest(self, now: int) -> Manifest:
@@ -170,7 +188,7 @@ class Staging:
             changes = {
                 "next_offset": next_offset,
                 "closed_offset": topic.closed_offset if new_close is None else next_offset,
-                "undelivered": merged([*topic.undelivered, *unsaved.undelivered.get(topic.name, ())]),
+                "undelivered": merge_ranges([*topic.undelivered, *unsaved.undelivered.get(topic.name, ())]),
             }
             topics[kind] = topic.model_copy(update=changes)
 
@@ -179,7 +197,7 @@ class Staging:
         manifest = base.successor(
             self._stamp.writer,
             now,
-            retire=base.live() - {file.name for file in (*self._segments, *self._residue)},
+            retire=base.state_file_names() - {file.name for file in (*self._segments, *self._residue)},
             topics=topics,
             awaits_backlog=base.awaits_backlog and new_close is None,
             watermark=max(watermarks, default=None),
@@ -187,7 +205,7 @@ class Staging:
             closes=base.closes if new_close is None else (*base.closes, new_close),
             segments=tuple(self._segments),
             residue=tuple(self._residue),
-            files=(*base.published(), *self._files),
+            files=(*base.files_as_published(), *self._files),
             contracts=self._uses,
             horizons=self._horizons,
             totals={fate: number for fate, number in sorted(self._totals.items()) if number},
@@ -195,16 +213,18 @@ class Staging:
 
         for rule, by_topic in unsaved.suppressed.items():
             offsets = {topic: as_ranges(np.sort(of_topic)) for topic, of_topic in by_topic.items()}
-            manifest = after_removal(manifest, rule, {"open": sum(map(len, by_topic.values()))}, offsets)
+            manifest = record_removal(manifest, rule, {"open": sum(map(len, by_topic.values()))}, offsets)
         return manifest
 
     def _keep_open_events(
-        self, inputs: CloseInput, closed: Closed, old: Sequence[SegmentRef], new: Sequence[SegmentRef]
+        self, inputs: CloseInput, closed: CloseResult, old: Sequence[SegmentRef], new: Sequence[SegmentRef]
     ) -> None:
         """Keep the segments that later closes need, and write the open events of all others as a new one."""
         retained = [*old]
         is_rewritten = closed.is_waiting.copy()
-        for segment, span in zip(new, spans(inputs.sources)[len(old) :], strict=False):  # events in memory come last
+        for segment, span in zip(
+            new, row_id_spans(inputs.sources)[len(old) :], strict=False
+        ):  # events in memory come last
             # If at least half of the events are open, skipping the decided events costs less than rewriting the
             # segment.
             is_mostly_open = 2 * np.count_nonzero(closed.is_waiting[span]) >= segment.rows
@@ -233,9 +253,9 @@ class Staging:
     def _write(self, tables: TableWriter, table: str, rows: pa.Table) -> None:
         """Write rows of a table, and count them."""
         tables.add(table, rows)
-        self._totals.update(fates_of(table, rows))
+        self._totals.update(count_by_fate(table, rows))
         if table == "facts":
-            windows = hashed(rows.select(RESIDUE.names[:-1])).cast(RESIDUE)
+            windows = with_unit_hashes(rows.select(RESIDUE.names[:-1])).cast(RESIDUE)
             self._residue += self._write_file(write_residue, [windows])
             self.facts.append(rows.select(["flag_key", "flags"]))
 
@@ -255,19 +275,19 @@ class Staging:
         for group in groups:
             files_of_group = group
             with self._tolerated("merge", self._base.partition):
-                rows = (needed(source, schema, time, past) for source in self._open_sources(group))
+                rows = (read_needed_rows(source, schema, time, past) for source in self._open_sources(group))
                 files_of_group = self._write_file(write, chain.from_iterable(rows))
             retained += files_of_group
         return retained
 
-    def _open_sources(self, files: Sequence[StoredFile]) -> list[Source]:
-        return [*map(stored, files, parallel(self._storage.source, files))]
+    def _open_sources(self, files: Sequence[StoredFile]) -> list[SegmentReader]:
+        return [*map(open_segment, files, parallel_map(self._storage.source, files))]
 
 
 def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
     """Return the events as one table; none without events. Only the small batches of live traffic are copied."""
     batches = (pa.Table.from_batches([batch]) for batch in events)
-    chunks = [group.combine_chunks() for group in gathered(batches, _CHUNK_ROWS, _CHUNK_BYTES)]
+    chunks = [group.combine_chunks() for group in coalesce_tables(batches, _CHUNK_ROWS, _CHUNK_BYTES)]
     return [pa.concat_tables(chunks).unify_dictionaries()] if chunks else []
 
 
@@ -288,8 +308,10 @@ def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], 
     return [file for group in classes.values() if group not in merge_groups for file in group], merge_groups
 
 
-def needed(source: Source, schema: pa.Schema, time: str, past: Mapping[str, int]) -> Iterator[pa.Table]:
+def read_needed_rows(
+    source: SegmentReader, schema: pa.Schema, time: str, past: Mapping[str, int]
+) -> Iterator[pa.Table]:
     """Yield the rows of a source whose `time` is after the `past` time of their flag, a batch at a time."""
     for rows in source.tables(schema.names):
-        since = Coded.of(rows["flag_key"]).numbers(lambda flag: past.get(flag, 0))
-        yield rows.filter(pa.array(times(rows[time]) > since))
+        since = DictionaryColumn.encode(rows["flag_key"]).map_to_integers(lambda flag: past.get(flag, 0))
+        yield rows.filter(pa.array(to_microseconds(rows[time]) > since))

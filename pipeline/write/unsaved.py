@@ -25,7 +25,7 @@ class RefusedRecord(NamedTuple):
 
 
 @dataclass(slots=True)
-class Unsaved:
+class PartitionBuffer:
     """Everything that a partition has read since the last checkpoint. It grows until the partition freezes it."""
 
     next_offsets: dict[str, int] = field(default_factory=dict)

@@ -7,7 +7,7 @@ from contracts.flags import Contract
 from contracts.times import to_microseconds
 from readout.format import moment
 from readout.gate.words import headline, summary
-from readout.observed import EarlyTraffic, Observed
+from readout.observed import EarlyTraffic, ObservedRelease
 from readout.result import NextStep
 
 
@@ -18,7 +18,7 @@ class FirstStep(NamedTuple):
     reason: str
 
 
-def first_step(contract: Contract, observed: Observed) -> FirstStep:
+def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
     """Stop traffic that comes too early. Otherwise, a candidate that has passed its gate gets internal traffic."""
     passed_at = {result.variation: result.at for result in observed.gates if result.status == "passed"}
     early = [
@@ -38,7 +38,7 @@ def first_step(contract: Contract, observed: Observed) -> FirstStep:
     return FirstStep(dict.fromkeys(passed_at, "start_internal"), " ".join(reasons))
 
 
-def describe_past(contract: Contract, observed: Observed) -> Iterator[str]:
+def describe_past(contract: Contract, observed: ObservedRelease) -> Iterator[str]:
     """Describe what a live release has skipped: the gate, or the wait for its first live state.
 
     Early traffic is reported only if the first state is `offline`. Otherwise it belongs to an earlier start of the

@@ -16,11 +16,11 @@ TAIL_PROBABILITY: Final = 0.025
 _DRAWS: Final = 4_000
 _CASES_PER_BATCH: Final = 200
 
-Pairs = npt.NDArray[np.float64]
+CasePairs = npt.NDArray[np.float64]
 """A row for each case: the value of control, and that of the candidate."""
 
 
-class Change(NamedTuple):
+class MeanDifference(NamedTuple):
     """By how much the candidate's mean is above control's."""
 
     absolute: float
@@ -28,13 +28,13 @@ class Change(NamedTuple):
     """As a share of control; not finite if that is 0."""
 
 
-def change_of(pairs: Pairs) -> Change:
+def mean_difference(pairs: CasePairs) -> MeanDifference:
     control, candidate = pairs.mean(axis=0)
     with np.errstate(divide="ignore", invalid="ignore"):
-        return Change(float(candidate - control), float((candidate - control) / abs(control)))
+        return MeanDifference(float(candidate - control), float((candidate - control) / abs(control)))
 
 
-def bound(pairs: Pairs, extreme: tuple[float, float], *, copies: float = 1) -> Change:
+def confidence_limit(pairs: CasePairs, extreme: tuple[float, float], *, copies: float = 1) -> MeanDifference:
     """Return the end of the interval on the side of the `extreme` pair.
 
     For planning, each case can count as several `copies`.
@@ -54,4 +54,4 @@ def bound(pairs: Pairs, extreme: tuple[float, float], *, copies: float = 1) -> C
     with np.errstate(divide="ignore", invalid="ignore"):
         changes = [candidate - control, (candidate - control) / np.abs(control)]
     share = TAIL_PROBABILITY if extreme[1] < extreme[0] else 1 - TAIL_PROBABILITY
-    return Change(*np.quantile(changes, share, axis=1, method="nearest").tolist())
+    return MeanDifference(*np.quantile(changes, share, axis=1, method="nearest").tolist())

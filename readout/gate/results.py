@@ -11,14 +11,14 @@ from msgspec.structs import replace
 from contracts.errors import DamagedFile
 from contracts.flags import Contract
 from contracts.times import to_microseconds
-from readout.gate.scores import PairedScore, Results
-from readout.result import GOOD, GateResult, GateStatus
+from readout.gate.scores import PairedScore, ResultsByCase
+from readout.result import GOOD_VERDICTS, GateResult, GateStatus
 from sinks.formats.file_index import flag_tag
 from sinks.storage import Storage
 
-GATES: Final = "gates"
+GATES_DIRECTORY: Final = "gates"
 
-Evaluation = Mapping[str, Mapping[str, Results]]
+Evaluation = Mapping[str, Mapping[str, ResultsByCase]]
 """The results of an evaluation run, by variation and score."""
 
 
@@ -35,7 +35,7 @@ def judge(contract: Contract, evaluation: Evaluation, control: str, candidate: s
         worst_cases += score.worst_cases(name)
 
     status: GateStatus = "open"
-    if all(row.verdict in GOOD for row in rows):
+    if all(row.verdict in GOOD_VERDICTS for row in rows):
         status = "passed"
     elif any(row.verdict == "worse" for row in rows):
         status = "worse"
@@ -80,4 +80,4 @@ def _is_current(result: GateResult, contract: Contract) -> bool:
 
 
 def directory_of(flag_key: str) -> str:
-    return f"{GATES}/{flag_tag(flag_key)}"
+    return f"{GATES_DIRECTORY}/{flag_tag(flag_key)}"

@@ -10,11 +10,11 @@ from typing import Final
 import numpy as np
 
 from contracts.flag_files import GateScore
-from readout.format import finite
-from readout.gate.intervals import Change, Pairs, bound, change_of
+from readout.format import finite_or_none
+from readout.gate.intervals import CasePairs, MeanDifference, confidence_limit, mean_difference
 from readout.result import CaseRow, ScoreRow, Verdict
 
-Results = Mapping[str, Sequence[float | None]]
+ResultsByCase = Mapping[str, Sequence[float | None]]
 """By case: one variation's value in each repeat; None after an error."""
 
 _MAX_WORST_CASES: Final = 5
@@ -28,7 +28,7 @@ class PairedScore:
     So errors can prevent a pass, but never show that the candidate is worse.
     """
 
-    def __init__(self, gate: GateScore, control: Results, candidate: Results) -> None:
+    def __init__(self, gate: GateScore, control: ResultsByCase, candidate: ResultsByCase) -> None:
         self._gate = gate
         self._results = control, candidate
         self._cases = sorted({*control, *candidate})
@@ -42,7 +42,7 @@ class PairedScore:
 
         self._observed_pairs = self._pairs(math.nan, math.nan)
         self._pessimistic_pairs = self._pairs(self._best, self._worst)
-        self._worst_limit = bound(self._pessimistic_pairs, (self._best, self._worst))
+        self._worst_limit = confidence_limit(self._pessimistic_pairs, (self._best, self._worst))
 
     @property
     def passes(self) -> bool:
@@ -53,13 +53,13 @@ class PairedScore:
         if self.passes:
             return "better" if self._sign * self._worst_limit.absolute > 0 else "as_good"
         is_harm_shown = self._sign * self._best_limit.absolute < 0
-        if is_harm_shown and not self._is_within_margin(change_of(self._pairs(self._worst, self._best))):
+        if is_harm_shown and not self._is_within_margin(mean_difference(self._pairs(self._worst, self._best))):
             return "worse"
         return "open"
 
     def row(self, name: str, variation: str) -> ScoreRow:
         low, high = sorted([self._worst_limit, self._best_limit])
-        estimate = change_of(self._pessimistic_pairs)
+        estimate = mean_difference(self._pessimistic_pairs)
         control_value, value = self._pessimistic_pairs.mean(axis=0).tolist()
         control_known, known = np.isfinite(self._observed_pairs).mean(axis=0).tolist()
         return ScoreRow(
@@ -69,14 +69,14 @@ class PairedScore:
             quantile=None,
             goal=self._gate.goal,
             variation=variation,
-            control_value=finite(control_value),
-            value=finite(value),
-            effect=finite(estimate.absolute),
-            low=finite(low.absolute),
-            high=finite(high.absolute),
-            relative=finite(estimate.relative),
-            relative_low=finite(low.relative),
-            relative_high=finite(high.relative),
+            control_value=finite_or_none(control_value),
+            value=finite_or_none(value),
+            effect=finite_or_none(estimate.absolute),
+            low=finite_or_none(low.absolute),
+            high=finite_or_none(high.absolute),
+            relative=finite_or_none(estimate.relative),
+            relative_low=finite_or_none(low.relative),
+            relative_high=finite_or_none(high.relative),
             verdict=self.verdict,
             margin=str(self._gate.margin),
             control_units=len(self._cases),
@@ -92,14 +92,14 @@ class PairedScore:
         losses = self._sign * (self._pessimistic_pairs[:, 0] - self._pessimistic_pairs[:, 1])
         worst = np.argsort(-losses, kind="stable")[:_MAX_WORST_CASES]
         return [
-            CaseRow(name, self._cases[index], *map(finite, self._observed_pairs[index]))
+            CaseRow(name, self._cases[index], *map(finite_or_none, self._observed_pairs[index]))
             for index in worst
             if losses[index] > 0
         ]
 
     @cached_property
-    def _best_limit(self) -> Change:
-        return bound(self._pairs(self._worst, self._best), (self._worst, self._best))
+    def _best_limit(self) -> MeanDifference:
+        return confidence_limit(self._pairs(self._worst, self._best), (self._worst, self._best))
 
     def _count_cases_needed(self) -> int | None:
         """Return how many similar, complete cases would be needed to pass.
@@ -110,25 +110,25 @@ class PairedScore:
         pairs = self._complete_pairs()
         if not len(pairs):
             return None
-        estimate = change_of(pairs)
+        estimate = mean_difference(pairs)
         if self._sign * estimate.absolute > 0 or not self._is_within_margin(estimate):
             pairs = pairs - [0, estimate.absolute]
 
         def passes(copies: float) -> bool:
-            return self._is_within_margin(bound(pairs, (self._best, self._worst), copies=copies))
+            return self._is_within_margin(confidence_limit(pairs, (self._best, self._worst), copies=copies))
 
         step = bisect_left(_GROWTH_FACTORS, True, key=passes)  # noqa: FBT003 - the value to find
         return math.ceil(_GROWTH_FACTORS[step] * len(pairs)) if step < len(_GROWTH_FACTORS) else None
 
-    def _is_within_margin(self, change: Change) -> bool:
+    def _is_within_margin(self, change: MeanDifference) -> bool:
         margin = self._gate.margin
         return self._sign * (change.relative if margin.is_relative else change.absolute) > -margin.amount
 
-    def _complete_pairs(self) -> Pairs:
-        complete: Pairs = self._observed_pairs[np.isfinite(self._observed_pairs).all(axis=1)]
+    def _complete_pairs(self) -> CasePairs:
+        complete: CasePairs = self._observed_pairs[np.isfinite(self._observed_pairs).all(axis=1)]
         return complete
 
-    def _pairs(self, control_default: float, candidate_default: float) -> Pairs:
+    def _pairs(self, control_default: float, candidate_default: float) -> CasePairs:
         """Return the mean of each case's repeats, with these defaults for missing results."""
         columns = []
         for results, default in zip(self._results, (control_default, candidate_default), strict=True):

@@ -4,7 +4,7 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
-from readout.format import change, listed, plain
+from readout.format import change, join_names, plain
 from readout.result import GateResult, GateStatus
 
 _HEADLINES: Final[Mapping[GateStatus, str]] = {
@@ -28,10 +28,10 @@ def summary(result: GateResult) -> str:
             sentences = [f"Every score is within its margin, on {result.cases:,} cases."]
         case "worse":
             worse = [f"{plain(row.name)} ({change(row)})" for row in result.scores if row.verdict == "worse"]
-            sentences = [f"It is worse than {result.control} on {listed(worse)}."]
+            sentences = [f"It is worse than {result.control} on {join_names(worse)}."]
         case "open":
             undecided = [plain(row.name) for row in result.scores if row.verdict == "open"]
-            sentences = [f"It could still be worse than allowed on {listed(undecided)}.", _what_is_needed(result)]
+            sentences = [f"It could still be worse than allowed on {join_names(undecided)}.", _what_is_needed(result)]
 
     if incomplete := max(row.incomplete_cases for row in result.scores):
         sentences.append(f"Errors or missing results in {incomplete:,} of the cases count against it.")

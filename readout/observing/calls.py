@@ -5,21 +5,23 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from contracts.durations import DAY
-from readout.observed import Calls, MetricSeen, Sample
+from readout.observed import MetricSample, MetricStats, RequestStats
 from readout.observing.differences import read_difference
-from readout.observing.dominants import Dominance
-from readout.observing.samples import Sampler, sample_of
-from readout.thresholds import ROUTE_SAMPLE
+from readout.observing.dominants import InfluenceFinder
+from readout.observing.samples import MetricSampler, sample_of
+from readout.thresholds import MIN_UNITS_FOR_ROUTE
 from sinks.formats.arrays import Booleans
-from unit_metrics.population.cohort import Both, Cohort
-from unit_metrics.population.entries import Group, Percentages
-from unit_metrics.population.population import LATEST, Population
-from unit_metrics.population.traffic import ALWAYS, Span
-from unit_metrics.population.values import Floats, Values
+from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.entries import Percentages, UnitGroup
+from unit_metrics.population.population import LATEST_SCOPE, ExperimentPopulation
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.population.values import Floats, GroupValues
 from unit_metrics.unit_values.requests import shares_of_requests
 
 
-def read_calls(population: Population, cohort: Cohort, dominance: Dominance, recent: Mapping[str, Cohort]) -> Calls:
+def read_calls(
+    population: ExperimentPopulation, cohort: Cohort, dominance: InfluenceFinder, recent: Mapping[str, Cohort]
+) -> RequestStats:
     """Summarise the calls of the compared phase and of recent traffic. `recent` has its shortest scope first."""
     group = cohort.groups.candidate
     weights = cohort.request_weights.candidate
@@ -37,39 +39,45 @@ def read_calls(population: Population, cohort: Cohort, dominance: Dominance, rec
 
     last_day = next(iter(recent.values()))
     ran_lately = _ran_own_route(last_day)[last_day.groups.candidate["calls"] > 0]
-    own_route_lately = mean_share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= ROUTE_SAMPLE else 1.0
-    latest = population.cohort(cohort.names.candidate, LATEST).groups
+    own_route_lately = (
+        mean_share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= MIN_UNITS_FOR_ROUTE else 1.0
+    )
+    latest = population.cohort(cohort.names.candidate, LATEST_SCOPE).groups
     stops_by_name = zip(cohort.names, cohort.stops, strict=True)
-    is_running = Both(*(_is_running(population, name, stops) for name, stops in stops_by_name))
-    retried = Both(*(float(group["retries"].sum() / max(group["attempts"].sum(), 1)) for group in cohort.groups))
+    is_running = ControlAndCandidate(*(_is_running(population, name, stops) for name, stops in stops_by_name))
+    retried = ControlAndCandidate(
+        *(float(group["retries"].sum() / max(group["attempts"].sum(), 1)) for group in cohort.groups)
+    )
 
-    return Calls(
-        unanswered=MetricSeen(unanswered.pair(), recent=unanswered_lately, dominants=dominance.of_units(unanswered)),
+    return RequestStats(
+        unanswered=MetricStats(unanswered.pair(), recent=unanswered_lately, dominants=dominance.of_units(unanswered)),
         rates=rates,
         own_route=mean_share(_ran_own_route(cohort), weights),
-        control_route=mean_share(group.ran(cohort.names.control, cohort.history.contract.window_us), weights),
+        control_route=mean_share(
+            group.route_percentages(cohort.names.control, cohort.history.contract.window_us), weights
+        ),
         own_route_lately=own_route_lately,
-        latest_unanswered=Both(*(_share_of_calls(group, "unanswered") for group in latest)),
+        latest_unanswered=ControlAndCandidate(*(_share_of_calls(group, "unanswered") for group in latest)),
         latest_fallbacks=_share_of_calls(latest.candidate, "fallbacks"),
         is_running=is_running,
-        quiet_days=Both(*(_quiet_days(population, name) for name in cohort.names)),
+        quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),
         unreported=_share_without_route(population, cohort.names.candidate),
         retried=retried,
         difference=read_difference(population, cohort.names.candidate),
     )
 
 
-def requests_with(group: Group, counted: str) -> Values:
+def requests_with(group: UnitGroup, counted: str) -> GroupValues:
     """Return the share of each unit's requests that the column `counted` counts, such as `failures`."""
     shares = shares_of_requests(group[counted], group["calls"])
-    return Values(group["calls"] > 0, shares > 0, shares)
+    return GroupValues(group["calls"] > 0, shares > 0, shares)
 
 
-def units_with_fallback(group: Group) -> Values:
-    return Values(group["calls"] > 0, group["fallback"], group["fallback"].astype(float))
+def units_with_fallback(group: UnitGroup) -> GroupValues:
+    return GroupValues(group["calls"] > 0, group["fallback"], group["fallback"].astype(float))
 
 
-def _share_without_route(population: Population, variation: str) -> float:
+def _share_without_route(population: ExperimentPopulation, variation: str) -> float:
     """Return the share of a variation's calls in the compared phase that say nothing of what ran."""
     traffic = population.history.traffic
     is_compared = population.traffic_of(variation)
@@ -79,7 +87,7 @@ def _share_without_route(population: Population, variation: str) -> float:
 
 def _ran_own_route(cohort: Cohort) -> Percentages:
     group = cohort.groups.candidate
-    percentages = group.ran(cohort.names.candidate, cohort.history.contract.window_us)
+    percentages = group.route_percentages(cohort.names.candidate, cohort.history.contract.window_us)
     return np.where(group["route_drift"], np.uint8(0), percentages)
 
 
@@ -92,23 +100,23 @@ def mean_share(percentages: Percentages, weights: Floats, is_counted: Booleans |
     return round(float(np.average(percentages, weights=weights)) / 100, 9) if weights.any() else 0.0
 
 
-def _unanswered_sampler(cohort: Cohort) -> Sampler:
+def _unanswered_sampler(cohort: Cohort) -> MetricSampler:
     """Return the share of each unit's calls that failed or were cancelled."""
-    return Sampler(cohort, Both(*(requests_with(group, "unanswered") for group in cohort.groups)))
+    return MetricSampler(cohort, ControlAndCandidate(*(requests_with(group, "unanswered") for group in cohort.groups)))
 
 
-def _share_of_calls(group: Group, counted: str) -> Sample:
+def _share_of_calls(group: UnitGroup, counted: str) -> MetricSample:
     """Return a share of one variation's calls, without the weights of a comparison."""
     return sample_of(requests_with(group, counted), np.ones(len(group)))
 
 
-def _is_running(population: Population, variation: str, stops: Sequence[Span]) -> bool:
+def _is_running(population: ExperimentPopulation, variation: str, stops: Sequence[TimeSpan]) -> bool:
     allocation = population.history.contract.allocation if population.phase == "ab" else None
-    has_stopped = bool(stops) and stops[-1].until == ALWAYS.until
+    has_stopped = bool(stops) and stops[-1].until == ALL_TIME.until
     return not has_stopped and (not allocation or variation in allocation)
 
 
-def _quiet_days(population: Population, variation: str) -> int:
+def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
     """Return for how many whole days no call has run a variation's route, whichever variation it was assigned."""
     traffic = population.history.traffic
     routes = population.history.contract.variations
@@ -117,6 +125,6 @@ def _quiet_days(population: Population, variation: str) -> int:
         accepting = [name for name, route in routes.items() if not route.drift(*report)]
         return variation in accepting if accepting and assigned not in accepting else assigned == variation
 
-    ran_route = traffic.variation.paired(traffic.route).where(runs_route)
+    ran_route = traffic.variation.zip_with(traffic.route).where(runs_route)
     used = traffic.extent(ran_route) or traffic.extent(traffic.calls > 0)
     return max(population.horizon.watermark - used.until, 0) // DAY if used else 0

@@ -6,16 +6,16 @@ from typing import Final
 import numpy as np
 
 from contracts.durations import DAY, HOUR
-from readout.observing.samples import Sampler
-from readout.thresholds import HOLIDAY
-from sinks.formats.arrays import Integers, is_first
+from readout.observing.samples import MetricSampler
+from readout.thresholds import MAX_HOLIDAY
+from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.traffic import Span
+from unit_metrics.population.traffic import TimeSpan
 
 _HOURS_PER_DAY: Final = DAY // HOUR
 
 
-def days_with_values(sampler: Sampler, phase: Span) -> float:
+def days_with_values(sampler: MetricSampler, phase: TimeSpan) -> float:
     """Return the days with units that have a value, including the nights, weekends and holidays between them.
 
     `phase` is the time in which such units could have entered. An hour does not count if units entered in it, but none
@@ -42,7 +42,7 @@ def days_with_values(sampler: Sampler, phase: Span) -> float:
             [hours_with_values, *_idle_hours(np.union1d(entry_hours, active_hours), phase, hours_with_values)]
         )
     )
-    for outage in cohort.history.during(["offline"]):
+    for outage in cohort.history.spans_of_states(["offline"]):
         hours = hours[~outage.contains(hours * HOUR) | np.isin(hours, hours_with_values[[0, -1]])]
     steps = np.diff(hours)
     last_step = max(hours_with_values[-1] + usual_step - hours[-1], 1)
@@ -52,17 +52,17 @@ def days_with_values(sampler: Sampler, phase: Span) -> float:
 def _distinct_hours(times: Iterable[Integers]) -> Integers:
     """Return the hours since 1970 that contain any of these times. This is fast for ascending times."""
     hours = [array // HOUR for array in times]
-    return np.unique(np.concatenate([array[is_first(array)] for array in hours]))
+    return np.unique(np.concatenate([array[is_run_start(array)] for array in hours]))
 
 
 def _hours_of_both(cohort: Cohort) -> Integers:
     """Return the hours in which both variations had calls. That ignores an uptime probe, which has one variation."""
     traffic = cohort.history.traffic
-    control, candidate = (_distinct_hours([traffic.first[traffic.of(name)]]) for name in cohort.names)
+    control, candidate = (_distinct_hours([traffic.first[traffic.is_variation(name)]]) for name in cohort.names)
     return np.intersect1d(control, candidate)
 
 
-def _idle_hours(busy: Integers, phase: Span, hours_with_values: Integers) -> Iterator[Integers]:
+def _idle_hours(busy: Integers, phase: TimeSpan, hours_with_values: Integers) -> Iterator[Integers]:
     """Yield the hours of each pause between busy hours, if the pause is within a day of an hour with values."""
     since = phase.since // HOUR if phase.since else busy[0]
     until = phase.until // HOUR
@@ -74,5 +74,5 @@ def _idle_hours(busy: Integers, phase: Span, hours_with_values: Integers) -> Ite
             hours_with_values, after + _HOURS_PER_DAY
         )
         # The night before and the night after belong to a holiday.
-        if is_near and after - before <= (HOLIDAY.days + 1) * _HOURS_PER_DAY:
+        if is_near and after - before <= (MAX_HOLIDAY.days + 1) * _HOURS_PER_DAY:
             yield np.arange(before + 1, after)

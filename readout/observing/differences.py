@@ -4,14 +4,14 @@ from collections import Counter
 
 import numpy as np
 
-from contracts.flags import DIMENSIONS, Route
+from contracts.flags import ROUTE_DIMENSIONS, Route
 from contracts.route_settings import helper_models, step_models
-from readout.observed import Difference
-from unit_metrics.population.population import Population
-from unit_metrics.population.routes import Report
+from readout.observed import RouteDifference
+from unit_metrics.population.population import ExperimentPopulation
+from unit_metrics.population.routes import RouteReport
 
 
-def read_difference(population: Population, candidate: str) -> Difference:
+def read_difference(population: ExperimentPopulation, candidate: str) -> RouteDifference:
     routes = population.history.contract.variations
     route = routes[candidate]
     control = routes[population.control]
@@ -19,7 +19,7 @@ def read_difference(population: Population, candidate: str) -> Difference:
 
     stated = {part for report in answers for part in Route.reported(*report).parts}
     parts = [part for part in route.differences(control) if part in route.parts]
-    unchecked = [DIMENSIONS.get(part, part) for part in parts if answers and part not in stated]
+    unchecked = [ROUTE_DIMENSIONS.get(part, part) for part in parts if answers and part not in stated]
 
     new_models = {}
     if "model_route" in stated:
@@ -30,10 +30,10 @@ def read_difference(population: Population, candidate: str) -> Difference:
     is_named = bool(parts or new_models)
     if is_relabelled and not _share_of(route.model_route, answers):
         is_named = not all(map(route.accepts_model, control.models or [control.model_route or ""]))
-    return Difference(is_named, unchecked, new_models)
+    return RouteDifference(is_named, unchecked, new_models)
 
 
-def _count_answers(population: Population, variation: str) -> Counter[Report]:
+def _count_answers(population: ExperimentPopulation, variation: str) -> Counter[RouteReport]:
     """Count a variation's exposures in the compared phase by their reported route, leaving out incidents."""
     traffic = population.history.traffic
     rows = population.traffic_of(variation) & ~traffic.is_incident
@@ -41,14 +41,14 @@ def _count_answers(population: Population, variation: str) -> Counter[Report]:
     return Counter({traffic.route.values[code]: int(counts[code]) for code in np.flatnonzero(counts).tolist()})
 
 
-def _shares_of_new_models(route: Route, control: Route, answers: Counter[Report]) -> dict[str, float]:
+def _shares_of_new_models(route: Route, control: Route, answers: Counter[RouteReport]) -> dict[str, float]:
     """Return, for each model that only the candidate lists, the share of answers in which it ran."""
     if route.model_route not in route.models and _share_of(route.model_route, answers):
         return {}  # exposures name the route, which stands for its models
     return {model: _share_of(model, answers) for model in route.models if not control.accepts_model(model)}
 
 
-def _share_of(model: str | None, answers: Counter[Report]) -> float:
+def _share_of(model: str | None, answers: Counter[RouteReport]) -> float:
     if model is None:
         return 0.0
     count = 0

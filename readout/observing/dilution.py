@@ -4,15 +4,15 @@ from typing import Final
 
 import numpy as np
 
-from contracts.flags import Metric, Ratio
+from contracts.flags import Metric, RatioMetric
 from readout.observing.calls import mean_share
-from readout.observing.samples import Sampler, sample_of, share_below
-from unit_metrics.population.cohort import Both
+from readout.observing.samples import MetricSampler, sample_of, share_below
+from unit_metrics.population.cohort import ControlAndCandidate
 
 _QUANTILE_EPSILON: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
 
-def contrast_of(sampler: Sampler, metric: Metric | Ratio) -> float:
+def contrast_of(sampler: MetricSampler, metric: Metric | RatioMetric) -> float:
     """Return how much more the candidate's units ran its route than control's units did, in the metric's window.
 
     If 80% of the candidate's calls ran its route, and 10% of control's calls did too, the contrast is 0.7.
@@ -21,13 +21,13 @@ def contrast_of(sampler: Sampler, metric: Metric | Ratio) -> float:
     if not all(values.is_due.any() for values in sampler.values):
         return 1.0
     control, candidate = (
-        mean_share(group.ran(cohort.names.candidate, metric.window_us), weights, values.is_due)
+        mean_share(group.route_percentages(cohort.names.candidate, metric.window_us), weights, values.is_due)
         for group, weights, values in zip(cohort.groups, cohort.request_weights, sampler.values, strict=True)
     )
     return round(candidate - control, 6)
 
 
-def undiluted_quantiles(sampler: Sampler, metric: Metric | Ratio) -> Both[float] | None:
+def undiluted_quantiles(sampler: MetricSampler, metric: Metric | RatioMetric) -> ControlAndCandidate[float] | None:
     """Return the observed quantiles that bound the quantiles of the pure routes; None if no routes were mixed.
 
     If a share f of the candidate's values come from other routes, they may be its best values. The quantile q of its
@@ -50,26 +50,26 @@ def undiluted_quantiles(sampler: Sampler, metric: Metric | Ratio) -> Both[float]
         observed = share_below(sampler.values.candidate, weights.candidate, best.value) if best else None
         if observed is not None:
             below = min(max((observed - foreign.candidate * best_below) / (1 - foreign.candidate), 0), 1)
-    return Both(
+    return ControlAndCandidate(
         _quantile_in_mixture(quantile, foreign.control, below),
         _quantile_in_mixture(quantile, foreign.candidate, best_below),
     )
 
 
-def _foreign_shares(sampler: Sampler, metric: Metric | Ratio) -> Both[float]:
+def _foreign_shares(sampler: MetricSampler, metric: Metric | RatioMetric) -> ControlAndCandidate[float]:
     """Return the share of control's values from the candidate's route, and of the candidate's from other routes."""
     cohort = sampler.cohort
     shares = []
     for is_candidate, group, weights, values in zip(
         (False, True), cohort.groups, cohort.request_weights, sampler.values, strict=True
     ):
-        percentages = group.ran(cohort.names.candidate, metric.window_us)
+        percentages = group.route_percentages(cohort.names.candidate, metric.window_us)
         percentages = 100 - percentages if is_candidate else percentages
         if values.is_per_call and values.size is not None:
             shares.append(mean_share(percentages, weights * values.size, values.is_due))
         else:  # one call may decide a unit's value
             shares.append(mean_share(np.where(percentages > 0, np.uint8(100), np.uint8(0)), weights, values.is_due))
-    return Both(*shares)
+    return ControlAndCandidate(*shares)
 
 
 def _quantile_in_mixture(quantile: float, foreign: float, below: float) -> float:

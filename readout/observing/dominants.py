@@ -14,14 +14,14 @@ from typing import Final, Literal, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from contracts.flags import Metric, Ratio
-from readout.observed import Dominant, Pair
-from readout.observing.samples import Sampler
-from readout.thresholds import DOMINANT_SHARE, MANY
+from contracts.flags import Metric, RatioMetric
+from readout.observed import InfluentialUnit, SamplePair
+from readout.observing.samples import MetricSampler
+from readout.thresholds import DOMINANT_SHARE, MIN_UNITS_FOR_ABSENCE
 from sinks.formats.arrays import Booleans
-from unit_metrics.population.cohort import Both, Cohort
-from unit_metrics.population.population import Population
-from unit_metrics.population.values import Floats, Values
+from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.population import ExperimentPopulation
+from unit_metrics.population.values import Floats, GroupValues
 
 _ID_NAME: Final = re.compile(
     r"(?i:(^|[_.-])(id|uuid|guid)$|^(customer|tenant|account|org|organi[sz]ation|company|workspace|user)([_.-]?name)?$)"
@@ -55,7 +55,7 @@ class _Contributor(NamedTuple):
     value: str
     share: float
     whole: _Whole
-    rows: Both[Booleans]
+    rows: ControlAndCandidate[Booleans]
     more: int = 0
 
 
@@ -68,14 +68,14 @@ class _IdAttribute(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Dominance:
+class InfluenceFinder:
     """Finds the influential units and customers of one cohort."""
 
-    population: Population
+    population: ExperimentPopulation
     cohort: Cohort
     _names: dict[tuple[str | None, int], str] = field(default_factory=dict)
 
-    def of_metric(self, sampler: Sampler, metric: Metric | Ratio) -> list[Dominant]:
+    def of_metric(self, sampler: MetricSampler, metric: Metric | RatioMetric) -> list[InfluentialUnit]:
         """Return the customers and units that have a large share of the units, or of the metric's sums."""
         contributors = [*self._large_customers]
         for whole, amounts in _sums(sampler.values, metric):
@@ -85,18 +85,18 @@ class Dominance:
             *(self._influential_groups(sampler) if metric.role == "primary" else ()),
         ]
 
-    def of_units(self, sampler: Sampler) -> list[Dominant]:
+    def of_units(self, sampler: MetricSampler) -> list[InfluentialUnit]:
         """Return only the customers with a large share of the units, for a rate in which each unit counts once."""
         return _measure_without(sampler, self._large_customers)
 
-    def _influential_groups(self, sampler: Sampler) -> Iterator[Dominant]:
+    def _influential_groups(self, sampler: MetricSampler) -> Iterator[InfluentialUnit]:
         """Yield an attribute's influential values as a group, if they have most of the effect but not of the units.
 
         A larger group is not left out, because even an effect that all units share would then often lose significance.
         """
         for _, of_attribute in groupby(self._large_customers, lambda contributor: contributor.attribute):
             largest, *others = contributors = [*of_attribute]
-            rows = Both(
+            rows = ControlAndCandidate(
                 *map(np.logical_or.reduce, zip(*(contributor.rows for contributor in contributors), strict=True))
             )
             share = max(float(is_member.mean()) for is_member in rows if len(is_member))
@@ -108,7 +108,11 @@ class Dominance:
 
     @cached_property
     def _large_customers(self) -> list[_Contributor]:
-        return [*self._customers("units", Both(*(np.broadcast_to(1.0, len(group)) for group in self.cohort.groups)))]
+        return [
+            *self._customers(
+                "units", ControlAndCandidate(*(np.broadcast_to(1.0, len(group)) for group in self.cohort.groups))
+            )
+        ]
 
     @cached_property
     def _ids(self) -> list[_IdAttribute]:
@@ -117,29 +121,33 @@ class Dominance:
         query = groups.control.entries.query
         id_attributes = []
         for attribute in query.attributes:
-            columns = Both(*(group.attribute(attribute) for group in groups))
+            columns = ControlAndCandidate(*(group.attribute(attribute) for group in groups))
             names = columns.control.values
-            if _ID_NAME.search(attribute) or len(names) > MANY:
+            if _ID_NAME.search(attribute) or len(names) > MIN_UNITS_FOR_ABSENCE:
                 id_attributes.append(
-                    _IdAttribute(attribute, Both(*(column.codes for column in columns)), names.__getitem__)
+                    _IdAttribute(
+                        attribute, ControlAndCandidate(*(column.codes for column in columns)), names.__getitem__
+                    )
                 )
 
         for attribute in query.ids:
-            hashes = Both(*(group.id_hashes(attribute) for group in groups))
+            hashes = ControlAndCandidate(*(group.id_hashes(attribute) for group in groups))
             id_attributes.append(_IdAttribute(attribute, hashes, partial(self._look_up_id, attribute)))
         return id_attributes
 
-    def _customers(self, whole: _Whole, amounts: Both[Floats]) -> Iterator[_Contributor]:
+    def _customers(self, whole: _Whole, amounts: ControlAndCandidate[Floats]) -> Iterator[_Contributor]:
         """Yield each dominant value of an ID attribute."""
         for attribute, columns, value_of in self._ids:
             for number, rows in _find_large_values(columns, amounts):
                 if (value := value_of(number)) is not None:
                     yield _Contributor(attribute, value, _share(amounts, rows), whole, rows)
 
-    def _heavy_units(self, whole: _Whole, amounts: Both[Floats]) -> Iterator[_Contributor]:
+    def _heavy_units(self, whole: _Whole, amounts: ControlAndCandidate[Floats]) -> Iterator[_Contributor]:
         """Yield the heaviest unit, grouped with all other influential units, because scripts seldom come alone."""
         totals = [*map(_total, amounts)]
-        rows = Both(*(column >= DOMINANT_SHARE * total for column, total in zip(amounts, totals, strict=True)))
+        rows = ControlAndCandidate(
+            *(column >= DOMINANT_SHARE * total for column, total in zip(amounts, totals, strict=True))
+        )
         if count := int(sum(map(np.count_nonzero, rows))):
             side = int(
                 np.argmax([column.max(initial=0) / total for column, total in zip(amounts, totals, strict=True)])
@@ -160,11 +168,13 @@ class Dominance:
         return self._names[attribute, hashed]
 
 
-def _sums(values: Both[Values], metric: Metric | Ratio) -> Iterator[tuple[_Whole, Both[Floats]]]:
+def _sums(
+    values: ControlAndCandidate[GroupValues], metric: Metric | RatioMetric
+) -> Iterator[tuple[_Whole, ControlAndCandidate[Floats]]]:
     """Yield what each unit adds to the sums of a metric. One value cannot dominate a proportion or a quantile."""
 
-    def due_amounts(columns: Iterable[Floats]) -> Both[Floats]:
-        return Both(
+    def due_amounts(columns: Iterable[Floats]) -> ControlAndCandidate[Floats]:
+        return ControlAndCandidate(
             *(
                 np.where(side.is_due & ~np.isnan(column), np.abs(column), 0)
                 for side, column in zip(values, columns, strict=True)
@@ -179,8 +189,8 @@ def _sums(values: Both[Values], metric: Metric | Ratio) -> Iterator[tuple[_Whole
 
 
 def _find_large_values(
-    columns: Sequence[npt.NDArray[np.integer]], amounts: Both[Floats]
-) -> Iterator[tuple[int, Both[Booleans]]]:
+    columns: Sequence[npt.NDArray[np.integer]], amounts: ControlAndCandidate[Floats]
+) -> Iterator[tuple[int, ControlAndCandidate[Booleans]]]:
     """Yield the values that have a dominant share of one variation's amounts, with their rows; the largest first."""
     sampled: dict[int, float] = {}
     for column, unit_amounts in zip(columns, amounts, strict=True):
@@ -194,12 +204,12 @@ def _find_large_values(
 
     # One more, since the most frequent value may be the absence of the attribute.
     for value in sorted(sampled, key=lambda value: (-sampled[value], value))[: _MAX_VALUES_PER_ATTRIBUTE + 1]:
-        rows = Both(*(column == value for column in columns))
+        rows = ControlAndCandidate(*(column == value for column in columns))
         if _share(amounts, rows) >= DOMINANT_SHARE:
             yield value, rows
 
 
-def _share(amounts: Both[Floats], rows: Both[Booleans]) -> float:
+def _share(amounts: ControlAndCandidate[Floats], rows: ControlAndCandidate[Booleans]) -> float:
     """Return these rows' share of the amounts, in the variation where that share is largest."""
     return max(
         float(column[is_counted].sum()) / _total(column) for column, is_counted in zip(amounts, rows, strict=True)
@@ -208,19 +218,21 @@ def _share(amounts: Both[Floats], rows: Both[Booleans]) -> float:
 
 def _total(amounts: Floats) -> float:
     """Return the sum, or infinity if so few units contribute that a large share is normal."""
-    return float(amounts.sum()) if np.count_nonzero(amounts) >= MANY else np.inf
+    return float(amounts.sum()) if np.count_nonzero(amounts) >= MIN_UNITS_FOR_ABSENCE else np.inf
 
 
-def _effect(pair: Pair) -> float:
+def _effect(pair: SamplePair) -> float:
     return pair.candidate.arm.value - pair.control.arm.value if pair.control.arm and pair.candidate.arm else 0.0
 
 
-def _measure_without(sampler: Sampler, contributors: Sequence[_Contributor]) -> list[Dominant]:
+def _measure_without(sampler: MetricSampler, contributors: Sequence[_Contributor]) -> list[InfluentialUnit]:
     """Measure the metric without each contributor. Of repeated contributors, the first is used."""
     distinct: dict[tuple[str | None, str, int], _Contributor] = {}
     for contributor in contributors:
         distinct.setdefault((contributor.attribute, contributor.value, contributor.more), contributor)
     return [
-        Dominant(attribute, value, share, whole, sampler.pair([np.flatnonzero(~is_member) for is_member in rows]), more)
+        InfluentialUnit(
+            attribute, value, share, whole, sampler.pair([np.flatnonzero(~is_member) for is_member in rows]), more
+        )
         for attribute, value, share, whole, rows, more in distinct.values()
     ]

@@ -5,16 +5,16 @@ from collections.abc import Iterator
 from contracts.durations import DAY
 from contracts.times import to_datetime
 from readout.observed import EarlyTraffic
-from unit_metrics.population.history import History
-from unit_metrics.population.traffic import Span
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.traffic import TimeSpan
 
 
-def find_early_traffic(history: History) -> Iterator[EarlyTraffic]:
+def find_early_traffic(history: ExperimentHistory) -> Iterator[EarlyTraffic]:
     traffic = history.traffic
     contract = history.contract
-    is_early = Span(0, contract.live_since).within(history.span).contains(traffic.last)
+    is_early = TimeSpan(0, contract.live_since).intersection(history.span).contains(traffic.last)
     for name in contract.candidates if contract.control else ():
-        rows = is_early & traffic.of(name)
+        rows = is_early & traffic.is_variation(name)
         if extent := traffic.extent(rows):
             is_recent = bool(traffic.last.max() - extent.until < DAY)
             yield EarlyTraffic(name, int(traffic.calls[rows].sum()), to_datetime(extent.until - 1), is_recent)

@@ -4,20 +4,20 @@ from collections.abc import Sequence
 from datetime import UTC, date, datetime, time
 
 from contracts.durations import DAY
-from contracts.flags import Contract, Metric, Ratio
+from contracts.flags import Contract, Metric, RatioMetric
 from contracts.times import to_microseconds
-from readout.observed import ordered
-from sinks.committing.contract_store import Release
-from unit_metrics.population.history import History
-from unit_metrics.query.metrics import is_same_question
+from readout.observed import metrics_by_role
+from sinks.committing.contract_store import ContractRelease
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.query.metrics import has_same_definition
 
 
-def find_planned_end(history: History, releases: Sequence[Release], first_unit: int) -> int | None:
+def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRelease], first_unit: int) -> int | None:
     """Return the end of the test in µs, if it was stored before the first unit and has not been moved.
 
     Whoever moves the decision date or ends the test early may have seen its figures.
     """
-    contracts = {version.contract.version: version.contract for version in history.own_versions}
+    contracts = {version.contract.version: version.contract for version in history.experiment_versions}
     experiment_releases = [release for release in releases if release.version in contracts]
     before = [release for release in experiment_releases if release.changed_at <= first_unit]
     if not before:
@@ -39,24 +39,24 @@ def find_planned_end(history: History, releases: Sequence[Release], first_unit: 
     return min(planned, actual) if planned > first_unit else None
 
 
-def find_chosen_later(history: History, first_unit: int) -> list[str]:
+def find_chosen_later(history: ExperimentHistory, first_unit: int) -> list[str]:
     """Return the metrics that the flag file did not have, or defined otherwise, when the first unit came."""
     versions = [
-        version.contract for version in history.own_versions if version.used and version.used.until > first_unit
+        version.contract for version in history.experiment_versions if version.used and version.used.until > first_unit
     ]
     before = {metric.name: metric for metric in (versions or [history.contract])[0].all_metrics}
 
-    def is_new(metric: Metric | Ratio) -> bool:
+    def is_new(metric: Metric | RatioMetric) -> bool:
         match metric, before.get(metric.name):
             case (Metric(), Metric() as known):
                 is_same_kind = (metric.kind, metric.per_call) == (known.kind, known.per_call)
-                return not is_same_kind or not is_same_question(metric, known)
-            case (Ratio(), Ratio()):
+                return not is_same_kind or not has_same_definition(metric, known)
+            case (RatioMetric(), RatioMetric()):
                 return any(map(is_new, metric.parts))
             case _:
                 return True
 
-    return [metric.name for metric in ordered(history.contract) if is_new(metric)]
+    return [metric.name for metric in metrics_by_role(history.contract) if is_new(metric)]
 
 
 def _end_of_test(contract: Contract, decision_date: date, first_unit: int) -> int:

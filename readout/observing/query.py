@@ -1,15 +1,15 @@
 """Writes the SQL with which analysts get the figures of a readout."""
 
-from contracts.flags import Metric, Ratio
+from contracts.flags import Metric, RatioMetric
 from contracts.times import format_time
-from readout.observed import ordered
-from sinks.sql_text import literal, quoted
-from unit_metrics.population.history import History
+from readout.observed import metrics_by_role
+from sinks.sql_text import literal, quote_identifier
+from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.view import CALLS, comparison_columns
 from unit_metrics.query.flag_views import view_name
 
 
-def analyst_query(history: History, final_at: int | None) -> str:
+def analyst_query(history: ExperimentHistory, final_at: int | None) -> str:
     """Return a query that gives the units and the metrics of control and of each candidate.
 
     `final_at` is the planned end of the test in µs, if its final analysis is due.
@@ -17,26 +17,26 @@ def analyst_query(history: History, final_at: int | None) -> str:
     contract = history.contract
     columns = comparison_columns([version.contract for version in history.versions])
     selected = ["candidate", "variation", "count(*) FILTER (unit IS NULL) AS units"]
-    for metric in ordered(contract):
-        parts = [quoted(columns[part.name]) for part in metric.parts]
-        selected.append(f"{_aggregate(metric, *parts)} AS {quoted(metric.name)}")
+    for metric in metrics_by_role(contract):
+        parts = [quote_identifier(columns[part.name]) for part in metric.parts]
+        selected.append(f"{_aggregate(metric, *parts)} AS {quote_identifier(metric.name)}")
         if metric.role != "other" and final_at is not None:
             selected.append(
-                f"{_aggregate(metric, *parts, before=final_at)} AS {quoted(f'{metric.name}, final analysis')}"
+                f"{_aggregate(metric, *parts, before=final_at)} AS {quote_identifier(f'{metric.name}, final analysis')}"
             )
 
     return "\n".join(
         [
             "SELECT",
             ",\n".join(f"  {column}" for column in selected),
-            f"FROM {quoted(view_name('comparison', contract.flag_key))}",
+            f"FROM {quote_identifier(view_name('comparison', contract.flag_key))}",
             f"WHERE experiment_key = {literal(contract.experiment_key or '')} AND weight > 0",
             "GROUP BY candidate, variation",
         ]
     )
 
 
-def _aggregate(metric: Metric | Ratio, *columns: str, before: int | None = None) -> str:
+def _aggregate(metric: Metric | RatioMetric, *columns: str, before: int | None = None) -> str:
     """Return the aggregate of a metric's columns, for the units that entered before a time or for all."""
 
     def if_entered_in_time(column: str) -> str:

@@ -9,11 +9,11 @@ import duckdb
 from contracts.durations import DAY
 from contracts.flags import Metric
 from contracts.times import to_datetime
-from readout.format import day, label, listed, moment, plain
-from readout.observed import Losses
-from unit_metrics.population.population import Population
-from unit_metrics.population.traffic import ALWAYS, Span
-from unit_metrics.views import unaccounted
+from readout.format import day, join_names, label, moment, plain
+from readout.observed import RecordLosses
+from unit_metrics.population.population import ExperimentPopulation
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.views import count_unaccounted
 
 _REFUSED: Final = """
     WITH lost AS MATERIALIZED (
@@ -60,7 +60,7 @@ _GAPS: Final = """
 """
 
 
-class Letters(NamedTuple):
+class RefusedCounts(NamedTuple):
     """How many dead letters there are, and of how many units."""
 
     records: int
@@ -68,8 +68,8 @@ class Letters(NamedTuple):
 
 
 def read_refused(
-    connection: duckdb.DuckDBPyConnection, flag_key: str, spans: Sequence[Span]
-) -> dict[tuple[str | None, str], Letters]:
+    connection: duckdb.DuckDBPyConnection, flag_key: str, spans: Sequence[TimeSpan]
+) -> dict[tuple[str | None, str], RefusedCounts]:
     """Count the dead letters in these spans that no valid event has replaced, by variation and reason."""
     parameters = {"flag_key": flag_key}
     if not spans or not connection.execute(_ANY_REFUSED, parameters).fetchall()[0][0]:
@@ -83,14 +83,14 @@ def read_refused(
         ORDER BY ALL
     """  # noqa: S608 - our own query
     rows = connection.execute(query, parameters).fetchall()
-    return {(variation, reason): Letters(*counts) for variation, reason, *counts in rows}
+    return {(variation, reason): RefusedCounts(*counts) for variation, reason, *counts in rows}
 
 
-def read_losses(population: Population, entered: Span | None) -> tuple[Losses, list[str]]:
+def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> tuple[RecordLosses, list[str]]:
     """Return the records that the compared phase lacks, and a sentence about its recorded gaps, if there are any."""
     connection = population.connection
     history = population.history
-    spans = history.during([population.phase], min(population.candidates.values(), default=0))
+    spans = history.spans_of_states([population.phase], min(population.candidates.values(), default=0))
     refused = Counter[str]()
     unassigned = 0
     unexposed = {}
@@ -103,37 +103,39 @@ def read_losses(population: Population, entered: Span | None) -> tuple[Losses, l
             refused[variation] += letters.records
 
     expired = Counter[str]()  # by kind of event, in µs
-    gaps: list[tuple[Span, int]] = []
+    gaps: list[tuple[TimeSpan, int]] = []
     for kind, since, until, records, partitions in connection.sql(_GAPS).fetchall() if entered else ():
-        overlap = Span(since, until + 1).within(entered or ALWAYS)
+        overlap = TimeSpan(since, until + 1).intersection(entered or ALL_TIME)
         if overlap.length:
             expired[kind] += overlap.length // partitions
             gaps.append((overlap, records or 0))
 
     share = max(expired.values(), default=0) / entered.length if entered else 0.0
-    losses = Losses(dict(sorted(refused.items())), min(share, 1.0), unaccounted(connection), unassigned, unexposed)
+    losses = RecordLosses(
+        dict(sorted(refused.items())), min(share, 1.0), count_unaccounted(connection), unassigned, unexposed
+    )
     return losses, [*_describe_gaps(gaps)]
 
 
-def whereabouts(population: Population) -> Iterator[str]:
+def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]:
     """Say where a flag's records went, for a readout in which no unit counts."""
     history = population.history
     traffic = population.history.traffic
     places = Counter[str]()
     for time, calls in zip(traffic.first.tolist(), traffic.calls.tolist(), strict=True):
-        places[population.why_not_at(time)] += calls
+        places[population.explain_no_entry(time)] += calls
     if places:
-        yield f"Exposures so far: {listed(f'{count:,} {place}' for place, count in places.items())}."
+        yield f"Exposures so far: {join_names(f'{count:,} {place}' for place, count in places.items())}."
 
     reasons = Counter[str]()
-    for (_, reason), letters in read_refused(population.connection, history.contract.flag_key, [ALWAYS]).items():
+    for (_, reason), letters in read_refused(population.connection, history.contract.flag_key, [ALL_TIME]).items():
         reasons[reason] += letters.records
     if reasons:
-        counts = listed(f"{count:,} {plain(reason)}" for reason, count in sorted(reasons.items()))
+        counts = join_names(f"{count:,} {plain(reason)}" for reason, count in sorted(reasons.items()))
         yield f"Dead letters of this flag: {counts}. See evidence dlq ls."
 
 
-def describe_deleted(population: Population, first: int) -> Iterator[str]:
+def describe_deleted(population: ExperimentPopulation, first: int) -> Iterator[str]:
     """Say what the readout lacks because rows were deleted for their age, given the time of its first unit."""
     horizon = population.horizon
     history = population.history
@@ -144,11 +146,11 @@ def describe_deleted(population: Population, first: int) -> Iterator[str]:
     metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric)]
     if lacking := {metric.name: since for metric in metrics if (since := horizon.known_since(metric, history)) > first}:
         deleted = day(to_datetime(max(lacking.values())))
-        names = listed(label(name).lower() for name in lacking)
+        names = join_names(label(name).lower() for name in lacking)
         yield f"Units from before {deleted} have no {names}: the events were deleted (EVIDENCE_KEEP_EVENTS)."
 
 
-def describe_stand_ins(population: Population, entered: Span) -> Iterator[str]:
+def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> Iterator[str]:
     """Say for which units facts are used in place of events that the lake does not have."""
     traffic = population.history.traffic
     old = traffic.extent(traffic.unit.where(lambda name: name is None))
@@ -160,7 +162,7 @@ def describe_stand_ins(population: Population, entered: Span) -> Iterator[str]:
         )
 
 
-def _describe_gaps(gaps: Sequence[tuple[Span, int]]) -> Iterator[str]:
+def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:
     if not gaps:
         return
     since = to_datetime(min(span.since for span, _ in gaps))

@@ -7,18 +7,18 @@ from typing import Final
 from contracts.durations import HOUR
 from contracts.flags import Contract, Metric
 from contracts.mapping import LostEvent
-from contracts.versions import UNREADABLE, VERSION
-from readout.observed import Losses
+from contracts.versions import UNREADABLE_PREFIX, VERSION_MARKER
+from readout.observed import RecordLosses
 from sinks.relay_losses import RelayLosses
-from unit_metrics.population.population import Population
-from unit_metrics.population.traffic import Span
+from unit_metrics.population.population import ExperimentPopulation
+from unit_metrics.population.traffic import TimeSpan
 
 _UNREADABLE: Final = f"""
     WITH marked AS (
         -- A row is an outcome that is marked as unreadable, or a version that may replace such an outcome.
         SELECT
             unit_id, copy, event_time, source.value_of("values", $mark) AS mark,
-            source.value_of("values", '{VERSION}') AS version
+            source.value_of("values", '{VERSION_MARKER}') AS version
         FROM source.records
         WHERE flag_key = $flag_key AND kind = 'outcome' AND event = $event AND coalesce(mark, version) IS NOT NULL
         QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY version DESC NULLS LAST) = 1
@@ -34,7 +34,9 @@ _UNREADABLE: Final = f"""
 """  # noqa: S608 - our own name
 
 
-def with_relay_losses(losses: Losses, relay: RelayLosses, population: Population, entered: Span) -> Losses:
+def with_relay_losses(
+    losses: RecordLosses, relay: RelayLosses, population: ExperimentPopulation, entered: TimeSpan
+) -> RecordLosses:
     """Add the relay's losses from the time of these entries and their metric windows."""
     contract = population.history.contract
     metrics = _metrics_of_events(contract)
@@ -46,7 +48,7 @@ def with_relay_losses(losses: Losses, relay: RelayLosses, population: Population
     for letter in relay.letters:
         if letter.timestamp * 1000 < entered.since:  # an event is not later than its record
             continue
-        lost = [event for event in letter.lost if concerns(event, contract)]
+        lost = [event for event in letter.lost if may_affect_flag(event, contract)]
         lost = [event for event in lost if event.hour is None or entered.since - HOUR < event.hour <= until]
         lost = [event for event in lost if not event.is_published]  # counted below, by their marks
         if lost:
@@ -67,7 +69,7 @@ def with_relay_losses(losses: Losses, relay: RelayLosses, population: Population
     return replace(losses, unrelayed=records, unrelayed_exposures=exposures, unrelayed_readings=dict(+by_metric))
 
 
-def concerns(event: LostEvent, contract: Contract) -> bool:
+def may_affect_flag(event: LostEvent, contract: Contract) -> bool:
     """Return whether a flag may have used an event."""
     if event.flag not in {None, contract.flag_key, contract.experiment and contract.experiment.key}:
         return False
@@ -82,11 +84,11 @@ def _reads(metric: Metric, event: LostEvent) -> bool:
     return event.kind in {None, metric.reads} and event.name in {None, metric.event}
 
 
-def _count_unreadable(population: Population, metric: Metric, entered: Span) -> int:
+def _count_unreadable(population: ExperimentPopulation, metric: Metric, entered: TimeSpan) -> int:
     parameters = {
         "flag_key": population.history.contract.flag_key,
         "event": metric.event,
-        "mark": f"{UNREADABLE}{metric.field}",
+        "mark": f"{UNREADABLE_PREFIX}{metric.field}",
         "has_other_unit": metric.unit is not None,
         "since": entered.since,
         "until": entered.until + metric.window_us,

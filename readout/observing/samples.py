@@ -9,14 +9,14 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.comparison import Arm
-from contracts.quantiles import Distribution
-from readout.observed import Pair, Sample
-from readout.statistics import RUNGS, quantile_reach
+from contracts.comparison import ArmStats
+from contracts.quantiles import WeightedDistribution
+from readout.observed import MetricSample, SamplePair
+from readout.statistics import RUNGS, quantile_bounds
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.population.cohort import Both, Cohort
-from unit_metrics.population.traffic import Span
-from unit_metrics.population.values import Floats, Values
+from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.population.values import Floats, GroupValues
 
 Rows = slice | Integers
 """Some units of a group."""
@@ -28,25 +28,27 @@ _ERRORS: Final = np.array(RUNGS)
 
 
 @dataclass(frozen=True)
-class Sampler:
+class MetricSampler:
     """Computes the statistics of a metric in a cohort, for all of its units or for a subset."""
 
     cohort: Cohort
-    values: Both[Values]
+    values: ControlAndCandidate[GroupValues]
     quantile: float | None = None
-    undiluted: Both[float] | None = None
+    undiluted: ControlAndCandidate[float] | None = None
     """The observed quantiles that bound the quantiles of the pure routes, if calls ran other routes too."""
 
-    def pair(self, rows: Sequence[Rows] = (EVERY_UNIT, EVERY_UNIT)) -> Pair:
+    def pair(self, rows: Sequence[Rows] = (EVERY_UNIT, EVERY_UNIT)) -> SamplePair:
         pair = self.cohort.map(sample_of, self.values, self.cohort.weights, repeat(self.quantile), rows)
         if self.undiluted is None:
             return pair
         bounds = self.cohort.map(sample_of, self.values, self.cohort.weights, self.undiluted, rows)
-        return Both(*(replace(sample, undiluted=bound.ladder) for sample, bound in zip(pair, bounds, strict=True)))
+        return ControlAndCandidate(
+            *(replace(sample, undiluted=bound.ladder) for sample, bound in zip(pair, bounds, strict=True))
+        )
 
-    def without(self, spans: Sequence[Span]) -> "Sampler":
+    def without(self, spans: Sequence[TimeSpan]) -> "MetricSampler":
         """Leave out the units that entered in these spans."""
-        copies = Both(*(replace(values, is_due=values.is_due.copy()) for values in self.values))
+        copies = ControlAndCandidate(*(replace(values, is_due=values.is_due.copy()) for values in self.values))
         for group, values in zip(self.cohort.groups, copies, strict=True):
             for span in spans:
                 values.is_due[group.rows_in(span)] = False
@@ -54,7 +56,9 @@ class Sampler:
 
 
 @np.errstate(over="ignore", invalid="ignore")  # the comparison reports values that are too large
-def sample_of(values: Values, weights: Floats, quantile: float | None = None, rows: Rows = EVERY_UNIT) -> Sample:
+def sample_of(
+    values: GroupValues, weights: Floats, quantile: float | None = None, rows: Rows = EVERY_UNIT
+) -> MetricSample:
     """Return the mean, ratio or quantile of these rows."""
     parts = [sample_of(replace(part, is_due=values.is_due), weights, None, rows) for part in values.parts]
     weights = weights[rows]
@@ -63,14 +67,14 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     has_value = is_due & ~np.isnan(total)
 
     units = int(np.count_nonzero(is_due))
-    is_read = is_due & values.is_read[rows]
+    is_read = is_due & values.has_rows[rows]
     read = int(np.count_nonzero(is_read))
     if not has_value.any():
-        return Sample(None, units, read, 0.0, identified=values.identified, parts=parts)
+        return MetricSample(None, units, read, 0.0, identified=values.identified, parts=parts)
 
     is_complete = bool(np.count_nonzero(has_value) == units)
     due_weight = _dot(weights, is_due) if read < units or not is_complete else 1.0
-    sample = Sample(
+    sample = MetricSample(
         arm=None,
         units=units,
         read=read,
@@ -96,7 +100,7 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
         return replace(sample, arm=_mean(total, size, weights), may_be_negative=may_be_negative)
 
     if values.calls is None:
-        ladder = _ladder(Distribution(total, weights), quantile, _effective_size(weights))
+        ladder = _ladder(WeightedDistribution(total, weights), quantile, _effective_size(weights))
     else:
         distribution, independent = _distribution_of_calls(*_calls_of(values.calls, rows, has_value), weights, quantile)
         ladder = _ladder(distribution, quantile, independent)
@@ -105,13 +109,13 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     return replace(sample, arm=arm, ladder=ladder, may_be_negative=may_be_negative or ladder[0] < 0)
 
 
-def share_of(is_yes: Booleans, weights: Floats) -> Sample:
+def share_of(is_yes: Booleans, weights: Floats) -> MetricSample:
     """Return the share of units for which something holds."""
     everyone = np.ones(len(is_yes), bool)
-    return sample_of(Values(everyone, is_yes, is_yes.astype(float)), weights)
+    return sample_of(GroupValues(everyone, is_yes, is_yes.astype(float)), weights)
 
 
-def share_below(values: Values, weights: Floats, limit: float) -> float | None:
+def share_below(values: GroupValues, weights: Floats, limit: float) -> float | None:
     """Return the weighted share of the values or single calls that are at most a limit; None without any."""
     has_value = values.is_due & (weights > 0) & ~np.isnan(values.total)
     if not has_value.any():
@@ -128,22 +132,24 @@ def _filter(column: Floats, is_kept: Booleans) -> Floats:
     return column if is_kept.all() else column[is_kept]
 
 
-def _with_lacking(sample: Sample, values: Values, rows: Rows, has_value: Booleans, is_read: Booleans) -> Sample:
+def _with_lacking(
+    sample: MetricSample, values: GroupValues, rows: Rows, has_value: Booleans, is_read: Booleans
+) -> MetricSample:
     """Add the events that lack the field, among the units that have a value and any event."""
-    if values.lacking is None or values.failures is None:
+    if values.share_without_field is None or values.failures is None:
         return sample
-    is_lacking = has_value & (values.lacking[rows] > 0)
+    is_lacking = has_value & (values.share_without_field[rows] > 0)
     if not is_lacking.any():
         return sample
 
-    shares = values.lacking[rows][is_lacking]
+    shares = values.share_without_field[rows][is_lacking]
     unanswered, calls = (column[rows][is_lacking] for column in values.failures)
     units = int(np.count_nonzero(is_lacking | is_read))
     of_failures = np.minimum(shares, unanswered / np.maximum(calls, 1))
     return replace(sample, lacking=_average(shares, units), lacking_failed=_average(of_failures, units))
 
 
-def _with_unreported(sample: Sample, values: Values, rows: Rows, is_read: Booleans) -> Sample:
+def _with_unreported(sample: MetricSample, values: GroupValues, rows: Rows, is_read: Booleans) -> MetricSample:
     """Add the answered calls that have no event, among the units that have any event."""
     if values.reports is None:
         return sample
@@ -171,7 +177,7 @@ def _effective_size(weights: Floats) -> float:
     return float(weights.sum() ** 2 / _dot(weights, weights))
 
 
-def _mean(total: Floats, size: Floats | None, weights: Floats) -> Arm | None:
+def _mean(total: Floats, size: Floats | None, weights: Floats) -> ArmStats | None:
     """Return a weighted mean, or a ratio of two sums; None for a denominator of 0.
 
     The variance is that of the delta method: Deng, Knoblich and Lu, "Applying the delta method in metric analytics",
@@ -191,10 +197,10 @@ def _mean(total: Floats, size: Floats | None, weights: Floats) -> Arm | None:
         squares += _dot(residuals, residuals)
     squared_error = squares / denominator**2 * len(total) / max(len(total) - 1, 1)
     count = max(round(_effective_size(weights)), 1)
-    return Arm(count, *np.nan_to_num([value, squared_error * count]).tolist())
+    return ArmStats(count, *np.nan_to_num([value, squared_error * count]).tolist())
 
 
-def _ladder(distribution: Distribution, quantile: float, effective_size: float) -> list[float]:
+def _ladder(distribution: WeightedDistribution, quantile: float, effective_size: float) -> list[float]:
     """Return the order statistics that are the confidence limits of a quantile."""
     return [*distribution.limits(quantile, effective_size, _ERRORS).tolist()]
 
@@ -210,14 +216,14 @@ def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Flo
 
 def _distribution_of_calls(
     values: Floats, size: Integers, weights: Floats, quantile: float
-) -> tuple[Distribution, float]:
+) -> tuple[WeightedDistribution, float]:
     """Return the distribution of calls, and their effective sample size.
 
     The calls of a unit are correlated (the design effect). If 100 units make 10 identical calls each, the effective
     sample size is about 100, not 1,000.
     """
     call_weights = None if weights.min() == weights.max() else np.repeat(weights, size)  # equal in a single period
-    distribution = Distribution(values, call_weights)
+    distribution = WeightedDistribution(values, call_weights)
     estimate = distribution.quantiles(np.array(quantile))
 
     calls_below = np.add.reduceat(values <= estimate, np.cumsum(size) - size, dtype=np.int32)
@@ -229,11 +235,11 @@ def _distribution_of_calls(
     return distribution, effective_size
 
 
-def _quantile_arm(ladder: list[float], weights: Floats) -> Arm:
+def _quantile_arm(ladder: list[float], weights: Floats) -> ArmStats:
     """Return a quantile with a symmetric variance, for planning."""
-    bounds = quantile_reach(ladder, 2)
+    bounds = quantile_bounds(ladder, 2)
     count = max(round(_effective_size(weights)), 1)
-    return Arm(count, bounds.value, float(np.nan_to_num(count * np.square(max(bounds.down, bounds.up) / 2))))
+    return ArmStats(count, bounds.value, float(np.nan_to_num(count * np.square(max(bounds.down, bounds.up) / 2))))
 
 
 def _dot(left: Floats, right: Floats | Booleans) -> float:

@@ -10,7 +10,7 @@ from contracts.flags import Contract
 from readout.observing.sources import attribute_names
 from sinks.formats.arrays import Integers
 from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.history import History
+from unit_metrics.population.history import ExperimentHistory
 
 _MAX_ATTRIBUTES: Final = 8
 """If the flag file lists no attributes, at most this many form segments, and as many are read as IDs."""
@@ -41,7 +41,7 @@ _NAMES: Final = """
 """
 
 
-class Members(NamedTuple):
+class SegmentMembers(NamedTuple):
     """The units of a segment."""
 
     attribute: str
@@ -68,7 +68,9 @@ def choose_attributes(connection: duckdb.DuckDBPyConnection, contract: Contract)
     return attributes[:_MAX_ATTRIBUTES], [*units, *ids[:_MAX_ATTRIBUTES]]
 
 
-def choose_names(connection: duckdb.DuckDBPyConnection, history: History, attributes: Sequence[str]) -> list[str]:
+def choose_segment_names(
+    connection: duckdb.DuckDBPyConnection, history: ExperimentHistory, attributes: Sequence[str]
+) -> list[str]:
     """Return the most frequent names in `segments`.
 
     Names that decide eligibility, or that repeat an attribute's value, are left out.
@@ -86,14 +88,14 @@ def choose_names(connection: duckdb.DuckDBPyConnection, history: History, attrib
     return [name for (name,) in connection.execute(_NAMES, parameters).fetchall()]
 
 
-def find_segments(cohort: Cohort) -> list[Members]:
+def find_segments(cohort: Cohort) -> list[SegmentMembers]:
     """Return the segments of a cohort. Each attribute's segments are in descending order of size."""
     query = cohort.groups.control.entries.query
     by_attribute = (members for attribute in query.attributes for members in _by_value(cohort, attribute))
     return [*by_attribute, *_by_name(cohort, query.segments)]
 
 
-def _by_value(cohort: Cohort, attribute: str) -> Iterator[Members]:
+def _by_value(cohort: Cohort, attribute: str) -> Iterator[SegmentMembers]:
     columns = [group.attribute(attribute) for group in cohort.groups]
     values = [_NO_VALUE if value is None else value for value in columns[0].values]
     units = np.sum([np.bincount(column.codes, minlength=len(values)) for column in columns], axis=0)
@@ -101,10 +103,10 @@ def _by_value(cohort: Cohort, attribute: str) -> Iterator[Members]:
     if [values[code] for code in present] == [_NO_VALUE]:
         return
     for code in sorted(present, key=lambda code: (-units[code], values[code]))[:_MAX_VALUES_PER_ATTRIBUTE]:
-        yield Members(attribute, values[code], [np.flatnonzero(column.codes == code) for column in columns])
+        yield SegmentMembers(attribute, values[code], [np.flatnonzero(column.codes == code) for column in columns])
 
 
-def _by_name(cohort: Cohort, names: Sequence[str]) -> list[Members]:
+def _by_name(cohort: Cohort, names: Sequence[str]) -> list[SegmentMembers]:
     """Return the named segments, which may overlap, and a segment of all other units.
 
     A name that every unit has forms no segment.
@@ -120,10 +122,11 @@ def _by_name(cohort: Cohort, names: Sequence[str]) -> list[Members]:
     in_any = [np.logical_or.reduce(side) for side in zip(*masks.values(), strict=True)]
     masks[_NO_VALUE] = [~is_named for is_named in in_any]
     segments = [
-        Members(_NAMED_SEGMENT_ATTRIBUTE, name, [*map(np.flatnonzero, mask_pair)]) for name, mask_pair in masks.items()
+        SegmentMembers(_NAMED_SEGMENT_ATTRIBUTE, name, [*map(np.flatnonzero, mask_pair)])
+        for name, mask_pair in masks.items()
     ]
     return sorted(filter(_size, segments), key=_size, reverse=True)
 
 
-def _size(members: Members) -> int:
+def _size(members: SegmentMembers) -> int:
     return sum(map(len, members.rows))

@@ -8,14 +8,14 @@ import duckdb
 import numpy as np
 
 from contracts.figures import share
-from contracts.flags import Metric, Ratio
+from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime
-from readout.observed import Coverage, Stop
-from readout.thresholds import MANY, PLACEHOLDER_SHARE
-from unit_metrics.population.cohort import Cohort, Measurement
-from unit_metrics.population.population import Population
-from unit_metrics.population.silences import SURELY_SOME
-from unit_metrics.warehouse.views import relation
+from readout.observed import SourceCoverage, SourceStop
+from readout.thresholds import MIN_UNITS_FOR_ABSENCE, PLACEHOLDER_SHARE
+from unit_metrics.population.cohort import Cohort, CohortMeasurement
+from unit_metrics.population.population import ExperimentPopulation
+from unit_metrics.population.silences import MIN_EXPECTED_HITS
+from unit_metrics.warehouse.views import relation_name
 
 _EVENTS: Final = """
     SELECT unit_id, event_time, $field IS NULL OR source.value_of("values", $field) IS NOT NULL AS has_field
@@ -47,18 +47,22 @@ class _DeliveredRows(NamedTuple):
     """The ID in the newest row that has the field."""
 
 
-def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, measured: Measurement) -> Coverage:
+def coverage_of(
+    population: ExperimentPopulation, cohort: Cohort, metric: Metric | RatioMetric, measured: CohortMeasurement
+) -> SourceCoverage:
     """Return for which units a metric's source has delivered, and if it has not, why."""
     first_due, last_due = _due_entries(cohort, measured)
     due_units = sum(np.count_nonzero(values.is_due) for values in measured.values)
     has_tail = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
-    is_silent = due_units >= MANY and not any((values.is_read & values.is_due).any() for values in measured.values)
+    is_silent = due_units >= MIN_UNITS_FOR_ABSENCE and not any(
+        (values.has_rows & values.is_due).any() for values in measured.values
+    )
 
     problem = None
     stray_id = None
     lacks_field = False
     for part in metric.parts:
-        problem = problem or population.horizon.unread.get(part.name) or _unit_problem(population, cohort, part)
+        problem = problem or population.horizon.table_errors.get(part.name) or _unit_problem(population, cohort, part)
         if problem or part.reads == "guardrail" or not (has_tail or is_silent):
             continue
         since = measured.uncovered[-1].since if has_tail else first_due
@@ -67,14 +71,14 @@ def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, 
 
         # With `missing`, the field may simply be rare. Then only a gap up to the newest unit shows that it is gone.
         lacks_field |= (
-            delivered.after_last_field > SURELY_SOME and part.table is None and (has_tail or part.missing is None)
+            delivered.after_last_field > MIN_EXPECTED_HITS and part.table is None and (has_tail or part.missing is None)
         )
-        if has_tail and delivered.with_field > SURELY_SOME:
+        if has_tail and delivered.with_field > MIN_EXPECTED_HITS:
             stray_id = delivered.example
         if is_silent and isinstance(metric, Metric):
             problem = _join_problem(part, cohort, delivered)
 
-    return Coverage(
+    return SourceCoverage(
         gaps=[(to_datetime(span.since), to_datetime(span.until)) for span in measured.uncovered],
         uncovered_units=measured.uncovered_units,
         has_tail=has_tail,
@@ -109,13 +113,13 @@ def attribute_names(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dic
     return dict(rows)
 
 
-def _stops(measured: Measurement) -> Iterator[Stop]:
+def _stops(measured: CohortMeasurement) -> Iterator[SourceStop]:
     for is_of_candidate, since in zip((False, True), measured.stopped_since, strict=True):
         if since is not None:
-            yield Stop(is_of_candidate, to_datetime(since))
+            yield SourceStop(is_of_candidate, to_datetime(since))
 
 
-def _due_entries(cohort: Cohort, measured: Measurement) -> tuple[int, int]:
+def _due_entries(cohort: Cohort, measured: CohortMeasurement) -> tuple[int, int]:
     """Return when the first and the last unit entered whose value is due; 0 without any."""
     times: list[int] = []
     for group, values in zip(cohort.groups, measured.values, strict=True):
@@ -124,10 +128,10 @@ def _due_entries(cohort: Cohort, measured: Measurement) -> tuple[int, int]:
     return min(times, default=0), max(times, default=0)
 
 
-def _read_delivered(population: Population, metric: Metric, since: int, until: int) -> _DeliveredRows:
+def _read_delivered(population: ExperimentPopulation, metric: Metric, since: int, until: int) -> _DeliveredRows:
     parameters: dict[str, object] = {"since": since, "until": until}
     if metric.table:
-        rows = f"SELECT unit_id, event_time, true AS has_field FROM {relation(metric)}"
+        rows = f"SELECT unit_id, event_time, true AS has_field FROM {relation_name(metric)}"
     else:
         rows = _EVENTS
         parameters |= {"flag_key": population.history.contract.flag_key, "event": metric.event, "field": metric.field}
@@ -146,7 +150,7 @@ def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> 
         column = metric.table.unit
         example = f"; its column {column!r} has {delivered.example!r}, for example" if delivered.example else ""
         return f"{path} has no row in the metric's window of any {unit_name}{example}"
-    if delivered.with_field <= SURELY_SOME:
+    if delivered.with_field <= MIN_EXPECTED_HITS:
         return None
     return (
         f"none of {delivered.with_field:,} {metric.event} events joins a {unit_name} of {' or '.join(cohort.names)} "
@@ -154,7 +158,7 @@ def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> 
     )
 
 
-def _unit_problem(population: Population, cohort: Cohort, metric: Metric) -> str | None:
+def _unit_problem(population: ExperimentPopulation, cohort: Cohort, metric: Metric) -> str | None:
     """Say why the attribute that names a metric's unit cannot be used."""
     if metric.unit is None:
         return None
@@ -166,7 +170,7 @@ def _unit_problem(population: Population, cohort: Cohort, metric: Metric) -> str
         return f"no exposure has the attribute {metric.unit}" + (f"; they have: {others}" if others else "")
 
     largest = members.max() / members.sum()
-    if members.sum() < MANY or largest <= PLACEHOLDER_SHARE or len(members) == 2:  # noqa: PLR2004 - one of two is the larger
+    if members.sum() < MIN_UNITS_FOR_ABSENCE or largest <= PLACEHOLDER_SHARE or len(members) == 2:  # noqa: PLR2004 - one of two is the larger
         return None
     ids = [unit_id for group in cohort.groups for unit_id in group["unit_id"].filter(group["members"] == members.max())]
     return f"{share(largest)} of the units have the {metric.unit} {ids[0].as_py()!r}; leave it out where it is unknown"

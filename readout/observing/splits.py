@@ -7,14 +7,14 @@ from typing import Final
 import numpy as np
 
 from contracts.times import to_datetime
-from readout.observed import Imbalance
+from readout.observed import CovariateImbalance
 from readout.observing.samples import share_of
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
-from unit_metrics.population.cohort import Both, Cohort
-from unit_metrics.population.history import Allocation
+from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.history import DeclaredSplit
 from unit_metrics.population.periods import Period
-from unit_metrics.population.traffic import Span
+from unit_metrics.population.traffic import TimeSpan
 
 _PRIOR_VARIANCE: Final = 0.2
 """The variance of the log odds ratios that the balance test looks for."""
@@ -23,7 +23,7 @@ _MIN_VARIANCE: Final = 1.0
 """The variance that a value's count needs for the normal approximation: four units at an even split."""
 
 
-def period_rows(cohort: Cohort, allocations: Sequence[Allocation]) -> Iterator[PeriodRow]:
+def period_rows(cohort: Cohort, allocations: Sequence[DeclaredSplit]) -> Iterator[PeriodRow]:
     """Yield the periods, each checked for a sample ratio mismatch if there are `allocations`."""
     total = sum(period.weight for period in cohort.periods)
     for period in cohort.periods:
@@ -40,7 +40,7 @@ def period_rows(cohort: Cohort, allocations: Sequence[Allocation]) -> Iterator[P
         )
 
 
-def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> Imbalance | None:
+def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> CovariateImbalance | None:
     """Test for covariate imbalance: whether any attribute differs between the variations; None if none is testable."""
     if not cohort.is_concurrent:
         return None
@@ -53,10 +53,10 @@ def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> Imbalance | Non
     value = max(evidence[attribute], key=lambda name: (round(evidence[attribute][name], 6), str(name)))
     members = (group.attribute(attribute).where(lambda name: name == value) for group in cohort.groups)
     p_value = min(len(totals) * math.exp(-max(totals[attribute], 0)), 1)
-    return Imbalance(attribute, value, Both(*map(share_of, members, cohort.weights)), p_value)
+    return CovariateImbalance(attribute, value, ControlAndCandidate(*map(share_of, members, cohort.weights)), p_value)
 
 
-def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[Allocation]) -> bool:
+def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[DeclaredSplit]) -> bool:
     """Return whether a split is that of the allocation in force, or of the one before or after it.
 
     The flag file and the flag service are never changed at the same instant. A rollback declares no split.
@@ -87,7 +87,7 @@ def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float
     excess, variance = np.zeros((2, len(values)))
     for period in (period for period in cohort.periods if period.weight):
         control, candidate = (
-            np.bincount(column.codes[group.rows_in(Span(period.since, period.until))], minlength=len(values))
+            np.bincount(column.codes[group.rows_in(TimeSpan(period.since, period.until))], minlength=len(values))
             for column, group in zip(columns, cohort.groups, strict=True)
         )
         share = period.candidate / (period.control + period.candidate)

@@ -8,31 +8,31 @@ from typing import Final
 import numpy as np
 from pydantic import BaseModel
 
-from contracts.comparison import Arm
+from contracts.comparison import ArmStats
 from contracts.durations import DAY, HOUR
 from contracts.figures import share
 from contracts.flags import Contract
 from contracts.models import parse_model
 from contracts.times import to_datetime
-from readout.format import listed, moment, rounded, to_second
-from readout.observed import FAILURE_RATE, FALLBACK_RATE, ordered
+from readout.format import join_names, moment, round_significant, to_second
+from readout.observed import FAILURE_RATE, FALLBACK_RATE, metrics_by_role
 from readout.observing.calls import requests_with, units_with_fallback
 from readout.observing.samples import sample_of
-from readout.result import DayRow, ExperimentRow, Milestone, Timeline
+from readout.result import DayRow, ExperimentRow, ReleaseTimeline, TimelineMilestone
 from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import Group
-from unit_metrics.population.history import History
-from unit_metrics.population.population import RELEASE, Population
-from unit_metrics.population.traffic import ALWAYS, Span
-from unit_metrics.population.values import Values
+from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.population import RELEASE_SCOPE, ExperimentPopulation
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.population.values import GroupValues
 
-_STEPS: Final = {HOUR: DAY, 6 * HOUR: 4 * DAY, DAY: 120 * DAY, 7 * DAY: ALWAYS.until}
+_STEPS: Final = {HOUR: DAY, 6 * HOUR: 4 * DAY, DAY: 120 * DAY, 7 * DAY: ALL_TIME.until}
 """Each step of a timeline, with the length of the longest release that uses it."""
 
 _MIN_UNITS_PER_DAY: Final = 10
 """A day with fewer units gets no value, because its noise would only stretch the chart."""
 
-_RATES: Final[Mapping[str, Callable[[Group], Values]]] = {
+_RATES: Final[Mapping[str, Callable[[UnitGroup], GroupValues]]] = {
     FALLBACK_RATE: units_with_fallback,
     FAILURE_RATE: partial(requests_with, counted="failures"),
 }
@@ -41,38 +41,38 @@ _ByName = dict[str, dict[str, float]]
 """Values by name and variation."""
 
 
-def read_timeline(population: Population, now: int) -> Timeline:
+def read_timeline(population: ExperimentPopulation, now: int) -> ReleaseTimeline:
     """Return the timeline from the experiment's first call to its last."""
     history = population.history
     traffic = population.history.traffic
     used = traffic.extent(history.span.contains(traffic.first))
     if used is None:
-        return Timeline()
+        return ReleaseTimeline()
 
     step = next(step for step, longest in _STEPS.items() if used.length <= longest)
-    spans = [Span(start, start + step) for start in range(used.since // step * step, used.until, step)]
+    spans = [TimeSpan(start, start + step) for start in range(used.since // step * step, used.until, step)]
     milestones = [*_edits(history, now), *_model_changes(history)]
-    return Timeline(
+    return ReleaseTimeline(
         step=step / 1_000_000,
         days=[*_days(population, spans)],
         milestones=sorted(milestones, key=lambda milestone: milestone.at),
     )
 
 
-def describe_outages(history: History, entered: Span) -> Iterator[str]:
+def describe_outages(history: ExperimentHistory, entered: TimeSpan) -> Iterator[str]:
     """Say which time is left out because the flag file marks it as offline."""
-    for outage in history.during(["offline"], entered.since):
-        until = "on" if outage.until == ALWAYS.until else f"to {moment(to_datetime(outage.until))} UTC"
+    for outage in history.spans_of_states(["offline"], entered.since):
+        until = "on" if outage.until == ALL_TIME.until else f"to {moment(to_datetime(outage.until))} UTC"
         yield f"Left out for all variations: offline from {moment(to_datetime(outage.since))} {until}."
 
 
-def describe_exclusions(history: History) -> Iterator[str]:
+def describe_exclusions(history: ExperimentHistory) -> Iterator[str]:
     """Say for which segments the result does not hold."""
     if exclusions := history.contract.exclusions:
-        yield f"The result does not hold for the excluded segments: {listed(exclusions)}."
+        yield f"The result does not hold for the excluded segments: {join_names(exclusions)}."
 
 
-def describe_restarts(population: Population) -> Iterator[str]:
+def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
     """Say which comparisons began anew within the experiment, and which went on after a change."""
     for candidate, since in population.candidates.items():
         if since > population.history.span.since:
@@ -83,12 +83,12 @@ def describe_restarts(population: Population) -> Iterator[str]:
         changes = [moment(to_datetime(time)) for time in population.history.shared_changes(candidate) if time > since]
         if changes:
             yield (
-                f"The routes of {candidate} and {population.control} changed alike on {listed(changes)} UTC. Units "
+                f"The routes of {candidate} and {population.control} changed alike on {join_names(changes)} UTC. Units "
                 "from before still count."
             )
 
 
-def list_experiments(history: History) -> Iterator[ExperimentRow]:
+def list_experiments(history: ExperimentHistory) -> Iterator[ExperimentRow]:
     """Yield the experiments of the flag, oldest first."""
     for key in dict.fromkeys(version.contract.experiment_key for version in history.versions):
         if key is None:
@@ -104,53 +104,57 @@ def list_experiments(history: History) -> Iterator[ExperimentRow]:
         yield ExperimentRow(key=key, from_=to_second(to_datetime(since)), until=to_second(to_datetime(until)))
 
 
-def _days(population: Population, spans: Sequence[Span]) -> Iterator[DayRow]:
+def _days(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> Iterator[DayRow]:
     history = population.history
     traffic = population.history.traffic
     means: list[_ByName] = [{} for _ in spans]
     incidents: list[_ByName] = [{} for _ in spans]
 
-    def add(days: list[_ByName], name: str, cohort: Cohort, values: Iterable[Values], quantile: float | None) -> None:
+    def add(
+        days: list[_ByName], name: str, cohort: Cohort, values: Iterable[GroupValues], quantile: float | None
+    ) -> None:
         arms = cohort.map(partial(_arms_by_day, spans, quantile), cohort.groups, values)
         for variation, daily_arms in zip(cohort.names, arms, strict=True):
             for arm, of_day in zip(daily_arms, days, strict=True):
                 if arm and arm.count >= _MIN_UNITS_PER_DAY:
-                    of_day.setdefault(name, {})[variation] = rounded(arm.value)
+                    of_day.setdefault(name, {})[variation] = round_significant(arm.value)
 
     units = {None, *(metric.unit for metric in history.contract.all_metrics)}
     for candidate in population.candidates:
-        cohorts = {unit: population.cohort(candidate, RELEASE, unit) for unit in units}
-        for metric in ordered(history.contract):
+        cohorts = {unit: population.cohort(candidate, RELEASE_SCOPE, unit) for unit in units}
+        for metric in metrics_by_role(history.contract):
             measured = cohorts[metric.unit].measure(metric, so_far=population.is_provisional)
             add(means, metric.name, cohorts[metric.unit], measured.values, metric.quantile)
         for name, rate in _RATES.items():
             shares = [*map(rate, cohorts[None].groups)]
-            if any(side.is_read.any() for side in shares):
+            if any(side.has_rows.any() for side in shares):
                 add(incidents, name, cohorts[None], shares, None)
 
     is_in_experiment = history.span.contains(traffic.first)
-    rows = {name: traffic.of(name) & is_in_experiment for name in history.contract.variations}
+    rows = {name: traffic.is_variation(name) & is_in_experiment for name in history.contract.variations}
     for span, *values in zip(spans, means, incidents, strict=True):
         is_of_day = span.contains(traffic.first)
         calls = {name: int(traffic.calls[mask & is_of_day].sum()) for name, mask in rows.items() if mask.any()}
         yield DayRow(to_datetime(span.since), calls, *values)
 
 
-def _arms_by_day(spans: Sequence[Span], quantile: float | None, group: Group, values: Values) -> list[Arm | None]:
+def _arms_by_day(
+    spans: Sequence[TimeSpan], quantile: float | None, group: UnitGroup, values: GroupValues
+) -> list[ArmStats | None]:
     weights = np.ones(len(group))
     return [sample_of(values, weights, quantile, group.rows_in(span)).arm for span in spans]
 
 
-def _edits(history: History, now: int) -> Iterator[Milestone]:
+def _edits(history: ExperimentHistory, now: int) -> Iterator[TimelineMilestone]:
     """Yield the edits of the flag file, each at the time of the last call before it."""
     last_call = 0
-    for number, (before, after) in enumerate(pairwise(history.own_versions), 1):
+    for number, (before, after) in enumerate(pairwise(history.experiment_versions), 1):
         last_call = max(last_call, before.used.until if before.used else 0)
-        has_traffic = any(version.used for version in history.own_versions[number:])
+        has_traffic = any(version.used for version in history.experiment_versions[number:])
         time = last_call if has_traffic else now
         if last_call and (text := _describe_edit(before.contract, after.contract)):
             is_correction = _changes_the_past(before.contract, after.contract, last_call)
-            yield Milestone(to_second(to_datetime(time)), "correction" if is_correction else "edit", text)
+            yield TimelineMilestone(to_second(to_datetime(time)), "correction" if is_correction else "edit", text)
 
 
 def _describe_edit(before: Contract, after: Contract) -> str:
@@ -158,7 +162,7 @@ def _describe_edit(before: Contract, after: Contract) -> str:
     if "allocation" in fields and after.allocation:
         shares = ", ".join(f"{name} {share(value)}" for name, value in after.allocation.items())
         fields[fields.index("allocation")] = f"allocation ({shares})"
-    return f"Changed {listed(fields)}" if fields else ""
+    return f"Changed {join_names(fields)}" if fields else ""
 
 
 def _changed_fields(before: BaseModel | None, after: BaseModel | None) -> Iterator[str]:
@@ -174,7 +178,7 @@ def _changes_the_past(before: Contract, after: Contract, time: int) -> bool:
     return has_other_states or set(before.exclusions) != set(after.exclusions)
 
 
-def _model_changes(history: History) -> Iterator[Milestone]:
+def _model_changes(history: ExperimentHistory) -> Iterator[TimelineMilestone]:
     """Yield the times at which a provider began to answer with another dated version of the planned model."""
     traffic = history.traffic
     is_answered = ~traffic.is_incident & history.span.contains(traffic.first)
@@ -182,13 +186,15 @@ def _model_changes(history: History) -> Iterator[Milestone]:
         first_calls: dict[tuple[str, str], tuple[int, str]] = {}
         for model in sorted({model for model, *_ in traffic.route.values if model and route.accepts_model(model)}):
             is_of_model = traffic.route.where(lambda ran, *_, model=model: ran == model)
-            used = traffic.extent(is_of_model & traffic.of(name) & is_answered)
+            used = traffic.extent(is_of_model & traffic.is_variation(name) & is_answered)
             parsed = parse_model(model)
             if used and parsed.snapshot:
                 version = (parsed.model if route.models else "", parsed.snapshot)
-                first_calls[version] = min(first_calls.get(version, (ALWAYS.until, "")), (used.since, model))
+                first_calls[version] = min(first_calls.get(version, (ALL_TIME.until, "")), (used.since, model))
 
         in_order = sorted((family, *first) for (family, _), first in first_calls.items())
         for (old_family, _, old), (family, time, new) in pairwise(in_order):
             if family == old_family:  # an agent runs several models side by side
-                yield Milestone(to_second(to_datetime(time)), "model", f"New model version in {name}: {new}, was {old}")
+                yield TimelineMilestone(
+                    to_second(to_datetime(time)), "model", f"New model version in {name}: {new}, was {old}"
+                )

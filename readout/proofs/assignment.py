@@ -2,19 +2,19 @@
 
 from collections.abc import Iterator
 
-from readout.assessment import Assessment
-from readout.objections import Objection
+from readout.assessment import CandidateAssessment
+from readout.objections import ReleaseObjection
 from readout.proofs.proof import Proof
 from readout.statistics import BALANCE_LEVEL
-from readout.thresholds import UNDECLARED_TIME, UNDECLARED_WEIGHT
+from readout.thresholds import MAX_UNDECLARED_TIME, MAX_UNDECLARED_WEIGHT
 
 
-def prove_assignment(assessment: Assessment) -> Proof:
+def prove_assignment(assessment: CandidateAssessment) -> Proof:
     objections = [*_split_objections(assessment), *_balance_objections(assessment)]
     return Proof("assignment", _summarise(assessment), objections)
 
 
-def _summarise(assessment: Assessment) -> str:
+def _summarise(assessment: CandidateAssessment) -> str:
     periods = [period for period in assessment.trial.periods if period.weight]
     units = assessment.trial.units
     figure = f"{units.control:,} against {units.candidate:,} units"
@@ -32,12 +32,12 @@ def _summarise(assessment: Assessment) -> str:
     return f"{figure}. No attribute is imbalanced." if assessment.trial.imbalance else f"{figure}."
 
 
-def _split_objections(assessment: Assessment) -> Iterator[Objection]:
+def _split_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     periods = assessment.trial.periods
     undeclared = [period for period in periods if period.is_declared is False]
     is_going_on = bool(undeclared) and undeclared[-1] is periods[-1]
-    is_lasting = is_going_on and periods[-1].until - periods[-1].from_ > UNDECLARED_TIME
-    is_heavy = sum(period.weight for period in undeclared) > UNDECLARED_WEIGHT
+    is_lasting = is_going_on and periods[-1].until - periods[-1].from_ > MAX_UNDECLARED_TIME
+    is_heavy = sum(period.weight for period in undeclared) > MAX_UNDECLARED_WEIGHT
 
     if undeclared and (is_lasting or is_heavy or not assessment.is_concurrent):
         worst = max(undeclared, key=lambda period: period.weight)
@@ -51,7 +51,7 @@ def _split_objections(assessment: Assessment) -> Iterator[Objection]:
         yield assessment.objection("not_concurrent")
 
 
-def _balance_objections(assessment: Assessment) -> Iterator[Objection]:
+def _balance_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     imbalance = assessment.trial.imbalance
     if imbalance is None or imbalance.p_value >= BALANCE_LEVEL or not assessment.is_comparable:
         return

@@ -3,29 +3,29 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.figures import amount
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
-from contracts.flags import Metric, Ratio
-from readout.assessment import Assessment
+from contracts.flags import Metric, RatioMetric
+from readout.assessment import CandidateAssessment
 from readout.comparison import has_enough_values
-from readout.objections import Objection
-from readout.observed import FAILURE_RATE, FALLBACK_RATE, Sample, SignalSeen
+from readout.objections import ReleaseObjection
+from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample, ObservedSignal
 from readout.proofs.hidden_harm import find_hidden_harm
 from readout.proofs.proof import Proof, share_metric
-from readout.statistics import mean_reaches, quantile_reach
+from readout.statistics import mean_bounds, quantile_bounds
 
 
 class _Threshold(NamedTuple):
     """The metric that a rollback rule limits, its sample over the whole phase, and its limits."""
 
-    metric: Metric | Ratio
-    sample: Sample | None
+    metric: Metric | RatioMetric
+    sample: MetricSample | None
     above: float | None
     below: float | None = None
 
 
-def prove_control(assessment: Assessment) -> Proof:
+def prove_safety(assessment: CandidateAssessment) -> Proof:
     objections = [
         *_signal_objections(assessment),
         *_threshold_objections(assessment),
@@ -34,13 +34,13 @@ def prove_control(assessment: Assessment) -> Proof:
     return Proof("control", _summarise(assessment), objections)
 
 
-def holds(signal: SignalSeen, variation: str) -> bool:
+def holds(signal: ObservedSignal, variation: str) -> bool:
     """Return whether a signal keeps a variation from being expanded."""
     return signal.holds and signal.variation in {variation, None}
 
 
-def _summarise(assessment: Assessment) -> str:
-    is_worse = any(assessment.verdict(metric) == "worse" for metric in assessment.deciding)
+def _summarise(assessment: CandidateAssessment) -> str:
+    is_worse = any(assessment.verdict(metric) == "worse" for metric in assessment.deciding_metrics)
     if is_worse or not assessment.is_comparable:
         return "No signal is open, and no threshold is exceeded."
 
@@ -51,7 +51,7 @@ def _summarise(assessment: Assessment) -> str:
     return f"No signal is open, and no harm shows {where}in the last 1, 3 and 7 days{when}."
 
 
-def _signal_objections(assessment: Assessment) -> Iterator[Objection]:
+def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     name = assessment.names.candidate
     signals = [signal for signal in assessment.observed.signals if holds(signal, name)]
     if issues := [signal for signal in signals if signal.is_severe_issue]:
@@ -63,7 +63,7 @@ def _signal_objections(assessment: Assessment) -> Iterator[Objection]:
         yield assessment.objection("telemetry")
 
 
-def _threshold_objections(assessment: Assessment) -> Iterator[Objection]:
+def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     """Yield the rules whose threshold the candidate exceeds over the whole phase, beyond sampling error."""
     thresholds = {name: _threshold(assessment, rule) for name, rule in assessment.contract.rollback_rules.items()}
     level = assessment.budget.calls(sum(threshold is not None for threshold in thresholds.values()))
@@ -72,10 +72,10 @@ def _threshold_objections(assessment: Assessment) -> Iterator[Objection]:
         if threshold is None or sample is None or sample.arm is None or not has_enough_values(sample, threshold.metric):
             continue
 
-        errors = level.errors(sample.arm.count)
-        bounds, _ = mean_reaches(sample.arm, sample.arm, errors, rare=float(threshold.metric.kind == "proportion"))
+        errors = level.critical_value(sample.arm.count)
+        bounds, _ = mean_bounds(sample.arm, sample.arm, errors, rare=float(threshold.metric.kind == "proportion"))
         if sample.ladder:
-            bounds = quantile_reach(sample.ladder, errors)
+            bounds = quantile_bounds(sample.ladder, errors)
 
         if threshold.above is not None and bounds.value - bounds.down > threshold.above:
             side = "above"
@@ -96,7 +96,7 @@ def _threshold_objections(assessment: Assessment) -> Iterator[Objection]:
         )
 
 
-def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
+def _threshold(assessment: CandidateAssessment, rule: RollbackRule) -> _Threshold | None:
     rates = assessment.trial.calls.rates
     match rule:
         case FallbackRule():
@@ -107,7 +107,7 @@ def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
         case MetricRule():
             [metric] = assessment.contract.metric(rule.metric).parts
             # Before the test, windows are still open, so a growing value such as a sum is too low.
-            may_be_low = assessment.observed.phase != "ab" and traits(metric.aggregate).grows
+            may_be_low = assessment.observed.phase != "ab" and aggregate_traits(metric.aggregate).grows
             sample = assessment.trial.metrics[metric.name].overall.candidate
             below = None if may_be_low else rule.below
             return _Threshold(metric, sample, rule.above, below)

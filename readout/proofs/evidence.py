@@ -5,23 +5,25 @@ from dataclasses import replace
 from datetime import timedelta
 
 from contracts.figures import amount, share
-from contracts.flags import Metric, Ratio
-from readout.assessment import Assessment
-from readout.format import listed, moment, plain, shortlist
-from readout.objections import Objection
-from readout.observed import Dominant, ordered
+from contracts.flags import Metric, RatioMetric
+from readout.assessment import CandidateAssessment
+from readout.format import join_names, moment, plain, shortlist
+from readout.objections import ReleaseObjection
+from readout.observed import InfluentialUnit, metrics_by_role
 from readout.proofs.proof import Proof
-from readout.responses import is_chosen, response_rates
+from readout.responses import is_optional, response_rates
 from readout.rows import effect_row
-from readout.shortfalls import Shortfall
-from readout.thresholds import LOST_SHARE, SOURCE_DELAY, UNCOVERED_SHARE, UNRELAYED_SHARE
+from readout.shortfalls import MissingData
+from readout.thresholds import MAX_LOST_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE, MAX_UNRELAYED_SHARE
 
 
-def prove_evidence(assessment: Assessment) -> Proof:
+def prove_evidence(assessment: CandidateAssessment) -> Proof:
     # Internal traffic shows whether every metric receives values.
-    metrics = ordered(assessment.contract) if assessment.observed.phase == "internal" else assessment.deciding
+    metrics = (
+        metrics_by_role(assessment.contract) if assessment.observed.phase == "internal" else assessment.deciding_metrics
+    )
 
-    by_sentence: dict[str, Objection] = {}  # metrics with the same fault share one objection
+    by_sentence: dict[str, ReleaseObjection] = {}  # metrics with the same fault share one objection
     for metric in metrics:
         if fault := _verdict_objection(assessment, metric) or _coverage_objection(assessment, metric):
             shared = by_sentence.get(str(fault), fault)
@@ -31,10 +33,10 @@ def prove_evidence(assessment: Assessment) -> Proof:
     return Proof("evidence", _summarise(assessment, metrics), objections)
 
 
-def describe_gaps(assessment: Assessment) -> Iterator[str]:
+def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
     """Say which metrics have had no event, and which units are left out because a source did not cover them."""
     silent = []
-    for metric in assessment.deciding:
+    for metric in assessment.deciding_metrics:
         stats = assessment.trial.metrics[metric.name]
         reads_outcomes = isinstance(metric, Metric) and metric.reads == "outcome"
         has_only_defaults = all(sample.arm and not sample.read for sample in stats.overall)
@@ -51,12 +53,12 @@ def describe_gaps(assessment: Assessment) -> Iterator[str]:
         yield f"Unknown for lack of rows, in all variations: {shortlist(names)} of units from {gaps_text} UTC."
 
 
-def describe_responses(assessment: Assessment) -> Iterator[str]:
+def describe_responses(assessment: CandidateAssessment) -> Iterator[str]:
     """Give both response rates of the deciding metrics whose values are optional."""
     names = assessment.names
-    for metric in assessment.deciding:
+    for metric in assessment.deciding_metrics:
         rates = response_rates(assessment.judgements[metric.name].comparison.pair)
-        if is_chosen(metric, rates):
+        if is_optional(metric, rates):
             control, candidate = (amount(rate, "proportion") for rate in rates)
             yield (
                 f"The figures for {plain(metric.name)} are of the units that have a value: {candidate} in "
@@ -64,15 +66,15 @@ def describe_responses(assessment: Assessment) -> Iterator[str]:
             )
 
 
-def describe_dominants(assessment: Assessment) -> Iterator[str]:
+def describe_dominants(assessment: CandidateAssessment) -> Iterator[str]:
     """Name the units and customers that change a verdict, unless the metric already has an objection."""
-    for metric in ordered(assessment.contract):
+    for metric in metrics_by_role(assessment.contract):
         dominant = assessment.judgements[metric.name].ruling.dominant
-        if dominant and not (metric in assessment.deciding and _verdict_objection(assessment, metric)):
+        if dominant and not (metric in assessment.deciding_metrics and _verdict_objection(assessment, metric)):
             yield str(replace(_influence_objection(assessment, metric, dominant), metrics=[metric.name]))
 
 
-def _summarise(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> str:
+def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | RatioMetric]) -> str:
     covered = min((1 - _uncovered_share(assessment, metric) for metric in metrics), default=1)
     refused = sum(assessment.refused) + assessment.observed.losses.unassigned + assessment.observed.losses.unrelayed
     qualifier = "" if covered == 1 else "at least "
@@ -85,47 +87,51 @@ def _summarise(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> str
     return figure
 
 
-def _unrelayed_records(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> Iterator[Objection]:
+def _unrelayed_records(
+    assessment: CandidateAssessment, metrics: Sequence[Metric | RatioMetric]
+) -> Iterator[ReleaseObjection]:
     losses = assessment.observed.losses
     counts = []
-    if losses.unrelayed_exposures > UNRELAYED_SHARE * sum(assessment.observed.units.values()):
+    if losses.unrelayed_exposures > MAX_UNRELAYED_SHARE * sum(assessment.observed.units.values()):
         counts.append(f"{losses.unrelayed_exposures:,} of the records for exposures")
     for metric in metrics:
-        lost = assessment.unrelayed(metric)
+        lost = assessment.count_relay_losses(metric)
         if lost:
             counts.append(f"{lost:,} of the records for {plain(metric.name)}")
     if counts:
         # Harm may be an artefact of the loss, so it pauses the candidate instead of rolling it back.
-        looks_worse = any(assessment.verdict(metric) == "worse" for metric in metrics if assessment.unrelayed(metric))
-        yield assessment.objection("unrelayed", counts=listed(counts), breaks=looks_worse)
+        looks_worse = any(
+            assessment.verdict(metric) == "worse" for metric in metrics if assessment.count_relay_losses(metric)
+        )
+        yield assessment.objection("unrelayed", counts=join_names(counts), breaks=looks_worse)
 
 
-def _missing_records(assessment: Assessment) -> Iterator[Objection]:
+def _missing_records(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     observed = assessment.observed
     losses = assessment.observed.losses
     if losses.unaccounted:
         yield assessment.objection("unaccounted", breaks=True)
 
     refused = [f"{count:,} of {name}" for name, count in zip(assessment.names, assessment.refused, strict=True)]
-    counts = listed([*refused, f"{losses.unassigned:,} without a variation"] if losses.unassigned else refused)
+    counts = join_names([*refused, f"{losses.unassigned:,} without a variation"] if losses.unassigned else refused)
     units = sum(observed.units[name] for name in assessment.names)
     kind = "refusals" if observed.imported is None else "skips"
     if assessment.has_unequal_refusals:
         yield assessment.objection(f"unequal_{kind}", counts=counts, breaks=True)
-    elif sum(assessment.refused) + losses.unassigned > LOST_SHARE * units:
+    elif sum(assessment.refused) + losses.unassigned > MAX_LOST_SHARE * units:
         yield assessment.objection(f"many_{kind}", counts=counts)
 
-    if losses.expired > LOST_SHARE:
+    if losses.expired > MAX_LOST_SHARE:
         yield assessment.objection("gap", share=losses.expired)
     for text in observed.imported.unused_columns if observed.imported else ():
         yield assessment.objection("unused_column", text=text)
 
 
-def _verdict_objection(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:  # noqa: PLR0911 - one per cause
+def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: PLR0911 - one per cause
     """Return the objection for the cause of a metric's verdict, if that is a fault of its values."""
     ruling, comparison, _ = assessment.judgements[metric.name]
     coverage = assessment.trial.metrics[metric.name].coverage
-    match ruling.ground:
+    match ruling.cause:
         case "unusable_source":
             return assessment.objection("unusable_source", problem=coverage.problem)
         case "lost_field":
@@ -135,8 +141,8 @@ def _verdict_objection(assessment: Assessment, metric: Metric | Ratio) -> Object
         case "only_yes":
             known = min(sample.known for sample in comparison.pair if sample.arm)
             return assessment.objection("only_yes", share=1 - known, breaks=True)
-        case "shortfall" if ruling.shortfall:
-            return _missing_data_objection(assessment, metric, ruling.shortfall)
+        case "shortfall" if ruling.missing_data:
+            return _missing_data_objection(assessment, metric, ruling.missing_data)
         case "stopped_source" if where := ruling.silence:
             place = f"in the {where}" if isinstance(where, str) else f"for {where.attribute} {where.value}"
             return assessment.objection("silent_part", place=place, breaks=True)
@@ -150,7 +156,9 @@ def _verdict_objection(assessment: Assessment, metric: Metric | Ratio) -> Object
     return None
 
 
-def _missing_data_objection(assessment: Assessment, metric: Metric | Ratio, missing: Shortfall) -> Objection:
+def _missing_data_objection(
+    assessment: CandidateAssessment, metric: Metric | RatioMetric, missing: MissingData
+) -> ReleaseObjection:
     """Return the objection to missing data. It names failures or refusals if they explain over half of the gap."""
     observed = assessment.observed
     other, name = assessment.names if missing.is_of_candidate else assessment.names[::-1]
@@ -173,18 +181,20 @@ def _missing_data_objection(assessment: Assessment, metric: Metric | Ratio, miss
         other_lacks=1 - other_has,
         failed=failed,
         unit=metric.unit,
-        breaks=missing.pauses,
+        breaks=missing.pauses_release,
     )
 
 
-def _influence_objection(assessment: Assessment, metric: Metric | Ratio, dominant: Dominant) -> Objection:
-    without = assessment.judge_part(metric, dominant.others, assessment.standard(metric).level)
+def _influence_objection(
+    assessment: CandidateAssessment, metric: Metric | RatioMetric, dominant: InfluentialUnit
+) -> ReleaseObjection:
+    without = assessment.judge_subgroup(metric, dominant.others, assessment.criteria(metric).level)
     row = effect_row(metric, assessment.names.candidate, without)
     whole = f"a variation's {dominant.whole}"
     return assessment.objection("dominant", dominant=dominant, share=dominant.share, whole=whole, row=row)
 
 
-def _coverage_objection(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:
+def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:
     """Return an objection if a metric's source has not delivered for too many units."""
     stats = assessment.trial.metrics[metric.name]
     if stats.overall.candidate.arm is None:
@@ -194,18 +204,18 @@ def _coverage_objection(assessment: Assessment, metric: Metric | Ratio) -> Objec
 
     since, until = stats.coverage.gaps[-1]
     is_provisional = assessment.observed.phase != "ab"
-    delay = SOURCE_DELAY + timedelta(microseconds=metric.window_us if is_provisional else 0)
+    delay = MAX_SOURCE_DELAY + timedelta(microseconds=metric.window_us if is_provisional else 0)
     if stats.coverage.has_tail and until - since > delay:
         stray_id = stats.coverage.stray_id
         return assessment.objection("silent_source" if stray_id is None else "stray_rows", since=since, id=stray_id)
 
     uncovered = _uncovered_share(assessment, metric)
-    if uncovered > UNCOVERED_SHARE and not is_provisional:
+    if uncovered > MAX_UNCOVERED_SHARE and not is_provisional:
         return assessment.objection("uncovered", share=1 - uncovered)
     return None
 
 
-def _uncovered_share(assessment: Assessment, metric: Metric | Ratio) -> float:
+def _uncovered_share(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> float:
     uncovered = assessment.trial.metrics[metric.name].coverage.uncovered_units
     covered = sum(sample.units for sample in assessment.judgements[metric.name].comparison.pair)
     return uncovered / max(uncovered + covered, 1)

@@ -5,24 +5,31 @@ from typing import Final
 
 from contracts.figures import amount, share
 from contracts.margins import Margin
-from readout.assessment import Assessment
-from readout.comparison import Standard, compare, has_margin
-from readout.format import listed
-from readout.objections import Objection
-from readout.observed import Sample
+from readout.assessment import CandidateAssessment
+from readout.comparison import ComparisonCriteria, compare, has_margin
+from readout.format import join_names
+from readout.objections import ReleaseObjection
+from readout.observed import MetricSample
 from readout.proofs.proof import Proof, share_metric
-from readout.statistics import mean_reaches
-from readout.thresholds import DEAD_ROUTE_SHARE, FAILURE_GAP, LEAST_CONTRAST, MANY, OUTAGE_SHARE, OWN_ROUTE_SHARE
+from readout.statistics import mean_bounds
+from readout.thresholds import (
+    DEAD_ROUTE_SHARE,
+    FAILURE_RATE_MARGIN,
+    MIN_CONTRAST,
+    MIN_OWN_ROUTE_SHARE,
+    MIN_UNITS_FOR_ABSENCE,
+    OUTAGE_SHARE,
+)
 
-UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(FAILURE_GAP, is_relative=False))
+UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(FAILURE_RATE_MARGIN, is_relative=False))
 
 
-def prove_execution(assessment: Assessment) -> Proof:
+def prove_execution(assessment: CandidateAssessment) -> Proof:
     objections = [*_outage_objections(assessment), *_failure_objections(assessment), *_route_objections(assessment)]
     return Proof("execution", _summarise(assessment), objections or [*_dilution_objections(assessment)])
 
 
-def _summarise(assessment: Assessment) -> str:
+def _summarise(assessment: CandidateAssessment) -> str:
     calls = assessment.trial.calls
     names = assessment.names
     control, candidate = calls.unanswered.overall
@@ -38,7 +45,7 @@ def _summarise(assessment: Assessment) -> str:
     return f"{figure}."
 
 
-def _summarise_route(assessment: Assessment) -> str:
+def _summarise_route(assessment: CandidateAssessment) -> str:
     """Say what was seen to run, and what is unchecked."""
     calls = assessment.trial.calls
     names = assessment.names
@@ -48,18 +55,18 @@ def _summarise_route(assessment: Assessment) -> str:
     if not difference.is_named:
         return f"The route is unchecked until {names.candidate}'s settings name what differs from {names.control}"
     if difference.unchecked:
-        parts = listed(difference.unchecked)
+        parts = join_names(difference.unchecked)
         return f"The route is unchecked in {parts}, which no exposure of {names.candidate} states"
 
     figure = f"{share(calls.own_route)} of {names.candidate}'s calls ran its route"
     if difference.new_models:
-        figure += f" ({listed(f'{model} in {share(ran)}' for model, ran in difference.new_models.items())})"
+        figure += f" ({join_names(f'{model} in {share(ran)}' for model, ran in difference.new_models.items())})"
     if calls.unreported:
         figure += f", unchecked for the {share(calls.unreported)} that do not say what ran"
     return figure
 
 
-def _outage_objections(assessment: Assessment) -> Iterator[Objection]:
+def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     """Yield the faults of the candidate's last day. Comparisons miss them once control has few units or none."""
     calls = assessment.trial.calls
     if not assessment.is_comparable:
@@ -68,18 +75,18 @@ def _outage_objections(assessment: Assessment) -> Iterator[Objection]:
     usual = max(_value(calls.unanswered.overall.control), _value(calls.latest_unanswered.control))
     if _lower_limit(assessment, calls.latest_unanswered.candidate) > usual + OUTAGE_SHARE:
         yield assessment.objection("outage", share=_value(calls.latest_unanswered.candidate), breaks=True)
-    if calls.own_route >= OWN_ROUTE_SHARE and _falls_back_lately(assessment):
+    if calls.own_route >= MIN_OWN_ROUTE_SHARE and _falls_back_lately(assessment):
         yield assessment.objection("falls_back", share=_value(calls.latest_fallbacks), breaks=True)
 
 
-def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
+def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     """Yield at most one objection. Failures of one customer or bot in control do not excuse the candidate."""
     stats = assessment.trial.calls.unanswered
     for dominant, pair in [(None, stats.overall), *((dominant, dominant.others) for dominant in stats.dominants)]:
         control, candidate = map(_value, pair)
         if assessment.is_comparable:
-            is_worse = compare(pair, UNANSWERED, Standard(assessment.budget.calls())).finding == "worse"
-            is_suspect = candidate - control > FAILURE_GAP
+            is_worse = compare(pair, UNANSWERED, ComparisonCriteria(assessment.budget.calls())).finding == "worse"
+            is_suspect = candidate - control > FAILURE_RATE_MARGIN
         else:
             is_worse = False
             is_suspect = candidate > OUTAGE_SHARE
@@ -94,7 +101,7 @@ def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
             return
 
 
-def _route_objections(assessment: Assessment) -> Iterator[Objection]:
+def _route_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     calls = assessment.trial.calls
     names = assessment.names
     fallbacks = _value(calls.rates.get("fallback"))
@@ -104,24 +111,24 @@ def _route_objections(assessment: Assessment) -> Iterator[Objection]:
 
     if not assessment.trial.units.candidate:
         yield assessment.objection("no_exposure")
-    elif calls.own_route < OWN_ROUTE_SHARE and replaced_share > OWN_ROUTE_SHARE / 2:
+    elif calls.own_route < MIN_OWN_ROUTE_SHARE and replaced_share > MIN_OWN_ROUTE_SHARE / 2:
         yield assessment.objection(
             "mostly_fallbacks" if fallbacks >= calls.control_route else "mostly_control",
             own=calls.own_route,
             share=replaced_share,
-            breaks=calls.own_route < DEAD_ROUTE_SHARE and assessment.trial.units.candidate >= MANY,
+            breaks=calls.own_route < DEAD_ROUTE_SHARE and assessment.trial.units.candidate >= MIN_UNITS_FOR_ABSENCE,
         )
-    elif calls.own_route < OWN_ROUTE_SHARE:
+    elif calls.own_route < MIN_OWN_ROUTE_SHARE:
         yield assessment.objection("other_route", variation=names.candidate, share=1 - calls.own_route)
     elif models := _models_that_never_ran(assessment):
-        yield assessment.objection("never_ran", models=listed(models))
-    elif control_drift > 1 - OWN_ROUTE_SHARE:
+        yield assessment.objection("never_ran", models=join_names(models))
+    elif control_drift > 1 - MIN_OWN_ROUTE_SHARE:
         yield assessment.objection("other_route", variation=names.control, share=control_drift)
-    elif calls.own_route_lately < OWN_ROUTE_SHARE and not _falls_back_lately(assessment):
+    elif calls.own_route_lately < MIN_OWN_ROUTE_SHARE and not _falls_back_lately(assessment):
         yield assessment.objection("other_route_lately", own=calls.own_route_lately)
 
 
-def _models_that_never_ran(assessment: Assessment) -> list[str]:
+def _models_that_never_ran(assessment: CandidateAssessment) -> list[str]:
     """Return all new models if none of them ran, or else the route's main model if it never ran.
 
     Other models that never ran may be aliases or spares.
@@ -135,33 +142,35 @@ def _models_that_never_ran(assessment: Assessment) -> list[str]:
     ]
 
 
-def _dilution_objections(assessment: Assessment) -> Iterator[Objection]:
+def _dilution_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     """Yield the metrics whose non-inferiority cannot be shown, because the variations ran too similar routes."""
-    for metric in filter(has_margin, assessment.deciding):
-        if assessment.judgements[metric.name].ruling.ground == "diluted":
+    for metric in filter(has_margin, assessment.deciding_metrics):
+        if assessment.judgements[metric.name].ruling.cause == "diluted":
             contrast = max(assessment.trial.metrics[metric.name].contrast, 0)
             cause = "diluted_by_units" if metric.unit else "diluted_by_calls"
             yield assessment.objection(
-                cause if contrast < LEAST_CONTRAST else "diluted_quantile",
+                cause if contrast < MIN_CONTRAST else "diluted_quantile",
                 [metric.name],
                 unit=metric.unit,
                 contrast=contrast,
-                needed=LEAST_CONTRAST,
+                needed=MIN_CONTRAST,
             )
 
 
-def _falls_back_lately(assessment: Assessment) -> bool:
+def _falls_back_lately(assessment: CandidateAssessment) -> bool:
     """Return whether most calls of the candidate's last day are shown to have used a fallback."""
-    return _lower_limit(assessment, assessment.trial.calls.latest_fallbacks) > 1 - OWN_ROUTE_SHARE
+    return _lower_limit(assessment, assessment.trial.calls.latest_fallbacks) > 1 - MIN_OWN_ROUTE_SHARE
 
 
-def _lower_limit(assessment: Assessment, sample: Sample) -> float:
+def _lower_limit(assessment: CandidateAssessment, sample: MetricSample) -> float:
     """Return the lower confidence limit of a share of recent calls."""
     if sample.arm is None or sample.arm.count < 2:  # noqa: PLR2004 - no variance
         return 0.0
-    bounds, _ = mean_reaches(sample.arm, sample.arm, assessment.budget.recent(1).errors(sample.arm.count), rare=1)
+    bounds, _ = mean_bounds(
+        sample.arm, sample.arm, assessment.budget.recent(1).critical_value(sample.arm.count), rare=1
+    )
     return bounds.value - bounds.down
 
 
-def _value(sample: Sample | None) -> float:
+def _value(sample: MetricSample | None) -> float:
     return sample.arm.value if sample and sample.arm else 0.0

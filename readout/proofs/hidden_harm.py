@@ -3,48 +3,48 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from contracts.flags import Metric, Ratio
-from readout.assessment import Assessment
-from readout.comparison import Standard, looks_worse
-from readout.objections import Objection
-from readout.observed import RECENT_SEGMENTS, MetricSeen, Segment
+from contracts.flags import Metric, RatioMetric
+from readout.assessment import CandidateAssessment
+from readout.comparison import ComparisonCriteria, looks_worse
+from readout.objections import ReleaseObjection
+from readout.observed import RECENT_SEGMENTS, MetricStats, SegmentSamples
 from readout.proofs.execution import UNANSWERED
-from readout.result import GOOD, HarmRow
+from readout.result import GOOD_VERDICTS, HarmRow
 from readout.rows import effect_row
-from readout.statistics import Level
-from readout.verdicts import Judgement, judge
+from readout.statistics import ConfidenceLevel
+from readout.verdicts import MetricJudgement, judge
 
 
 class _JudgedSegment(NamedTuple):
     """A segment with its judgement, over the whole test or in recent days."""
 
-    segment: Segment
-    judgement: Judgement
+    segment: SegmentSamples
+    judgement: MetricJudgement
     days: str | None
 
 
-def find_hidden_harm(assessment: Assessment) -> Iterator[Objection]:
+def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     """Yield the objections about segments, and then the objections about recent traffic."""
     if assessment.observed.phase == "internal":
         return
 
     recent = [
         objection
-        for metric in assessment.deciding
+        for metric in assessment.deciding_metrics
         if assessment.verdict(metric) != "worse"
         for objection in _in_recent_traffic(assessment, metric, assessment.trial.metrics[metric.name])
     ]
-    for metric in assessment.deciding:
+    for metric in assessment.deciding_metrics:
         is_worse_lately = any(metric.name in objection.metrics for objection in recent)
         yield from _in_segments(assessment, metric, is_worse_lately=is_worse_lately)
     yield from recent
 
     unanswered = assessment.trial.calls.unanswered
-    if judge(UNANSWERED, MetricSeen(unanswered.overall), _recent_criteria(assessment)).ruling.verdict != "worse":
+    if judge(UNANSWERED, MetricStats(unanswered.overall), _recent_criteria(assessment)).ruling.verdict != "worse":
         yield from _in_recent_traffic(assessment, UNANSWERED, unanswered)
 
 
-def harm_row(objection: Objection) -> HarmRow | None:
+def harm_row(objection: ReleaseObjection) -> HarmRow | None:
     """Return the row for harm in a segment, in recent traffic or beyond a threshold; None for other objections."""
     match objection.cause:
         case "segment" | "recent" | "threshold" as kind:
@@ -61,7 +61,9 @@ def harm_row(objection: Objection) -> HarmRow | None:
             return None
 
 
-def _in_segments(assessment: Assessment, metric: Metric | Ratio, *, is_worse_lately: bool) -> Iterator[Objection]:
+def _in_segments(
+    assessment: CandidateAssessment, metric: Metric | RatioMetric, *, is_worse_lately: bool
+) -> Iterator[ReleaseObjection]:
     """Yield at most one objection per segment.
 
     Shown harm has priority over doubt, and the whole test over its last days.
@@ -71,9 +73,12 @@ def _in_segments(assessment: Assessment, metric: Metric | Ratio, *, is_worse_lat
     is_worse = assessment.verdict(metric) == "worse"
     is_worse_lately |= is_worse
 
-    def judge_segments(segments: Sequence[Segment], level: Level, days: str | None = None) -> list[_JudgedSegment]:
+    def judge_segments(
+        segments: Sequence[SegmentSamples], level: ConfidenceLevel, days: str | None = None
+    ) -> list[_JudgedSegment]:
         return [
-            _JudgedSegment(segment, assessment.judge_part(metric, segment.pair, level), days) for segment in segments
+            _JudgedSegment(segment, assessment.judge_subgroup(metric, segment.pair, level), days)
+            for segment in segments
         ]
 
     recent_level = budget.recent(
@@ -115,19 +120,21 @@ def _find_harmed_segments(parts: Sequence[_JudgedSegment], *, is_worse_overall: 
 
     def is_confined(attribute: str) -> bool:
         verdicts = (part.judgement.ruling.verdict for part in parts if part.segment.attribute == attribute)
-        return next((verdict for verdict in verdicts if verdict != "worse"), None) in GOOD
+        return next((verdict for verdict in verdicts if verdict != "worse"), None) in GOOD_VERDICTS
 
     worse = [part for part in parts if part.judgement.ruling.verdict == "worse"]
     return [part for part in worse if not is_worse_overall or is_confined(part.segment.attribute)]
 
 
-def _in_recent_traffic(assessment: Assessment, metric: Metric | Ratio, stats: MetricSeen) -> Iterator[Objection]:
+def _in_recent_traffic(
+    assessment: CandidateAssessment, metric: Metric | RatioMetric, stats: MetricStats
+) -> Iterator[ReleaseObjection]:
     """Yield at most one objection, for the shortest time that shows harm."""
-    if stats.coverage.problem or assessment.circumstances_of_parts.is_guessed:
+    if stats.coverage.problem or assessment.subgroup_context.is_guessed:
         return
 
     criteria = _recent_criteria(assessment)
-    judgements = {days: judge(metric, MetricSeen(pair), criteria) for days, pair in stats.recent.items()}
+    judgements = {days: judge(metric, MetricStats(pair), criteria) for days, pair in stats.recent.items()}
     worse = [days for days, judgement in judgements.items() if judgement.ruling.verdict == "worse"]
     doubtful = [days for days, judgement in judgements.items() if _is_doubtful(judgement, metric)]
     if days := next(iter(worse or doubtful), None):
@@ -136,11 +143,13 @@ def _in_recent_traffic(assessment: Assessment, metric: Metric | Ratio, stats: Me
         yield assessment.objection(cause, [metric.name], value=days, row=row, breaks=bool(worse))
 
 
-def _recent_criteria(assessment: Assessment) -> Standard:
-    return Standard(assessment.budget.recent(len(assessment.deciding) + 1))  # and one for failed calls
+def _recent_criteria(assessment: CandidateAssessment) -> ComparisonCriteria:
+    return ComparisonCriteria(
+        assessment.budget.recent(len(assessment.deciding_metrics) + 1)
+    )  # and one for failed calls
 
 
-def _is_doubtful(judgement: Judgement, metric: Metric | Ratio) -> bool:
+def _is_doubtful(judgement: MetricJudgement, metric: Metric | RatioMetric) -> bool:
     """Return whether harm is likely to be beyond the margin. That prevents an expansion, but causes no pause."""
     verdict, cause, *_ = judgement.ruling
     return verdict in {"open", "worse"} and cause != "guessed" and looks_worse(judgement.comparison, metric)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from contracts.flags import Metric
 from contracts.margins import Margin
-from readout.objections import Objection
+from readout.objections import ReleaseObjection
 from readout.result import ProofName, ProofStatus
 
 
@@ -16,7 +16,7 @@ class Proof:
     name: ProofName
     figure: str
     """The summary that is shown if there is no objection."""
-    objections: Sequence[Objection]
+    objections: Sequence[ReleaseObjection]
 
     @property
     def status(self) -> ProofStatus:

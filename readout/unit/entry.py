@@ -14,11 +14,11 @@ from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.unit.result import LeftOut
 from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import Group
-from unit_metrics.population.history import History
-from unit_metrics.population.population import PHASE, RELEASE, Population
+from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.population import PHASE_SCOPE, RELEASE_SCOPE, ExperimentPopulation
 from unit_metrics.population.progress import Progress
-from unit_metrics.population.traffic import Span
+from unit_metrics.population.traffic import TimeSpan
 from unit_metrics.population.values import values_of
 
 
@@ -35,7 +35,7 @@ class UnitValue(NamedTuple):
 class UnitEntry:
     """The entry of a unit in the compared phase. Whether it and its values count also depends on the other units."""
 
-    population: Population
+    population: ExperimentPopulation
     unit_id: str
     attribute: str | None
     """The attribute that names the unit, such as `customer_id`; None for an assigned unit."""
@@ -46,7 +46,7 @@ class UnitEntry:
     def read(
         cls,
         connection: duckdb.DuckDBPyConnection,
-        history: History,
+        history: ExperimentHistory,
         unit_id: str,
         attribute: str | None,
         progress: Progress,
@@ -54,7 +54,7 @@ class UnitEntry:
         contract = history.contract
         control = contract.control or next(iter(contract.variations))
         phase = history.phase_at(time.time_ns() // 1_000)
-        population = Population(connection, history, phase, control, progress=progress)
+        population = ExperimentPopulation(connection, history, phase, control, progress=progress)
         entered = (name for name, group in population.groups(attribute, unit_id).items() if len(group))
         return cls(population, unit_id, attribute, next(entered, None))
 
@@ -64,7 +64,9 @@ class UnitEntry:
         for cohort in self._cohorts(self.attribute):
             side = cohort.names.index(self.variation)
             since = self.population.candidates[cohort.names.candidate]
-            unit_group = self.population.entries(since, self.attribute, self.unit_id).group(cohort.names[side], PHASE)
+            unit_group = self.population.entries(since, self.attribute, self.unit_id).group(
+                cohort.names[side], PHASE_SCOPE
+            )
             if cohort.weights[side][np.searchsorted(cohort.groups[side].entered_at, unit_group.entered_at)].any():
                 return True
         return not self.population.candidates
@@ -117,14 +119,14 @@ class UnitEntry:
 
     def reason_against(self, exposed_at: datetime) -> str:
         """Say why an exposure of the unit does not count."""
-        return f"it was exposed {self.population.why_not_at(to_microseconds(exposed_at))}"
+        return f"it was exposed {self.population.explain_no_entry(to_microseconds(exposed_at))}"
 
     @property
     def first_exposure(self) -> datetime | None:
         """When the unit entered the release, in whichever state; None if it did not."""
         since = min(self.population.candidates.values(), default=0)
         entries = self.population.entries(since, self.attribute, self.unit_id)
-        times = [time for name in entries.variations for time in entries.group(name, RELEASE).entered_at]
+        times = [time for name in entries.variations for time in entries.group(name, RELEASE_SCOPE).entered_at]
         return to_datetime(int(min(times))) if times else None
 
     @cached_property
@@ -132,7 +134,7 @@ class UnitEntry:
         """Gives the variation's comparisons for a kind of unit, so that their weights and stops are computed once."""
         population = self.population
         candidates = [name for name in population.candidates if self.variation in {population.control, name}]
-        return cache(lambda unit: [population.cohort(name, PHASE, unit) for name in candidates])
+        return cache(lambda unit: [population.cohort(name, PHASE_SCOPE, unit) for name in candidates])
 
     def _why_left_out(self, cohort: Cohort, metric: Metric, entered_at: int) -> LeftOut | None:
         measured = cohort.measure(metric, so_far=self.population.is_provisional)
@@ -141,16 +143,16 @@ class UnitEntry:
         return "uncovered" if _is_during(entered_at, measured.uncovered) else None
 
     @cached_property
-    def _outages(self) -> list[Span]:
-        outages = self.population.history.during(["offline"])
+    def _outages(self) -> list[TimeSpan]:
+        outages = self.population.history.spans_of_states(["offline"])
         if "aftermaths" not in self._group.entries.columns:
             return outages
-        return [*outages, *(Span(*limits) for limits in self._group["aftermaths"][0].as_py())]
+        return [*outages, *(TimeSpan(*limits) for limits in self._group["aftermaths"][0].as_py())]
 
     @cached_property
-    def _group(self) -> Group:
+    def _group(self) -> UnitGroup:
         return self.population.groups(self.attribute, self.unit_id)[self.variation or ""]
 
 
-def _is_during(time: int, spans: Iterable[Span]) -> bool:
+def _is_during(time: int, spans: Iterable[TimeSpan]) -> bool:
     return any(span.contains(np.array(time)) for span in spans)

@@ -11,8 +11,8 @@ import msgspec
 from contracts.errors import UnknownUnit
 from contracts.placement import murmur2_partition
 from contracts.times import format_time
-from readout.unit.result import PathOfUnit, RecordOfUnit, UnderFlag
-from readout.unit.under_flag import Found, Row, as_assigned_unit, as_other_units
+from readout.unit.result import PathOfUnit, RecordOfUnit, UnitUnderFlag
+from readout.unit.under_flag import Row, UnitRows, as_assigned_unit, as_other_units
 from readout.unit.words import NO_FLAG
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests
@@ -20,7 +20,7 @@ from sinks.storage import open_storage
 from unit_metrics.population.history import flag_keys
 from unit_metrics.population.progress import Progress, no_progress
 from unit_metrics.query.duplicates import UNIT_EVENT_KEY
-from unit_metrics.views import query_unit, reading
+from unit_metrics.views import query_unit, read_with_retries
 
 _HERE: Final = Path(__file__).parent
 _RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
@@ -43,16 +43,16 @@ _SIMILAR_IDS: Final = """
 _ByFlag = dict[str | None, list[Row]]
 
 
-def path_of(lake: str | Path, unit: str, progress: Progress = no_progress) -> PathOfUnit:
+def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress) -> PathOfUnit:
     """Return all that the lake knows of a unit, by flag. Raises UnknownUnit, and what `connect` raises."""
     progress("Finding records", None)
     by_flag, windows, flags_with_other_units = query_unit(lake, partial(_find_unit, unit), unit)
-    flags: list[UnderFlag] = []
+    flags: list[UnitUnderFlag] = []
     # Finding a customer takes a pass over a flag's events, so it is done only if the ID may be a customer's.
     without_flag = [row for row in next(iter(by_flag.values()), []) if row["fate"] == "by_unit"]
     for key in flags_with_other_units if without_flag or by_flag.keys() <= {None} else ():
-        read = partial(as_other_units, Found(unit, key, by_flag.get(key, without_flag)), progress)
-        with reading(lake, read, flag=key, flag_views=False) as results:
+        read = partial(as_other_units, UnitRows(unit, key, by_flag.get(key, without_flag)), progress)
+        with read_with_retries(lake, read, flag=key, flag_views=False) as results:
             flags += results
     as_other = {under.flag_key for under in flags}
 
@@ -63,15 +63,17 @@ def path_of(lake: str | Path, unit: str, progress: Progress = no_progress) -> Pa
     for flag_key, rows in by_flag.items():
         if flag_key is None:
             records = msgspec.convert(rows, list[RecordOfUnit])
-            flags.append(UnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
+            flags.append(UnitUnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
             continue
-        unit_rows = Found(unit, flag_key, rows, [window for window in windows if window["flag_key"] == flag_key])
-        with reading(lake, partial(as_assigned_unit, unit_rows, progress), flag=flag_key, flag_views=False) as under:
+        unit_rows = UnitRows(unit, flag_key, rows, [window for window in windows if window["flag_key"] == flag_key])
+        with read_with_retries(
+            lake, partial(as_assigned_unit, unit_rows, progress), flag=flag_key, flag_views=False
+        ) as under:
             if under.windows or under.counts_as or flag_key not in as_other:
                 flags.append(under)
 
     if not flags:
-        raise UnknownUnit(about_unknown(lake, unit))
+        raise UnknownUnit(explain_unknown_unit(lake, unit))
     return PathOfUnit(unit_id=unit, flags=flags)
 
 
@@ -103,7 +105,7 @@ def _records_by_flag(records: Sequence[Row], windows: Sequence[Row], known: Coll
     return by_flag
 
 
-def about_unknown(lake: str | Path, unit: str) -> str:
+def explain_unknown_unit(lake: str | Path, unit: str) -> str:
     """Say why the lake has no record of a unit: nothing was read yet, its partition was not, or the ID is misspelt."""
     manifests = newest_manifests(open_storage(str(lake)))
     topics = [topic for manifest in manifests for topic in manifest.topics.values()]
@@ -113,7 +115,9 @@ def about_unknown(lake: str | Path, unit: str) -> str:
     partition = int(murmur2_partition([unit], max(topic.partitions for topic in topics))[0])
     if partition not in {manifest.partition for manifest in manifests}:
         return f"{nothing}: its partition, {partition}, has no checkpoint yet; see: evidence status"
-    with reading(lake, lambda connection: _rows(connection, _SIMILAR_IDS, unit=unit), flag_views=False) as alike:
+    with read_with_retries(
+        lake, lambda connection: _rows(connection, _SIMILAR_IDS, unit=unit), flag_views=False
+    ) as alike:
         if alike:
             return f"{nothing}; similar ones: {', '.join(row['unit_id'] for row in alike)}"
     since = max((horizon.events_since for manifest in manifests for horizon in manifest.horizons.values()), default=0)

@@ -47,7 +47,7 @@ class RecordOfUnit(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.topic}/{self.partition}/{self.offset}"
 
 
-class Window(msgspec.Struct, frozen=True, kw_only=True):
+class UnitWindow(msgspec.Struct, frozen=True, kw_only=True):
     """A metric window, either closed as a fact or still open."""
 
     variation: str
@@ -84,7 +84,7 @@ class MetricOfUnit(msgspec.Struct, frozen=True, kw_only=True):
     """Why the readout takes no value: the source had a gap, or a variation stopped during the window."""
 
 
-class UnderFlag(msgspec.Struct, frozen=True, kw_only=True):
+class UnitUnderFlag(msgspec.Struct, frozen=True, kw_only=True):
     """The unit under one flag."""
 
     flag_key: str | None
@@ -93,7 +93,7 @@ class UnderFlag(msgspec.Struct, frozen=True, kw_only=True):
     """The variation that it counts for in the readout; null if it does not count."""
     why: str
     """Why the unit does not count, or caveats if it does."""
-    windows: Sequence[Window] = ()
+    windows: Sequence[UnitWindow] = ()
     metrics: Sequence[MetricOfUnit] = ()
     records: Sequence[RecordOfUnit] = ()
 
@@ -102,4 +102,4 @@ class PathOfUnit(msgspec.Struct, frozen=True, kw_only=True):
     """All that the lake knows of a unit."""
 
     unit_id: str
-    flags: Sequence[UnderFlag]
+    flags: Sequence[UnitUnderFlag]

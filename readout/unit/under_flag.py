@@ -7,21 +7,21 @@ from typing import Any, NamedTuple
 import duckdb
 import msgspec
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.flags import Metric
 from contracts.times import to_datetime
-from readout.observed import ordered
+from readout.observed import metrics_by_role
 from readout.unit.entry import UnitEntry
-from readout.unit.result import MetricOfUnit, RecordOfUnit, UnderFlag, Window
-from readout.unit.words import CAVEATS, NOT_COMPARED, OUTAGE, as_other_unit, caveats, why_not
-from unit_metrics.population.history import History
+from readout.unit.result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
+from readout.unit.words import CAVEATS, NOT_COMPARED, OUTAGE, as_other_unit, caveats, explain_not_counted
+from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.progress import Progress
 from unit_metrics.query.session import configure_for_entries
 
 Row = Mapping[str, Any]
 
 
-class Found(NamedTuple):
+class UnitRows(NamedTuple):
     """The records and windows of a unit under one flag."""
 
     unit: str
@@ -30,20 +30,22 @@ class Found(NamedTuple):
     windows: Sequence[Row] = ()
 
 
-def as_assigned_unit(unit_rows: Found, progress: Progress, connection: duckdb.DuckDBPyConnection) -> UnderFlag:
+def as_assigned_unit(unit_rows: UnitRows, progress: Progress, connection: duckdb.DuckDBPyConnection) -> UnitUnderFlag:
     """Return how an ID counts as the unit that the flag assigns."""
     unit, flag_key, rows, _ = unit_rows
     records = msgspec.convert(rows, list[RecordOfUnit])
     configure_for_entries(connection)
-    history = History.read(connection, flag_key)
+    history = ExperimentHistory.read(connection, flag_key)
     lengths = {version.contract.version: _duration(version.contract.window_us) for version in history.versions}
     ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in unit_rows.windows]
-    windows = [msgspec.convert({**row, "end": end}, Window) for row, end in zip(unit_rows.windows, ends, strict=True)]
+    windows = [
+        msgspec.convert({**row, "end": end}, UnitWindow) for row, end in zip(unit_rows.windows, ends, strict=True)
+    ]
 
     entry = UnitEntry.read(connection, history, unit, None, progress)
     if entry.variation is None or not entry.is_compared:
-        why = NOT_COMPARED if entry.variation else why_not(windows, records, entry.reason_against)
-        return UnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=windows, records=records)
+        why = NOT_COMPARED if entry.variation else explain_not_counted(windows, records, entry.reason_against)
+        return UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=windows, records=records)
 
     events_since = to_datetime(entry.population.horizon.events_since)
     answered = entry.has("answered") or any((record.fate, record.kind) == ("by_unit", "outcome") for record in records)
@@ -52,8 +54,8 @@ def as_assigned_unit(unit_rows: Found, progress: Progress, connection: duckdb.Du
     counted_rows = [row for row in rows if not entry.is_from_outage(row["time"])]
     if len(counted_rows) < len(rows):
         incidents.append(OUTAGE)
-    metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric)]
-    return UnderFlag(
+    metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric)]
+    return UnitUnderFlag(
         flag_key=flag_key,
         counts_as=entry.variation,
         why=caveats(
@@ -69,12 +71,14 @@ def as_assigned_unit(unit_rows: Found, progress: Progress, connection: duckdb.Du
     )
 
 
-def as_other_units(unit_rows: Found, progress: Progress, connection: duckdb.DuckDBPyConnection) -> list[UnderFlag]:
+def as_other_units(
+    unit_rows: UnitRows, progress: Progress, connection: duckdb.DuckDBPyConnection
+) -> list[UnitUnderFlag]:
     """Return how an ID counts as a metric's own unit, such as a customer; nothing if no exposure has that ID."""
     unit, flag_key, rows, _ = unit_rows
     configure_for_entries(connection)
-    history = History.read(connection, flag_key)
-    metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric) and metric.unit]
+    history = ExperimentHistory.read(connection, flag_key)
+    metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric) and metric.unit]
     records = msgspec.convert(rows, list[RecordOfUnit])
 
     results = []
@@ -82,7 +86,7 @@ def as_other_units(unit_rows: Found, progress: Progress, connection: duckdb.Duck
         entry = UnitEntry.read(connection, history, unit, attribute, progress)
         if entry.variation is not None and entry.is_compared:
             counted_rows = [row for row in rows if row["fate"] == "by_unit" and not entry.is_from_outage(row["time"])]
-            under = UnderFlag(
+            under = UnitUnderFlag(
                 flag_key=flag_key,
                 counts_as=entry.variation,
                 why=as_other_unit(attribute or "", entry.assigned_id, entry.entered_at),
@@ -94,7 +98,7 @@ def as_other_units(unit_rows: Found, progress: Progress, connection: duckdb.Duck
             results.append(under)
         elif exposed_at := entry.first_exposure:
             why = NOT_COMPARED if entry.variation else entry.reason_against(exposed_at)
-            results.append(UnderFlag(flag_key=flag_key, counts_as=None, why=why, records=records))
+            results.append(UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, records=records))
     return results
 
 
@@ -112,7 +116,7 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
         value=value,
         known=entry.entered_at + _duration(metric.window_us),
         is_known=is_known,
-        problem=horizon.unread.get(metric.name),
+        problem=horizon.table_errors.get(metric.name),
         records=[msgspec.convert(row, RecordOfUnit).place for row in _deciding_records(metric, read)],
         is_deleted=entry.entered_at < to_datetime(horizon.events_since) and value is None and metric.table is None,
         measured_in=metric.measured_in,
@@ -126,7 +130,7 @@ def _reads(metric: Metric, row: Row, entered_at: datetime) -> bool:
     if not row["is_counted"] or (row["kind"], event_name) != (metric.reads, metric.event):
         return False
 
-    is_in_window = _duration(metric.least_age) <= row["time"] - entered_at < _duration(metric.window_us)
+    is_in_window = _duration(metric.min_event_age) <= row["time"] - entered_at < _duration(metric.window_us)
     has_field = metric.field is None or metric.field in (row["values"] or {})
     return is_in_window and has_field and all(condition.holds(*_fields_of(row)) for condition in metric.where)
 
@@ -150,7 +154,7 @@ def _deciding_records(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
 
     if len(rows) < 2:  # noqa: PLR2004
         return rows
-    match traits(metric.aggregate).reduction.picks:
+    match aggregate_traits(metric.aggregate).reduction.picks:
         case "last":
             return [max(rows, key=lambda row: (row["time"], row["tiebreak"]))]
         case "first":

@@ -10,8 +10,8 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from contracts.figures import amount, in_unit
-from readout.format import capital, day, listed, moment
-from readout.unit.result import LeftOut, MetricOfUnit, RecordOfUnit, UnderFlag, Window
+from readout.format import capitalize_first, day, join_names, moment
+from readout.unit.result import LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 
 REASONS: Final[Mapping[str, str]] = {
     "late": "came after its window had closed",
@@ -58,7 +58,7 @@ _LEFT_OUT: Final[Mapping[LeftOut, str]] = {
 }
 
 
-def headline(under: UnderFlag) -> str:
+def headline(under: UnitUnderFlag) -> str:
     """Return the answer for a unit under a flag."""
     if under.counts_as is not None:
         return f"Counts in the readout as {under.counts_as}"
@@ -86,7 +86,7 @@ def _why_none(metric: MetricOfUnit) -> str:
     return "none came" if metric.unit is None else f"none; each {metric.unit} counts once, with its first unit"
 
 
-def numbers(under: UnderFlag, metric: MetricOfUnit) -> str:
+def numbers(under: UnitUnderFlag, metric: MetricOfUnit) -> str:
     """Return the numbers of the records that a value is from, as the timeline has them."""
     places = {record.place: number for number, record in enumerate(under.records, 1)}
     return ", ".join(str(places[place]) for place in metric.records)
@@ -101,7 +101,7 @@ def caveats(
     incidents: Sequence[str], variation: str, *, answered: bool, is_open: bool, events_since: datetime | None
 ) -> str:
     """Say what is special about a unit that counts; often nothing. `events_since` is given if its events are gone."""
-    sentences = [f"{capital(listed(incidents))}. It counts all the same."] if incidents else []
+    sentences = [f"{capitalize_first(join_names(incidents))}. It counts all the same."] if incidents else []
     if events_since:
         deleted = day(events_since)
         sentences.append(f"Its records are not here: those from before {deleted} were deleted because of their age.")
@@ -118,7 +118,9 @@ def as_other_unit(attribute: str, assigned_id: str, entered_at: datetime) -> str
     )
 
 
-def why_not(windows: Sequence[Window], records: Sequence[RecordOfUnit], reason_at: Callable[[datetime], str]) -> str:
+def explain_not_counted(
+    windows: Sequence[UnitWindow], records: Sequence[RecordOfUnit], reason_at: Callable[[datetime], str]
+) -> str:
     """Say why a unit does not count in the readout. `reason_at` says why an exposure at a time does not."""
     exposures = [record for record in records if record.kind == "exposure" and record.reason != "rerouted"]
     valid = [record.time for record in exposures if record.fate != "refused"]
@@ -133,7 +135,7 @@ def why_not(windows: Sequence[Window], records: Sequence[RecordOfUnit], reason_a
     return "it has no exposure, so no variation is known to have run"
 
 
-class Line(NamedTuple):
+class TimelineLine(NamedTuple):
     """A record, or the end of a window."""
 
     time: datetime
@@ -147,25 +149,27 @@ class Line(NamedTuple):
     trace_id: str | None = None
 
 
-def timeline(under: UnderFlag) -> Iterator[Line]:
+def timeline(under: UnitUnderFlag) -> Iterator[TimelineLine]:
     """Yield the lines of a unit under a flag."""
-    entries: list[tuple[datetime, RecordOfUnit | Window]] = [(window.end, window) for window in under.windows]
+    entries: list[tuple[datetime, RecordOfUnit | UnitWindow]] = [(window.end, window) for window in under.windows]
     entries += [(record.time, record) for record in under.records]
     entries.sort(key=itemgetter(0))  # the end of a window does not belong to it
     numbers = count(1)
     for (time, entry), brackets in zip(entries, _brackets(entries, under.windows), strict=True):
-        if isinstance(entry, Window):
-            yield Line(
+        if isinstance(entry, UnitWindow):
+            yield TimelineLine(
                 time, brackets, None, "window", "", f"{entry.variation} · {'ends' if entry.is_open else 'ended'}"
             )
         else:
             details = " · ".join(filter(None, _details(entry)))
-            yield Line(
+            yield TimelineLine(
                 time, brackets, next(numbers), entry.kind or "", entry.fate.replace("_", " "), details, entry.trace_id
             )
 
 
-def _brackets(entries: Sequence[tuple[datetime, RecordOfUnit | Window]], windows: Sequence[Window]) -> Iterator[str]:
+def _brackets(
+    entries: Sequence[tuple[datetime, RecordOfUnit | UnitWindow]], windows: Sequence[UnitWindow]
+) -> Iterator[str]:
     """Yield the brackets beside each entry. Windows that overlap are side by side."""
     lanes: list[list[tuple[int, int]]] = []
     for window in windows:

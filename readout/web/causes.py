@@ -4,14 +4,14 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from readout.observed import FAILURE_RATE, FALLBACK_RATE
-from readout.result import FullReadout, Readout, Rule
+from readout.result import BaseReadout, FullReadout, ReasonCode
 
 TRAFFIC: Final = "the traffic"
 """The subject of the chart of each variation's share. Other subjects are metrics, and the keys of `INCIDENT_TITLES`."""
 
 INCIDENT_TITLES: Final = {FALLBACK_RATE: "Used a fallback", FAILURE_RATE: "Had a call that failed"}
 
-_SUBJECTS: Final[Mapping[Rule, str]] = {
+_SUBJECTS: Final[Mapping[ReasonCode, str]] = {
     "split": TRAFFIC,
     "interrupted": TRAFFIC,
     "still_runs": TRAFFIC,
@@ -21,7 +21,7 @@ _SUBJECTS: Final[Mapping[Rule, str]] = {
 }
 
 
-def causes(readout: Readout) -> Iterator[str]:
+def causes(readout: BaseReadout) -> Iterator[str]:
     """Yield the subjects of charts that explain the next step, the most telling first."""
     yield from (signal.subject for signal in readout.signals if signal.recent and signal.subject)
     if not isinstance(readout, FullReadout):

@@ -10,7 +10,7 @@ _MAX_HALF_WIDTH: Final = 6.0
 """How many margins a chart shows on each side of "no change". Longer bars are cut."""
 
 
-class Bar(NamedTuple):
+class IntervalBar(NamedTuple):
     """An interval and its middle, on the same scale as `MarginScale.margin`."""
 
     low: float
@@ -31,13 +31,13 @@ class MarginScale:
         self.margin = 0.5 - 0.5 / self._half_width
         """The position of the margin, on a scale where 0 is worst, 0.5 is no change and 1 is best."""
 
-    def bar(self, row: EffectRow) -> Bar | None:
+    def bar(self, row: EffectRow) -> IntervalBar | None:
         """Return the bar of a row; None where there is no interval."""
         places = [0.5 + value / (2 * self._half_width) for value in self._in_margins(row)]
         if not places:
             return None
         low, middle, high = (min(max(place, 0), 1) for place in places)
-        return Bar(low, middle, high, (places[0] < 0, places[-1] > 1))
+        return IntervalBar(low, middle, high, (places[0] < 0, places[-1] > 1))
 
     def _in_margins(self, row: EffectRow) -> Sequence[float]:
         """Return interval and middle in units of the margin, the worse end first."""

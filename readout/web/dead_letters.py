@@ -7,13 +7,13 @@ from typing import Final, NamedTuple
 import duckdb
 
 from contracts.times import to_datetime
-from readout.observing.relay import concerns
+from readout.observing.relay import may_affect_flag
 from readout.unit.words import REASONS
 from readout.web.site import render
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses
-from sinks.snapshot import Selection
+from sinks.snapshot import TableSelection
 from sinks.storage import open_storage
 from unit_metrics.views import query_tables
 
@@ -59,13 +59,13 @@ def count_dead_letters(lake: str, flag_key: str | None) -> list[DeadLetterCount]
     def read(connection: duckdb.DuckDBPyConnection) -> list[DeadLetterCount]:
         return [DeadLetterCount(*row) for row in connection.execute(_COUNTS, {"flag": flag_key}).fetchall()]
 
-    return query_tables(lake, read, Selection(("refused", "unjoined"), flag=flag_key))
+    return query_tables(lake, read, TableSelection(("refused", "unjoined"), flag=flag_key))
 
 
 def count_refused_by_flag(lake: str) -> dict[str | None, int]:
     """Return how many refused records name each flag, known or not. Raises what `query_tables` raises."""
     query = "SELECT flag_key, count(*) FROM refused WHERE reason <> 'rerouted' GROUP BY flag_key"
-    return query_tables(lake, lambda connection: dict(connection.sql(query).fetchall()), Selection(["refused"]))
+    return query_tables(lake, lambda connection: dict(connection.sql(query).fetchall()), TableSelection(["refused"]))
 
 
 def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:
@@ -74,7 +74,7 @@ def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:
     letters = (read_relay_losses(storage) or RelayLosses()).letters
     if letters and flag_key is not None:
         newest = stored_contracts(storage, newest_manifests(storage), flag_key)[-1:]
-        letters = [letter for letter in letters if any(starmap(concerns, product(letter.lost, newest)))]
+        letters = [letter for letter in letters if any(starmap(may_affect_flag, product(letter.lost, newest)))]
     merged = merge_letters(letters, attrgetter("topic", "reason"))
     return sorted(merged, key=attrgetter("timestamp"), reverse=True)
 

@@ -7,7 +7,7 @@ from datetime import date, datetime
 from typing import Final, Literal
 
 from readout import words
-from readout.result import Readout
+from readout.result import BaseReadout
 from readout.web.dead_letters import DeadLetterCount
 from readout.web.site import render
 from signals.signal import Signal
@@ -52,7 +52,7 @@ class FlagRow:
         return bool(self.signals) or self.status == "unreadable" or step not in {"continue", None}
 
 
-def summarize(readout: Readout, dead_letters: Iterable[DeadLetterCount]) -> FlagRow:
+def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> FlagRow:
     """Return the row of a flag, without signals."""
     by_reason = Counter[str]()
     for count in dead_letters:

@@ -9,20 +9,20 @@ from typing import Final
 from jinja2 import Environment, FunctionLoader, StrictUndefined
 from markupsafe import Markup
 
-from contracts.flags import DIMENSIONS
+from contracts.flags import ROUTE_DIMENSIONS
 from readout import format as figures
 from readout import words
 from readout.gate import words as gate_words
 from readout.observed import INCIDENTS
-from readout.result import FullReadout, MetricRow, Readout
+from readout.result import BaseReadout, FullReadout, MetricRow
 from readout.web.charts import MarginScale
 from readout.web.links import with_links
-from readout.web.plots import Plot, ReleasePlots
+from readout.web.plots import ReleasePlots, TimePlot
 
-_TITLES: Final = dict(zip(DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
+_TITLES: Final = dict(zip(ROUTE_DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
 
 
-def page(readout: Readout, home: str | None = None, trace_url: str | None = None) -> str:
+def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = None) -> str:
     """Return the page of a readout.
 
     `home` is the address of the list of all flags, and `trace_url` the pattern for the address of a trace.
@@ -95,7 +95,7 @@ def _verdicts_changed_by_incidents(readout: FullReadout) -> Iterator[tuple[Metri
             yield row, clean
 
 
-def _effects(readout: FullReadout, plots: ReleasePlots) -> Iterator[Plot]:
+def _effects(readout: FullReadout, plots: ReleasePlots) -> Iterator[TimePlot]:
     rows = {(row.name, row.variation): row for row in readout.metrics}
     for trend in readout.trend:
         if plot := plots.effect(trend, rows[trend.name, trend.variation]):

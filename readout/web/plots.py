@@ -9,8 +9,8 @@ from itertools import groupby, pairwise
 from typing import Final, NamedTuple
 
 from contracts.figures import digits, share
-from readout.format import label, measured, moment, with_unit
-from readout.result import FullReadout, MetricRow, Readout, Trend
+from readout.format import format_value, label, moment, with_unit
+from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
 from readout.web.causes import INCIDENT_TITLES, TRAFFIC, causes
 
 _COLOR_COUNT: Final = 6  # in page.css
@@ -21,14 +21,14 @@ _MIN_HALF_RANGE: Final = 0.1  # of a value axis, as a share of its middle value
 _STATE_NAMES: Final = {"ab": "A/B test"}
 
 
-class Tick(NamedTuple):
+class AxisTick(NamedTuple):
     """A label on an axis, from the left or from the top."""
 
     place: float
     text: str
 
 
-class Dot(NamedTuple):
+class PlotPoint(NamedTuple):
     """A point of a line."""
 
     x: float
@@ -36,18 +36,18 @@ class Dot(NamedTuple):
     title: str = ""
 
 
-class Line(NamedTuple):
+class PlotLine(NamedTuple):
     """Points that are connected."""
 
     color: int
-    dots: Sequence[Dot]
+    dots: Sequence[PlotPoint]
 
     @property
     def path(self) -> str:
         return "M" + "L".join(f"{dot.x:.2f},{dot.y:.2f}" for dot in self.dots)
 
 
-class Box(NamedTuple):
+class BarSection(NamedTuple):
     """A part of a stacked bar."""
 
     color: int
@@ -58,7 +58,7 @@ class Box(NamedTuple):
     title: str
 
 
-class Stretch(NamedTuple):
+class StateBand(NamedTuple):
     """A state on the time axis."""
 
     state: str
@@ -67,7 +67,7 @@ class Stretch(NamedTuple):
     width: float
 
 
-class Marker(NamedTuple):
+class TimeMarker(NamedTuple):
     """An edit, a new model version or a signal on the time axis."""
 
     at: datetime
@@ -79,14 +79,14 @@ class Marker(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Plot:
+class TimePlot:
     """One chart."""
 
     title: str
-    ticks: Sequence[Tick]
-    lines: Sequence[Line] = ()
-    boxes: Sequence[Box] = ()
-    band: Line | None = None
+    ticks: Sequence[AxisTick]
+    lines: Sequence[PlotLine] = ()
+    boxes: Sequence[BarSection] = ()
+    band: PlotLine | None = None
     """The outline of a confidence interval."""
     zero: float | None = None
 
@@ -105,15 +105,15 @@ class ValueAxis:
         from_top = (self._last - value / self._step) / (self._last - self._first)
         return min(max(from_top, 0), 1) * 100
 
-    def ticks(self, write: Callable[[float], str]) -> list[Tick]:
+    def ticks(self, write: Callable[[float], str]) -> list[AxisTick]:
         values = [number * self._step for number in range(self._first, self._last + 1)]
-        return [Tick(self.place(value), write(value)) for value in values]
+        return [AxisTick(self.place(value), write(value)) for value in values]
 
 
 class ReleasePlots:
     """The charts of a release, which share one time axis. The readout's timeline must have a row."""
 
-    def __init__(self, readout: Readout) -> None:
+    def __init__(self, readout: BaseReadout) -> None:
         self._readout = readout
         self._days = readout.timeline.days
         self._step = timedelta(seconds=readout.timeline.step)
@@ -129,23 +129,23 @@ class ReleasePlots:
         return names.get(self._step, f"{self._step // timedelta(hours=1)} hours")
 
     @property
-    def time_ticks(self) -> list[Tick]:
+    def time_ticks(self) -> list[AxisTick]:
         times = [day.at for day in self._days]
         midnights = [time for time in times if not time.hour]
         if len(midnights) > 1:
             times = midnights
         times = times[:: math.ceil(len(times) / _TIME_TICKS)]
-        ticks = [Tick(self._x(time), f"{time:%H:%M}" if time.hour else f"{time.day} {time:%b}") for time in times]
+        ticks = [AxisTick(self._x(time), f"{time:%H:%M}" if time.hour else f"{time.day} {time:%b}") for time in times]
         return [tick for tick in ticks if tick.place <= _LAST_TICK]
 
-    def states(self) -> Iterator[Stretch]:
+    def states(self) -> Iterator[StateBand]:
         ladder = self._readout.ladder
         edges = [*(self._x(step.from_) for step in ladder), 100]
         for step, (left, right) in zip(ladder, pairwise(edges), strict=True):
             if right > left:
-                yield Stretch(step.state, _STATE_NAMES.get(step.state, step.state.capitalize()), left, right - left)
+                yield StateBand(step.state, _STATE_NAMES.get(step.state, step.state.capitalize()), left, right - left)
 
-    def markers(self) -> list[Marker]:
+    def markers(self) -> list[TimeMarker]:
         """Return the milestones and the signals, in order of time."""
         events = [
             (milestone.at, str(milestone.kind), milestone.text) for milestone in self._readout.timeline.milestones
@@ -157,10 +157,10 @@ class ReleasePlots:
             x = self._x(time)
             if not pins or x - pins[-1] >= _PIN_WIDTH:
                 pins.append(x)
-            markers.append(Marker(time, kind, text, x, len(pins)))
+            markers.append(TimeMarker(time, kind, text, x, len(pins)))
         return markers
 
-    def _traffic(self) -> Plot:
+    def _traffic(self) -> TimePlot:
         boxes = []
         width = 100 / len(self._days)
         for day in self._days:
@@ -171,10 +171,10 @@ class ReleasePlots:
                     height = 100 * calls / total
                     bottom -= height
                     title = f"{moment(day.at)}: {name} {share(calls / total)}, {calls:,} calls"
-                    boxes.append(Box(color, self._x(day.at), width, bottom, height, title))
-        return Plot("Share of calls", ValueAxis(0, 1).ticks(share), boxes=boxes)
+                    boxes.append(BarSection(color, self._x(day.at), width, bottom, height, title))
+        return TimePlot("Share of calls", ValueAxis(0, 1).ticks(share), boxes=boxes)
 
-    def in_order(self) -> list[Plot]:
+    def in_order(self) -> list[TimePlot]:
         """Return all charts of daily values.
 
         The chart that explains the next step is first, followed by the traffic.
@@ -183,23 +183,23 @@ class ReleasePlots:
         first = next((subject for subject in causes(self._readout) if subject in plots), TRAFFIC)
         return [plots.pop(first), *plots.values()]
 
-    def _metrics(self) -> Iterator[tuple[str, Plot]]:
+    def _metrics(self) -> Iterator[tuple[str, TimePlot]]:
         rows = {row.name: row for row in self._readout.metrics} if isinstance(self._readout, FullReadout) else {}
         for row in rows.values():
             days = [day.means.get(row.name, {}) for day in self._days]
             if values := [value for day in days for value in day.values()]:
                 axis = ValueAxis(*_axis_limits(values, row))
-                lines = self._lines(days, axis, partial(measured, row=row))
-                yield row.name, Plot(label(row.name, row.quantile), axis.ticks(_tick_formatter(row)), [*lines])
+                lines = self._lines(days, axis, partial(format_value, row=row))
+                yield row.name, TimePlot(label(row.name, row.quantile), axis.ticks(_tick_formatter(row)), [*lines])
 
-    def _incidents(self) -> Iterator[tuple[str, Plot]]:
+    def _incidents(self) -> Iterator[tuple[str, TimePlot]]:
         for name, title in INCIDENT_TITLES.items():
             days = [day.incidents.get(name, {}) for day in self._days]
             if values := [value for day in days for value in day.values()]:
                 axis = ValueAxis(0, max(values))
-                yield name, Plot(title, axis.ticks(_percent), [*self._lines(days, axis, share)])
+                yield name, TimePlot(title, axis.ticks(_percent), [*self._lines(days, axis, share)])
 
-    def effect(self, trend: Trend, row: MetricRow) -> Plot | None:
+    def effect(self, trend: EffectTrend, row: MetricRow) -> TimePlot | None:
         """Return the effect on all units up to each time, with its interval; None without two points."""
         points = trend.points
         if len(points) < 2:  # noqa: PLR2004 - a line
@@ -208,34 +208,34 @@ class ReleasePlots:
         later = points[len(points) // 2 :]  # the first intervals are too wide to show
         axis = ValueAxis(min(0, *(point.low for point in later)), max(0, *(point.high for point in later)))
         line, low, high = (
-            [Dot(self._x(point.at), axis.place(getattr(point, name))) for point in points]
+            [PlotPoint(self._x(point.at), axis.place(getattr(point, name))) for point in points]
             for name in ("effect", "low", "high")
         )
         color = self.colors[row.variation]
         scale, unit = (100, " in points") if row.kind == "proportion" else (1, "")
         unit = unit or (f" in {row.measured_in}" if row.measured_in else "")
-        return Plot(
+        return TimePlot(
             title=f"{label(row.name, row.quantile)}: change with {row.variation}{unit}",
             ticks=axis.ticks(lambda value: "+" * (value > 0) + digits(value * scale)),
-            lines=[Line(color, line)],
-            band=Line(color, [*low, *high[::-1]]),
+            lines=[PlotLine(color, line)],
+            band=PlotLine(color, [*low, *high[::-1]]),
             zero=axis.place(0),
         )
 
     def _lines(
         self, days: Sequence[Mapping[str, float]], axis: ValueAxis, write: Callable[[float], str]
-    ) -> Iterator[Line]:
+    ) -> Iterator[PlotLine]:
         """Yield a line for each variation and run of days with a value."""
         for variation, color in self.colors.items():
             values = [(day.at, by_variation.get(variation)) for day, by_variation in zip(self._days, days, strict=True)]
             for _, run in groupby(values, key=lambda pair: pair[1] is None):
                 dots = [
-                    Dot(self._x(time + self._step / 2), axis.place(value), f"{moment(time)}: {write(value)}")
+                    PlotPoint(self._x(time + self._step / 2), axis.place(value), f"{moment(time)}: {write(value)}")
                     for time, value in run
                     if value is not None
                 ]
                 if dots:
-                    yield Line(color, dots)
+                    yield PlotLine(color, dots)
 
     def _x(self, time: datetime) -> float:
         return min(max((time - self._since) / self._length, 0), 1) * 100

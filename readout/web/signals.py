@@ -9,7 +9,7 @@ from readout import signal_words as words
 from readout.web.site import render
 from signals.backtest import Json
 from signals.signal import Signal
-from signals.store import Review
+from signals.store import IssueReview
 
 _MAX_LISTED: Final = 100
 
@@ -41,7 +41,9 @@ class _Chart:
         return "".join(commands)
 
 
-def signals_page(urgent: Sequence[Signal], signals: Sequence[Signal], reviews: Mapping[str, Review], now: int) -> str:
+def signals_page(
+    urgent: Sequence[Signal], signals: Sequence[Signal], reviews: Mapping[str, IssueReview], now: int
+) -> str:
     """Return the page that lists all urgent signals and the newest other signals. `signals` has the oldest first."""
     urgent_ids = {signal.id for signal in urgent}
     past = [signal for signal in reversed(signals) if signal.id not in urgent_ids]
@@ -57,7 +59,7 @@ def signals_page(urgent: Sequence[Signal], signals: Sequence[Signal], reviews: M
 
 
 def signal_page(
-    signal: Signal, review: Review | None, now: int, about: Json | str, trace_url: str | None = None
+    signal: Signal, review: IssueReview | None, now: int, about: Json | str, trace_url: str | None = None
 ) -> str:
     """Return the page of a signal; `about` is its `explanation`, or a sentence that says why there is none."""
     explanation = {} if isinstance(about, str) else about
@@ -77,8 +79,8 @@ def signal_page(
     )
 
 
-def _state(signal: Signal, review: Review | None, now: int) -> str:
-    state = words.until(signal.model_dump(mode="json", include={"time", "ended"}), now)
+def _state(signal: Signal, review: IssueReview | None, now: int) -> str:
+    state = words.describe_end(signal.model_dump(mode="json", include={"time", "ended"}), now)
     if review is None:
         return state
     return f"{state}, {'acknowledged' if review.acknowledgement else 'awaits acknowledgement'}"

@@ -18,18 +18,18 @@ from contracts.durations import HOUR, MINUTE
 from contracts.errors import EvidenceError, UnreadableTable
 from contracts.flags import Contract
 from signals.evaluation.recent import RecentEvents
-from signals.rule_progress import Rules, kind_of_rule, read_progress
-from signals.rules.against_control import AgainstControl
-from signals.rules.comparison import Comparison
+from signals.rule_progress import RuleGroup, kind_of_rule, read_progress
+from signals.rules.against_control import ControlComparisonDetector
+from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import SavedState, TimeRange
-from signals.rules.episodes import episodes
+from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
-from signals.signal import Scope, Signal
+from signals.signal import Signal, SignalScope
 from signals.store import SignalStore
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage
-from unit_metrics.unit_values.observations import Observations
+from unit_metrics.unit_values.observations import EventArrays
 from unit_metrics.warehouse.observations import add_table_rows
 
 log = logging.getLogger(__name__)
@@ -64,10 +64,10 @@ class ComparisonEvaluator:
         self._read_until = 0
         self._contracts: Sequence[Contract] = ()
         self._versions: dict[str, Contract] = {}
-        self._records: dict[Scope, _Record] = {}
-        self._last_looks: dict[AgainstControl[Any], int] = {}
+        self._records: dict[SignalScope, _Record] = {}
+        self._last_looks: dict[ControlComparisonDetector[Any], int] = {}
         """When each rule last looked, in µs; 0 before its first look."""
-        self.evaluated: Mapping[tuple[str, Rules], int] = {
+        self.evaluated: Mapping[tuple[str, RuleGroup], int] = {
             (progress.flag, progress.rules): progress.evaluated_through
             for progress in read_progress(storage)
             if progress.rules == "segment" and progress.evaluated_through is not None
@@ -100,7 +100,7 @@ class ComparisonEvaluator:
             detector
             for contract in contracts
             for detector in detectors_of(contract)
-            if isinstance(detector, AgainstControl)
+            if isinstance(detector, ControlComparisonDetector)
         ]
         versions = stored_contracts(self._storage, ()) if detectors else []
         self._versions = {contract.version: contract for contract in versions}
@@ -110,7 +110,7 @@ class ComparisonEvaluator:
         }
         self._contracts = contracts
 
-    def _take_looks(self, due: Sequence[AgainstControl[Any]], until: int) -> Iterator[Signal]:
+    def _take_looks(self, due: Sequence[ControlComparisonDetector[Any]], until: int) -> Iterator[Signal]:
         """Evaluate the due rules, most frequent first. A rule that fails does not stop the others."""
         events = self._recent.read(newest_manifests(self._storage), [*self._last_looks], until)
         for detector in sorted(due, key=lambda detector: (detector.reads_warehouse, detector.interval)):
@@ -123,8 +123,10 @@ class ComparisonEvaluator:
             except Exception:
                 log.exception("cannot evaluate the rule %s of %s", detector.name, detector.contract.flag_key)
 
-    def _evaluate_rule(self, detector: AgainstControl[Any], observations: Observations, look: int) -> Iterator[Signal]:
-        records = self._read_records(detector, look) if isinstance(detector, Comparison) else {}
+    def _evaluate_rule(
+        self, detector: ControlComparisonDetector[Any], observations: EventArrays, look: int
+    ) -> Iterator[Signal]:
+        records = self._read_records(detector, look) if isinstance(detector, WorseByDetector) else {}
         latest_signals = self._signals.newest(detector.contract.flag_key, detector.name)
         states = {scope: record.state for scope, record in records.items()}
         time_range = TimeRange(look - detector.interval, look, one_in=self._recent.one_in(detector), states=states)
@@ -132,8 +134,10 @@ class ComparisonEvaluator:
             observations, known_until = add_table_rows(self._lake, detector.metric, observations, self._read_until)
             time_range = time_range._replace(known_until=known_until)
 
-        settled: dict[Scope, SavedState] = {}
-        yield from filter(self._signals.record, episodes(detector, observations, time_range, latest_signals, settled))
+        settled: dict[SignalScope, SavedState] = {}
+        yield from filter(
+            self._signals.record, find_signal_changes(detector, observations, time_range, latest_signals, settled)
+        )
 
         if self._last_looks[detector] // HOUR < look // HOUR:
             for scope, state in settled.items():
@@ -142,7 +146,7 @@ class ComparisonEvaluator:
 
     def _note_progress(self, until: int) -> None:
         """Advance each flag and kind of rule whose rules have no look due."""
-        is_due: dict[tuple[str, Rules], bool] = {}
+        is_due: dict[tuple[str, RuleGroup], bool] = {}
         for detector, last_look in self._last_looks.items():
             key = detector.contract.flag_key, kind_of_rule(detector.rule)
             is_due[key] = is_due.get(key, False) or last_look < _latest_due_look(detector, until)
@@ -155,7 +159,7 @@ class ComparisonEvaluator:
                 evaluated.setdefault((flag, rules), until)  # from here on, it holds back the flag's other rules
         self.evaluated = evaluated
 
-    def _read_records(self, detector: Comparison, look: int) -> dict[Scope, _Record]:
+    def _read_records(self, detector: WorseByDetector, look: int) -> dict[SignalScope, _Record]:
         """Return each candidate's saved state, resetting it if the routes, the metric or the margin have changed."""
         contract = detector.contract
         records = {}
@@ -189,7 +193,7 @@ class ComparisonEvaluator:
             self._save(scope, records[scope])
         return records
 
-    def _load(self, scope: Scope) -> _Record | None:
+    def _load(self, scope: SignalScope) -> _Record | None:
         try:
             record = msgspec.json.decode(self._storage.read(_state_path(scope)), type=_Record)
         except FileNotFoundError:
@@ -200,17 +204,17 @@ class ComparisonEvaluator:
         self._records[scope] = record
         return record
 
-    def _save(self, scope: Scope, record: _Record) -> None:
+    def _save(self, scope: SignalScope, record: _Record) -> None:
         if self._records.get(scope) != record:
             self._storage.replace(_state_path(scope), msgspec.json.encode(record))
             self._records[scope] = record
 
 
-def _state_path(scope: Scope) -> str:
+def _state_path(scope: SignalScope) -> str:
     return f"{_DIRECTORY}/{hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]}.json"
 
 
-def _latest_due_look(detector: AgainstControl[Any], until: int) -> int:
+def _latest_due_look(detector: ControlComparisonDetector[Any], until: int) -> int:
     """Return the time of a rule's latest look. Tables are read whole, so only once an hour."""
     interval = HOUR if detector.reads_warehouse else detector.interval
     return until // interval * interval

@@ -13,17 +13,17 @@ from signals.signal import OffsetRange, Signal
 from sinks.committing.archives import table_files
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
-from sinks.formats.arrays import Coded, times
+from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from sinks.formats.file_index import ANY_FLAG, flag_tag
-from sinks.formats.segments import hashed, stored
+from sinks.formats.segments import open_segment, with_unit_hashes
 from sinks.formats.tables import TABLES, day_of, read_table_file
 from sinks.storage import Storage
 
-SEGMENTS: Final = "segments"
-WITHOUT_FLAG: Final = "unit_events"
+SEGMENTS_SOURCE: Final = "segments"
+UNIT_EVENTS_SOURCE: Final = "unit_events"
 """The names of two sources of events. The other sources are the tables of closed windows."""
 
-_TABLES: Final = ("events", "unjoined", WITHOUT_FLAG)
+_TABLES: Final = ("events", "unjoined", UNIT_EVENTS_SOURCE)
 
 _DICTIONARY_COLUMNS: Final = [column.name for column in EVENT if pa.types.is_dictionary(column.type)]
 
@@ -33,7 +33,7 @@ _BATCH_ROWS: Final = 250_000
 _POSITION_SCHEMA: Final = pa.schema([("topic", pa.string()), ("offset", pa.int64())])
 
 
-class Wanted(NamedTuple):
+class EventFilter(NamedTuple):
     """Which events to read."""
 
     since: int
@@ -43,13 +43,13 @@ class Wanted(NamedTuple):
     windows: Mapping[str, int]
     """The metric window in µs of each flag that also needs the events in tables."""
 
-    def is_in(self, segment: SegmentRef) -> bool:
+    def may_match(self, segment: SegmentRef) -> bool:
         recent_flags = {flag for flag, latest in segment.flags.items() if latest >= self.since}
         return not recent_flags.isdisjoint(self.flags)
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class ReadPosition:
     """How far a partition was read."""
 
     manifest: Manifest | None = None
@@ -70,8 +70,8 @@ class NewEvents:
     """One pass over the lake. An event that is both in a segment and in a table comes twice."""
 
     storage: Storage
-    wanted: Wanted
-    positions: dict[int, Position] = field(default_factory=dict)
+    event_filter: EventFilter
+    positions: dict[int, ReadPosition] = field(default_factory=dict)
     """By partition; `read` advances them."""
 
     def read(self, manifests: Iterable[Manifest]) -> Iterator[tuple[str, pa.Table]]:
@@ -89,13 +89,13 @@ class NewEvents:
 
     def _read_partition(self, manifest: Manifest) -> Iterator[tuple[str, pa.Table]]:
         """Yield the new events. If a close or a compaction replaces a file meanwhile, go on with the newer manifest."""
-        position = self.positions.get(manifest.partition, Position())
+        position = self.positions.get(manifest.partition, ReadPosition())
         if position.manifest and position.manifest.seq >= manifest.seq:
             return
         read_files = {file.name for file in position.files}
         while True:
             try:
-                new_position = Position(manifest, self._list_archived(manifest, position))
+                new_position = ReadPosition(manifest, self._list_archived(manifest, position))
                 tables = [file for file in new_position.files if file.name not in read_files and self._is_recent(file)]
                 for file in self._select_files(manifest, tables, position):
                     if file.name not in read_files:
@@ -110,64 +110,66 @@ class NewEvents:
         self.positions[manifest.partition] = new_position
 
     def _select_files(
-        self, manifest: Manifest, tables: Iterable[FileRef], position: Position
+        self, manifest: Manifest, tables: Iterable[FileRef], position: ReadPosition
     ) -> list[FileRef | SegmentRef]:
         """Return the files that may have unread events: the oldest first, and those without a flag last."""
-        wanted = self.wanted
+        wanted = self.event_filter
         next_offsets = position.next_offsets
-        segments = [segment for segment in manifest.segments if wanted.is_in(segment)]
+        segments = [segment for segment in manifest.segments if wanted.may_match(segment)]
         if next_offsets:
             segments = [segment for segment in segments if _has_unread(segment, next_offsets)]
 
         files = sorted(tables, key=day_of)
-        without_flag = [file for file in files if file.table == WITHOUT_FLAG]
+        without_flag = [file for file in files if file.table == UNIT_EVENTS_SOURCE]
         if next_offsets and all(
             topic.closed_offset <= next_offsets.get(topic.name, 0) for topic in manifest.topics.values()
         ):
             return [*segments, *without_flag]  # no close has seen an unread event
 
         tags = {ANY_FLAG, *map(flag_tag, wanted.windows)}
-        with_flag = [file for file in files if file.table != WITHOUT_FLAG]
+        with_flag = [file for file in files if file.table != UNIT_EVENTS_SOURCE]
         closed = [file for file in with_flag if tags.intersection((file.flag_tags or ANY_FLAG).split())]
         return [*closed, *segments, *without_flag]
 
-    def _list_archived(self, manifest: Manifest, position: Position) -> Sequence[FileRef]:
-        if not self.wanted.windows or (position.manifest and position.manifest.archives == manifest.archives):
+    def _list_archived(self, manifest: Manifest, position: ReadPosition) -> Sequence[FileRef]:
+        if not self.event_filter.windows or (position.manifest and position.manifest.archives == manifest.archives):
             return position.archived
         return [*filter(self._is_recent, table_files(self.storage, manifest.model_copy(update={"files": ()})))]
 
     def _is_recent(self, file: FileRef) -> bool:
-        if file.table not in _TABLES or not self.wanted.windows:
+        if file.table not in _TABLES or not self.event_filter.windows:
             return False
-        last_window_end = day_of(file) + DAY + max(self.wanted.windows.values())
-        return (file.max_event_time or last_window_end) >= self.wanted.since
+        last_window_end = day_of(file) + DAY + max(self.event_filter.windows.values())
+        return (file.max_event_time or last_window_end) >= self.event_filter.since
 
     def _read_file(
-        self, file: FileRef | SegmentRef, manifest: Manifest, position: Position
+        self, file: FileRef | SegmentRef, manifest: Manifest, position: ReadPosition
     ) -> Iterator[tuple[str, pa.Table]]:
         next_offsets = position.next_offsets
-        columns = ["flag_key", *sorted(self.wanted.columns), *(_POSITION_SCHEMA.names if next_offsets else ())]
+        columns = ["flag_key", *sorted(self.event_filter.columns), *(_POSITION_SCHEMA.names if next_offsets else ())]
         if isinstance(file, SegmentRef):
-            source = SEGMENTS
+            source = SEGMENTS_SOURCE
             generation = "origin_generation"
             columns = ["unit_hash" if name == "unit_id" else name for name in (*columns, generation)]
-            batches = stored(file, self.storage.source(file)).tables(columns)
+            batches = open_segment(file, self.storage.source(file)).tables(columns)
         else:
             source = file.table
             generation = "generation"
-            columns = TABLES[source].names if source == WITHOUT_FLAG else [*columns, generation]
+            columns = TABLES[source].names if source == UNIT_EVENTS_SOURCE else [*columns, generation]
             batches = read_table_file(self.storage, file, columns, _DICTIONARY_COLUMNS)
 
         for events in batches:
-            is_new = times(events["event_time"]) >= self.wanted.since
+            is_new = to_microseconds(events["event_time"]) >= self.event_filter.since
             if next_offsets:
-                first_unread = Coded.of(events["topic"]).numbers(lambda topic: next_offsets.get(topic, 0))
+                first_unread = DictionaryColumn.encode(events["topic"]).map_to_integers(
+                    lambda topic: next_offsets.get(topic, 0)
+                )
                 is_new &= events["offset"].to_numpy() >= first_unread
                 is_new &= events[generation].fill_null(manifest.generation).to_numpy() == manifest.generation
             if is_new.any():
                 selected = (
                     events
-                    if source == WITHOUT_FLAG or not next_offsets
+                    if source == UNIT_EVENTS_SOURCE or not next_offsets
                     else events.drop_columns(_POSITION_SCHEMA.names)
                 )
                 yield source, selected if is_new.all() else selected.filter(pa.array(is_new))
@@ -191,7 +193,7 @@ def find_offsets(
         positions = [_POSITION_SCHEMA.empty_table()]
         for segment in manifest.segments:
             if segment.max_event_time >= signal.evidence.since:
-                batches = stored(segment, storage.source(segment)).tables(
+                batches = open_segment(segment, storage.source(segment)).tables(
                     [*wanted, "event_time", "origin_generation", *_POSITION_SCHEMA.names]
                 )
                 positions += [
@@ -208,7 +210,7 @@ def _has_unread(segment: SegmentRef, next_offsets: Mapping[str, int]) -> bool:
 
 
 def _take_batches(pending: dict[str, list[pa.Table]]) -> Iterator[tuple[str, pa.Table]]:
-    for source in sorted(pending, key=WITHOUT_FLAG.__eq__):
+    for source in sorted(pending, key=UNIT_EVENTS_SOURCE.__eq__):
         tables = pending.pop(source)
         events = pa.concat_tables(tables, promote_options="default").unify_dictionaries().combine_chunks()
-        yield source, events if source == SEGMENTS else hashed(events).drop_columns("unit_id")
+        yield source, events if source == SEGMENTS_SOURCE else with_unit_hashes(events).drop_columns("unit_id")

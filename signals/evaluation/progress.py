@@ -11,7 +11,7 @@ _MAX_SNAPSHOTS: Final = 200
 """How many snapshots of the topics' offsets are kept. At one every 20 s, they cover an hour."""
 
 
-class Progress:
+class ReadProgress:
     """Compares the checkpoints in the lake with snapshots of the topics' end offsets. Times are in µs.
 
     A partition is read up to the latest snapshot whose offsets are all in the lake, or up to its newest events if those
@@ -24,11 +24,11 @@ class Progress:
         self._snapshots = deque[tuple[int, Mapping[str, TopicOffsets]]](maxlen=_MAX_SNAPSHOTS)
         """The time and offsets of each snapshot, newest first."""
 
-    def look(self, at: int, topics: Mapping[str, TopicOffsets]) -> None:
+    def record_offsets(self, at: int, topics: Mapping[str, TopicOffsets]) -> None:
         """Store the state of the topics at a time."""
         self._snapshots.appendleft((at, topics))
 
-    def through(self, manifests: Mapping[int, Manifest]) -> int | None:
+    def read_through(self, manifests: Mapping[int, Manifest]) -> int | None:
         """Return the time up to which all partitions are read; None if any partition has not begun.
 
         `manifests` has the newest manifest of each partition that has a checkpoint.
@@ -44,7 +44,7 @@ class Progress:
             partition_times.append(max(read_times))
         return min(partition_times, default=0) or None
 
-    def stopped(self, manifests: Mapping[int, Manifest], since: int) -> Mapping[int, int]:
+    def stalled_partitions(self, manifests: Mapping[int, Manifest], since: int) -> Mapping[int, int]:
         """Return the unread records of each partition that had a backlog at `since`, and no checkpoint after it."""
         topics = next((topics for at, topics in self._snapshots if at <= since), None)
         if topics is None:

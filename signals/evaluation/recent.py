@@ -7,12 +7,12 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from signals.evaluation.new_events import SEGMENTS, WITHOUT_FLAG, NewEvents, Position, Wanted
+from signals.evaluation.new_events import SEGMENTS_SOURCE, UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
 from signals.rules.detector import Detector, columns_of_all
 from sinks.committing.manifest import Manifest
-from sinks.formats.arrays import Coded
+from sinks.formats.arrays import DictionaryColumn
 from sinks.storage import Storage
-from unit_metrics.unit_values.observations import HASHES, Observations, together
+from unit_metrics.unit_values.observations import UNIT_HASH_COUNT, EventArrays, concatenate
 
 MAX_EVENTS: Final = 1_000_000
 """The limit per rule that compares with control. More events would add little power, but cost CPU time at each look."""
@@ -28,7 +28,7 @@ _LOW_BITS: Final = 12
 class _RuleBuffer:
     """The events of one rule."""
 
-    parts: list[Observations] = field(default_factory=list)
+    parts: list[EventArrays] = field(default_factory=list)
     one_in: int = 1
 
     def __len__(self) -> int:
@@ -40,9 +40,9 @@ class _RuleBuffer:
         if np.count_nonzero(observations.time < time) > len(observations) / 10:
             self.parts = [observations.at(observations.time >= time)]
 
-    def combine(self) -> Observations:
+    def combine(self) -> EventArrays:
         if len(self.parts) != 1:
-            self.parts = [together(self.parts)]
+            self.parts = [concatenate(self.parts)]
         return self.parts[0]
 
 
@@ -53,7 +53,7 @@ class RecentEvents:
         self._storage = storage
         self._max_events = max_events
         self._buffers: dict[Detector[Any], _RuleBuffer] = {}
-        self._positions: dict[int, Position] = {}
+        self._positions: dict[int, ReadPosition] = {}
         self._generation = 0
 
     def one_in(self, detector: Detector[Any]) -> int:
@@ -62,7 +62,7 @@ class RecentEvents:
 
     def read(
         self, manifests: Sequence[Manifest], detectors: Sequence[Detector[Any]], since: int
-    ) -> Mapping[Detector[Any], Observations]:
+    ) -> Mapping[Detector[Any], EventArrays]:
         """Return the events that each rule needs for its looks after a time, in µs. Raises what `NewEvents` raises."""
         generation = max((manifest.generation for manifest in manifests), default=0)
         earlier = self._buffers if generation == self._generation else {}
@@ -85,11 +85,11 @@ class RecentEvents:
         manifests: Sequence[Manifest],
         detectors: Sequence[Detector[Any]],
         since: int,
-        positions: Mapping[int, Position],
-    ) -> dict[int, Position]:
+        positions: Mapping[int, ReadPosition],
+    ) -> dict[int, ReadPosition]:
         """Add the events after these positions, and return the new positions. An error changes nothing."""
         contracts_with_tables = [detector.contract for detector in detectors if detector.reads_tables]
-        wanted = Wanted(
+        wanted = EventFilter(
             since=since - max(detector.lookback for detector in detectors),
             columns=columns_of_all(detectors),
             flags={detector.contract.flag_key for detector in detectors},
@@ -102,7 +102,7 @@ class RecentEvents:
         for source, events in reader.read(manifests):
             for detector, observations in _observe(detectors, source, events):
                 needed = observations.at(observations.time >= since - detector.lookback)
-                buffers[detector].parts.append(sampled(needed, buffers[detector].one_in))
+                buffers[detector].parts.append(sample_units(needed, buffers[detector].one_in))
             self._enforce_limits(buffers, since)
         self._buffers = buffers
         return reader.positions
@@ -114,12 +114,12 @@ class RecentEvents:
             count = len(largest)
             if count <= self._max_events and sum(map(len, buffers.values())) <= _MAX_TOTAL:
                 return
-            if largest.one_in >= HASHES >> _LOW_BITS:  # what is left is in every sample, as severe issues are
+            if largest.one_in >= UNIT_HASH_COUNT >> _LOW_BITS:  # what is left is in every sample, as severe issues are
                 return
             observations = detector.shrink(largest.combine(), now)
             if len(observations) > count * 3 / 4:
                 largest.one_in *= 2
-            largest.parts = [sampled(observations, largest.one_in)]
+            largest.parts = [sample_units(observations, largest.one_in)]
 
     def _is_sparse(self, buffer: _RuleBuffer) -> bool:
         """Return whether a sample has become so small that more units would fit again."""
@@ -127,25 +127,25 @@ class RecentEvents:
         return buffer.one_in > 1 and len(buffer) < allowed / 8
 
 
-def sampled(observations: Observations, one_in: int) -> Observations:
+def sample_units(observations: EventArrays, one_in: int) -> EventArrays:
     """Return the events of one unit in `one_in`, chosen by the unit's hash."""
     return observations if one_in == 1 else observations.at((observations.unit >> _LOW_BITS) % one_in == 0)
 
 
 def _observe(
     detectors: Sequence[Detector[Any]], source: str, events: pa.Table
-) -> Iterator[tuple[Detector[Any], Observations]]:
-    readers = [detector for detector in detectors if source == SEGMENTS or detector.reads_tables]
-    if source == WITHOUT_FLAG:
+) -> Iterator[tuple[Detector[Any], EventArrays]]:
+    readers = [detector for detector in detectors if source == SEGMENTS_SOURCE or detector.reads_tables]
+    if source == UNIT_EVENTS_SOURCE:
         for detector in readers:
             yield detector, detector.observe(events)
         return
 
-    groups = Coded.of(events["flag_key"]).paired(Coded.of(events["kind"]))
+    groups = DictionaryColumn.encode(events["flag_key"]).zip_with(DictionaryColumn.encode(events["kind"]))
     for code, (flag_key, kind) in enumerate(groups.values):
         flag_readers = [detector for detector in readers if detector.contract.flag_key == flag_key]
         rows = events.take(np.flatnonzero(groups.codes == code)) if flag_readers else events
-        observed: dict[object, Observations] = {}
+        observed: dict[object, EventArrays] = {}
         for detector in flag_readers:
             # Rules on one metric read its outcomes alike.
             cache_key = detector if kind == "exposure" else getattr(detector.rule, "metric", detector)

@@ -13,21 +13,21 @@ from contracts.errors import EvidenceError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from signals.evaluation.new_events import find_offsets
-from signals.evaluation.progress import Progress
+from signals.evaluation.progress import ReadProgress
 from signals.evaluation.recent import RecentEvents
-from signals.rules.against_control import AgainstControl
+from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector, TimeRange
-from signals.rules.episodes import episodes
+from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
-from signals.rules.metric_threshold import LATEST, MetricThreshold
-from signals.rules.missing_telemetry import MissingTelemetry
+from signals.rules.metric_threshold import MAX_OUTCOME_DELAY, MetricThresholdDetector
+from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.signal import Signal
 from signals.statistics.windows import SLOW_STEP, STEP
 from signals.store import SignalStore
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
-from unit_metrics.unit_values.observations import Observations
+from unit_metrics.unit_values.observations import EventArrays
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +70,7 @@ class WindowEvaluator:
         self._out_of_orderness = out_of_orderness
         self._is_backfill = is_backfill
         self._relay_backlog = relay_backlog
-        self._progress = Progress(out_of_orderness)
+        self._progress = ReadProgress(out_of_orderness)
         self._recent = RecentEvents(storage, _MAX_EVENTS)
         self._manifests = list[Manifest]()
         self.read_through: int | None = None
@@ -88,14 +88,14 @@ class WindowEvaluator:
         """
         now = self._clock()
         detectors = [detector for contract in contracts for detector in detectors_of(contract)]
-        self._progress.look(now, self._topics())
+        self._progress.record_offsets(now, self._topics())
         self._manifests = newest_manifests(self._storage)
         manifests = {manifest.partition: manifest for manifest in self._manifests}
         self._signals.all()  # other workers may have raised or ended some
         for detector in detectors:
-            if isinstance(detector, MissingTelemetry):
-                waiting = self._progress.stopped(manifests, now - detector.rule.for_)
-                if waiting and self._signals.add(signal := detector.stopped(waiting, now)):
+            if isinstance(detector, MissingTelemetryDetector):
+                waiting = self._progress.stalled_partitions(manifests, now - detector.rule.for_)
+                if waiting and self._signals.add(signal := detector.stalled_pipeline_signal(waiting, now)):
                     yield signal
 
         until = self._last_complete_window(manifests)
@@ -114,7 +114,7 @@ class WindowEvaluator:
             self._signals.mark_evaluated(until // SLOW_STEP * SLOW_STEP)
 
     def _last_complete_window(self, manifests: Mapping[int, Manifest]) -> int | None:
-        through = self._progress.through(manifests)
+        through = self._progress.read_through(manifests)
         if through is not None and self._is_backfill:
             watermarks = [manifest.watermark for manifest in manifests.values() if manifest.watermark is not None]
             through = min(through, max(watermarks) + self._out_of_orderness) if watermarks else None
@@ -128,9 +128,11 @@ class WindowEvaluator:
         if since >= until:
             return failed_flags
 
-        window_rules = [detector for detector in detectors if not isinstance(detector, AgainstControl)]
-        for detector, observations in self._recent.read(self._manifests, window_rules, since - LATEST).items():
-            delay = detector.lateness(observations, until) if isinstance(detector, MetricThreshold) else 0
+        window_rules = [detector for detector in detectors if not isinstance(detector, ControlComparisonDetector)]
+        for detector, observations in self._recent.read(
+            self._manifests, window_rules, since - MAX_OUTCOME_DELAY
+        ).items():
+            delay = detector.lateness(observations, until) if isinstance(detector, MetricThresholdDetector) else 0
             try:
                 yield from filter(
                     self._signals.record, self._find_changes(detector, observations, since - delay, until - delay)
@@ -143,20 +145,20 @@ class WindowEvaluator:
         return failed_flags
 
     def _find_changes(
-        self, detector: Detector[Any], observations: Observations, since: int, until: int
+        self, detector: Detector[Any], observations: EventArrays, since: int, until: int
     ) -> Iterator[Signal]:
         latest_signals = self._signals.newest(detector.contract.flag_key, detector.name)
         if not (observations.time < until).any() and all(
             signal.ended is not None for signal in latest_signals.values()
         ):
             return  # nothing can begin or end
-        for signal in episodes(
+        for signal in find_signal_changes(
             detector, observations, TimeRange(since, until, one_in=self._recent.one_in(detector)), latest_signals
         ):
             yield self._add_evidence(detector, signal) if signal.ended is None else signal
 
     def _add_evidence(self, detector: Detector[Any], signal: Signal) -> Signal:
-        if isinstance(detector, MissingTelemetry):
+        if isinstance(detector, MissingTelemetryDetector):
             signal = detector.with_relay_backlog(signal, self._relay_backlog())
         return signal.with_evidence(offsets=find_offsets(self._storage, self._manifests, signal, detector.reads))
 

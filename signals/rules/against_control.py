@@ -8,21 +8,21 @@ import pyarrow as pa
 
 from contracts.changes import is_shared_change
 from contracts.flag_files import ComparisonRule, SegmentRule
-from contracts.flags import Contract, Metric, Ratio
+from contracts.flags import Contract, Metric, RatioMetric
 from signals.rules.detector import Detector, wait_of
-from signals.rules.queries import by_variation
+from signals.rules.queries import by_variation_sql
 from signals.signal import Signal
-from signals.statistics.cohorts import Sample
+from signals.statistics.cohorts import ComparisonSample
 from sinks.formats.arrays import Integers
-from unit_metrics.unit_values.observations import Observations
-from unit_metrics.unit_values.observing import columns_of, observe_metric
-from unit_metrics.unit_values.query import Question, overall_sql, units_sql
-from unit_metrics.unit_values.timeline import Entries
+from unit_metrics.unit_values.observations import EventArrays
+from unit_metrics.unit_values.observing import observe_metric, required_columns
+from unit_metrics.unit_values.query import UnitSelection, overall_sql, units_sql
+from unit_metrics.unit_values.timeline import TimelineEntries
 
 _Rule = TypeVar("_Rule", bound=ComparisonRule | SegmentRule)
 
 
-class AgainstControl(Detector[_Rule]):
+class ControlComparisonDetector(Detector[_Rule]):
     """A rule with `worseBy`."""
 
     bound_field = "worse_by"
@@ -32,7 +32,7 @@ class AgainstControl(Detector[_Rule]):
     """The time between two looks, in µs."""
 
     @property
-    def metric(self) -> Metric | Ratio:
+    def metric(self) -> Metric | RatioMetric:
         return self.contract.metric(self.rule.metric)
 
     @property
@@ -41,7 +41,7 @@ class AgainstControl(Detector[_Rule]):
 
     @property
     def columns(self) -> set[str]:
-        return columns_of(self.metric)
+        return required_columns(self.metric)
 
     def without_other_tests(self, versions: Iterable[Contract], current: Contract) -> Self:
         """Return a copy that knows which versions of its flag file belong to a different test than `current`."""
@@ -57,18 +57,18 @@ class AgainstControl(Detector[_Rule]):
             self, other_tests=frozenset(version.version for version in flag_versions if not is_same_test(version))
         )
 
-    def observe(self, events: pa.Table) -> Observations:
+    def observe(self, events: pa.Table) -> EventArrays:
         return observe_metric(self.contract, self.metric, events, self.label)
 
     def label(self, events: pa.Table) -> Integers | int:  # noqa: ARG002
         """Return the segment of each event."""
         return 0
 
-    def sample(self, entries: Entries, rows: Integers, at: int) -> Sample:
+    def sample(self, entries: TimelineEntries, rows: Integers, at: int) -> ComparisonSample:
         """Return some entries of control and one candidate, as they were at a time."""
         exposures = entries.exposures
-        is_candidate = exposures.variation[rows] != self.number_of(self.contract.control)
-        return Sample(exposures.time[rows], exposures.unit[rows], is_candidate, entries.values(rows, at))
+        is_candidate = exposures.variation[rows] != self.variation_number(self.contract.control)
+        return ComparisonSample(exposures.time[rows], exposures.unit[rows], is_candidate, entries.values(rows, at))
 
     def loss(self, numbers: Mapping[str, float]) -> float:
         """Return how much worse the candidate's value is than control's."""
@@ -76,12 +76,12 @@ class AgainstControl(Detector[_Rule]):
         return difference if self.metric.goal == "decrease" else -difference
 
     def query(self, signal: Signal) -> str:
-        return by_variation(self.harm_sql(signal)[0], f"{overall_sql(self.metric)} AS value")
+        return by_variation_sql(self.harm_sql(signal)[0], f"{overall_sql(self.metric)} AS value")
 
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
         since = signal.evidence.since
         until = signal.evidence.until
         attribute, _, value = (signal.segment or "").partition("=")
         segment = (attribute, value) if value else None
-        question = Question("entries", since, until - wait_of(signal), until, segment)
+        question = UnitSelection("entries", since, until - wait_of(signal), until, segment)
         return units_sql(self.contract, self.metric, question), "-value" if self.metric.goal == "increase" else "value"

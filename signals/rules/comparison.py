@@ -16,16 +16,16 @@ import numpy as np
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.figures import amount, duration
 from contracts.flag_files import ComparisonRule
-from signals.rules.against_control import AgainstControl
-from signals.rules.detector import Numbers, SavedState, Scale, TimeRange, Watch, waited
+from signals.rules.against_control import ControlComparisonDetector
+from signals.rules.detector import ChartScale, RuleSeries, SavedState, SignalNumbers, TimeRange, wait_as_numbers
 from signals.signal import Signal
-from signals.statistics.cohorts import LONGEST_COHORT, SHORTEST_COHORT, Sample, z_of_shares
+from signals.statistics.cohorts import MAX_COHORT_LENGTH, MIN_COHORT_LENGTH, ComparisonSample, two_proportion_z
 from signals.statistics.e_detector import FIRST_STAKE, log_evidence, log_wealth
 from signals.statistics.rollbacks import is_abandoned, is_rolled_back
 from signals.statistics.windows import SLOW_STEP, STEP
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.unit_values.observations import Floats, Observations
-from unit_metrics.unit_values.timeline import Entries, Timeline, may_wait, period_of
+from unit_metrics.unit_values.observations import EventArrays, Floats
+from unit_metrics.unit_values.timeline import MetricTimeline, TimelineEntries, may_need_whole_window, reentry_period
 
 _ALPHA: Final = 0.01
 """The chance of a false signal in 14 days, divided among a flag's rules of this kind and candidates (Bonferroni)."""
@@ -50,7 +50,7 @@ _MIN_CHART_UNITS: Final = 30
 """Each point of a chart covers the candidate's latest 1,000 units, and needs 30 units in each variation."""
 
 
-class Comparison(AgainstControl[ComparisonRule]):
+class WorseByDetector(ControlComparisonDetector[ComparisonRule]):
     """Fires for a candidate whose metric is shown to be worse than control's by more than the margin."""
 
     kind = "comparison"
@@ -68,11 +68,11 @@ class Comparison(AgainstControl[ComparisonRule]):
     def horizon(self) -> int:
         """How long the bet on a cohort stays open for late values, in µs."""
         window = self.metric.window_us
-        return window + DAY if may_wait(self.metric) else max(window + HOUR, DAY)
+        return window + DAY if may_need_whole_window(self.metric) else max(window + HOUR, DAY)
 
     @property
     def lookback(self) -> int:
-        return self.horizon + period_of(self.metric) + LONGEST_COHORT + self.reads_warehouse * _MAX_TABLE_DELAY
+        return self.horizon + reentry_period(self.metric) + MAX_COHORT_LENGTH + self.reads_warehouse * _MAX_TABLE_DELAY
 
     @property
     def candidates(self) -> list[str]:
@@ -84,32 +84,32 @@ class Comparison(AgainstControl[ComparisonRule]):
         return [name for name in others if name != rollback_target or name in contract.allocation]
 
     @property
-    def needed(self) -> float:
+    def log_evidence_threshold(self) -> float:
         """The log of the e-value at which the rule fires."""
         rules = sum(isinstance(rule, ComparisonRule) for rule in self.contract.rollback_rules.values())
         return math.log(rules * len(self.candidates) / _ALPHA)
 
-    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
-        times = time_range.ends(self.interval)
+    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        times = time_range.window_ends(self.interval)
         if not len(times):
             return
-        times = times[:: -math.ceil(len(times) / time_range.most_looks)][::-1]
-        timeline = Timeline(self.contract, self.metric, observations)
+        times = times[:: -math.ceil(len(times) / time_range.max_looks)][::-1]
+        timeline = MetricTimeline(self.contract, self.metric, observations)
         entries = timeline.repeated_entries()
 
         for name in self.candidates:
             test = _SequentialTest(
-                self, timeline, entries, self.number_of(name), time_range, time_range.state_of(self.scope(name))
+                self, timeline, entries, self.variation_number(name), time_range, time_range.state_of(self.scope(name))
             )
             evidence, onset, units, loss, recovered_since = np.array([test.look(at) for at in times.tolist()]).T
-            has_no_traffic = is_abandoned(timeline.tested, test.candidate, times)
+            has_no_traffic = is_abandoned(timeline.tested_exposures, test.candidate, times)
             since = onset.astype(np.int64)
-            yield Watch(
+            yield RuleSeries(
                 detector=self,
                 variation=name,
                 since=since,
                 until=times,
-                fires=(evidence >= self.needed) & ~has_no_traffic,
+                fires=(evidence >= self.log_evidence_threshold) & ~has_no_traffic,
                 units=units * time_range.one_in,
                 curve=loss,
                 describe=partial(test.describe, since, times),
@@ -132,9 +132,9 @@ class Comparison(AgainstControl[ComparisonRule]):
             f"the margin is {allowed}"
         )
 
-    def scale(self) -> Scale:
+    def scale(self) -> ChartScale:
         absolute: Final = "points" if self.metric.kind == "proportion" else "loss"
-        return Scale(
+        return ChartScale(
             title=f"How much worse {self.rule.metric} is than in control, last {_CHART_UNITS:,} units",
             measure="relative" if self.rule.worse_by.is_relative else absolute,
             limit=self.bound,
@@ -161,9 +161,9 @@ class _Look(NamedTuple):
 class _SequentialTest:
     """The sequential test of one candidate against control."""
 
-    detector: Comparison
-    timeline: Timeline
-    entries: Entries
+    detector: WorseByDetector
+    timeline: MetricTimeline
+    entries: TimelineEntries
     candidate: int
     time_range: TimeRange
     state: SavedState
@@ -182,8 +182,8 @@ class _SequentialTest:
         if settled := np.count_nonzero(cohorts.until <= at - detector.horizon):
             self.state = SavedState(int(cohorts.until[settled - 1]), wealth[..., settled - 1].tolist())
 
-        scores = cohorts.z_since()
-        has_day = at - self.timeline.wait - cohorts.since >= DAY - SHORTEST_COHORT
+        scores = cohorts.z_scores_since()
+        has_day = at - self.timeline.settling_time - cohorts.since >= DAY - MIN_COHORT_LENGTH
         is_recovered = (scores <= _RECOVERY_Z) | (has_day & (scores <= 0))
         likeliest_onset = cohorts.since[np.nan_to_num(scores, nan=-np.inf).argmax()]
         return _Look(
@@ -194,32 +194,32 @@ class _SequentialTest:
             recovered_since=cohorts.since[is_recovered].max(initial=0),
         )
 
-    def describe(self, onsets: Integers, looks: Integers, number: int) -> Numbers:
+    def describe(self, onsets: Integers, looks: Integers, number: int) -> SignalNumbers:
         """Return the numbers of a look. Each unit counts once, from its first exposure since the onset."""
         since = int(onsets[number])
         at = int(looks[number])
-        entered_until = min(at, self.time_range.known_until) - self.timeline.wait
+        entered_until = min(at, self.time_range.known_until) - self.timeline.settling_time
         entries = self.timeline.first_entries(since)
         sample = self.detector.sample(entries, entries.between(since, entered_until, self._variations), at)
-        return self.time_range.scale_up(sample.describe()) | waited(at - entered_until)
+        return self.time_range.scale_up(sample.describe()) | wait_as_numbers(at - entered_until)
 
     def is_over(self, looks: Integers, has_no_traffic: Booleans, recovered_since: Floats, signal: Signal) -> Booleans:
         """Return at which looks the candidate has recovered, has no traffic, or was just rolled back."""
         is_over: Booleans = has_no_traffic | (recovered_since >= signal.time)
-        windows = TimeRange(max(signal.time, int(looks[0]) - HOUR), int(looks[-1])).ends(STEP)
+        windows = TimeRange(max(signal.time, int(looks[0]) - HOUR), int(looks[-1])).window_ends(STEP)
         if len(windows):
-            rollbacks = windows[is_rolled_back(self.timeline.tested, self.candidate, windows)]
+            rollbacks = windows[is_rolled_back(self.timeline.tested_exposures, self.candidate, windows)]
             is_over[np.searchsorted(looks, rollbacks)] = True
         return is_over
 
     @property
     def _variations(self) -> tuple[int, int]:
-        return self.detector.number_of(self.detector.contract.control), self.candidate
+        return self.detector.variation_number(self.detector.contract.control), self.candidate
 
-    def _sample(self, since: int, at: int) -> Sample:
+    def _sample(self, since: int, at: int) -> ComparisonSample:
         """Return the units since a time that have a value, or may still get one."""
         metric = self.detector.metric
-        rows = self.entries.between(since, at - self.timeline.wait, self._variations)
+        rows = self.entries.between(since, at - self.timeline.settling_time, self._variations)
         sample = self.detector.sample(self.entries, rows, at)
         has_value = sample.values.is_known
         is_open = self.entries.end[rows] > at
@@ -230,7 +230,7 @@ class _SequentialTest:
         # values, wait at most a day for the rest, or they would hide harm for a whole long window. If it has fewer
         # values, it may lack just the good ones, so keep all units.
         is_old = sample.time <= at - min(metric.window_us, DAY)
-        coverage_z = z_of_shares(has_value[is_old], sample.is_candidate[is_old])
+        coverage_z = two_proportion_z(has_value[is_old], sample.is_candidate[is_old])
         if coverage_z < -_COVERAGE_Z:
             return sample
         is_due = is_old if coverage_z > _COVERAGE_Z else sample.time <= at - metric.window_us
@@ -241,13 +241,13 @@ class _SequentialTest:
 
         It changes slowly, so it is computed four times a day.
         """
-        at = at // LONGEST_COHORT * LONGEST_COHORT
+        at = at // MAX_COHORT_LENGTH * MAX_COHORT_LENGTH
         if at not in self._lasting_errors:
-            sample = self._sample(at - self.timeline.wait - 2 * period_of(self.detector.metric), at)
-            self._lasting_errors[at] = sample.where(sample.values.is_known).lasting_error()
+            sample = self._sample(at - self.timeline.settling_time - 2 * reentry_period(self.detector.metric), at)
+            self._lasting_errors[at] = sample.where(sample.values.is_known).persistent_error()
         return self._lasting_errors[at]
 
-    def _latest_loss(self, sample: Sample) -> float:
+    def _latest_loss(self, sample: ComparisonSample) -> float:
         """Return how much worse the latest units are, in the terms of the margin."""
         since = sample.time[sample.is_candidate][-_CHART_UNITS:].min(initial=sample.time[-1])
         numbers = sample.where(sample.time >= since).describe()

@@ -19,16 +19,16 @@ from contracts.columns import Kind
 from contracts.durations import MINUTE
 from contracts.flag_files import RollbackRule
 from contracts.flags import Contract
-from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Scope, Signal, signal_id
+from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
 from signals.statistics.windows import STEP
-from sinks.formats.arrays import Booleans, Integers, times
-from unit_metrics.unit_values.observations import NEVER, Floats, Observations
+from sinks.formats.arrays import Booleans, Integers, to_microseconds
+from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats
 from unit_metrics.unit_values.observing import BASIC_COLUMNS
 
-Numbers = dict[str, float]
+SignalNumbers = dict[str, float]
 """The measurements behind a signal, by name; NaN if unknown."""
 
-WAITED: Final = "waited_minutes"
+WAITED_MINUTES: Final = "waited_minutes"
 """A key of a signal's numbers: how long after their entry units were counted. Absent if they counted at once."""
 
 _COUNTS: Final = frozenset({"units", "control_units", "target_units", "affected", "other_models"})
@@ -50,27 +50,27 @@ class TimeRange(NamedTuple):
 
     since: int
     until: int
-    restarts: Mapping[Scope, int] = MappingProxyType({})
+    restarts: Mapping[SignalScope, int] = MappingProxyType({})
     """When the last signal of a scope has ended: what happened before counts as harmless."""
     one_in: int = 1
     """The sampling factor: 4 means that a random quarter of the units was observed."""
-    states: Mapping[Scope, SavedState] = MappingProxyType({})
+    states: Mapping[SignalScope, SavedState] = MappingProxyType({})
     known_until: int = NEVER
     """Up to when the tables of the rule's metric are complete."""
-    most_looks: int = 600
+    max_looks: int = 600
     """The limit on the looks of a comparison with control. In a longer range, only every n-th look is taken."""
 
-    def state_of(self, scope: Scope) -> SavedState:
+    def state_of(self, scope: SignalScope) -> SavedState:
         """Return the saved evidence of a scope. A scope starts over when its signal has ended."""
         state = self.states.get(scope, SavedState(0))
         restart = self.restarts.get(scope, 0)
         return SavedState(restart) if restart > state.through else state
 
-    def ends(self, step: int = STEP) -> Integers:
+    def window_ends(self, step: int = STEP) -> Integers:
         """Return the ends of the windows."""
         return np.arange(self.since // step + 1, self.until // step + 1) * step
 
-    def scale_up(self, numbers: Numbers) -> Numbers:
+    def scale_up(self, numbers: SignalNumbers) -> SignalNumbers:
         """Return the numbers of a sample as estimates for all units."""
         if self.one_in == 1:
             return numbers
@@ -78,7 +78,7 @@ class TimeRange(NamedTuple):
         return numbers | counts | {"one_in": self.one_in}
 
 
-class Scale(NamedTuple):
+class ChartScale(NamedTuple):
     """How a backtest shows what a rule measures."""
 
     title: str
@@ -96,7 +96,7 @@ class Scale(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Watch:
+class RuleSeries:
     """A rule's results for a variation or the whole flag, as arrays with one entry per window, in time order."""
 
     detector: "Detector[Any]"
@@ -109,7 +109,7 @@ class Watch:
     units: Floats
     curve: Floats
     """The measured value, as described by the detector's `scale`; NaN with too few units."""
-    describe: Callable[[int], Numbers]
+    describe: Callable[[int], SignalNumbers]
     """Returns the evidence of the window with this number."""
     is_over: Callable[[Signal], Booleans]
     """Returns in which windows the harm of a signal is over."""
@@ -118,7 +118,7 @@ class Watch:
     """The state from which a later evaluation can continue."""
 
     @property
-    def scope(self) -> Scope:
+    def scope(self) -> SignalScope:
         return self.detector.scope(self.variation, self.segment)
 
     def signal(self, window: int) -> Signal:
@@ -169,16 +169,16 @@ class Detector(ABC, Generic[Rule]):
     def columns(self) -> set[str]:
         """The columns of events that it needs, beside `BASIC_COLUMNS`."""
 
-    def number_of(self, variation: str | None) -> int:
+    def variation_number(self, variation: str | None) -> int:
         """Return the number of a variation in observations."""
         return sorted(self.contract.variations).index(str(variation))
 
-    def shrink(self, observations: Observations, now: int) -> Observations:  # noqa: ARG002
+    def shrink(self, observations: EventArrays, now: int) -> EventArrays:  # noqa: ARG002
         """Drop the least important observations. Called when there are too many to keep in memory."""
         return observations
 
-    def scope(self, variation: str | None, segment: str | None = None) -> Scope:
-        return Scope(self.contract.flag_key, self.name, variation, segment)
+    def scope(self, variation: str | None, segment: str | None = None) -> SignalScope:
+        return SignalScope(self.contract.flag_key, self.name, variation, segment)
 
     @property
     @abstractmethod
@@ -186,11 +186,11 @@ class Detector(ABC, Generic[Rule]):
         """How far before the end of a window the rule needs events, in µs."""
 
     @abstractmethod
-    def observe(self, events: pa.Table) -> Observations:
+    def observe(self, events: pa.Table) -> EventArrays:
         """Extract the rule's observations from events of its flag, or from rows of `unit_events`."""
 
     @abstractmethod
-    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
+    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
         """Evaluate the rule, and yield a series for each variation, or for the whole flag."""
 
     @abstractmethod
@@ -198,7 +198,7 @@ class Detector(ABC, Generic[Rule]):
         """Say in one sentence what happened."""
 
     @abstractmethod
-    def scale(self) -> Scale:
+    def scale(self) -> ChartScale:
         """Return how a backtest shows what the rule measures."""
 
     @abstractmethod
@@ -256,14 +256,16 @@ def columns_of_all(detectors: Iterable[Detector[Any]]) -> frozenset[str]:
 
 def wait_of(signal: Signal) -> int:
     """Return how long after their entry the units of a signal counted, in µs."""
-    return round(signal.evidence.numbers.get(WAITED, 0) * MINUTE)
+    return round(signal.evidence.numbers.get(WAITED_MINUTES, 0) * MINUTE)
 
 
-def waited(length: int) -> Numbers:
+def wait_as_numbers(length: int) -> SignalNumbers:
     """Return the entry of a signal's numbers for a wait of `length` µs; empty if there was no wait."""
-    return {WAITED: length / MINUTE} if length else {}
+    return {WAITED_MINUTES: length / MINUTE} if length else {}
 
 
 def published_at(events: pa.Table) -> Integers:
     """Return the later of each event's record time and event time, in µs. The record time may be missing."""
-    return np.maximum(times(pc.coalesce(events["record_time"], events["event_time"])), times(events["event_time"]))
+    return np.maximum(
+        to_microseconds(pc.coalesce(events["record_time"], events["event_time"])), to_microseconds(events["event_time"])
+    )

@@ -5,24 +5,24 @@ from typing import Any
 
 import numpy as np
 
-from signals.rules.detector import Detector, SavedState, TimeRange, Watch
-from signals.signal import Scope, Signal
-from unit_metrics.unit_values.observations import Observations
+from signals.rules.detector import Detector, RuleSeries, SavedState, TimeRange
+from signals.signal import Signal, SignalScope
+from unit_metrics.unit_values.observations import EventArrays
 
 
-def episodes(
+def find_signal_changes(
     detector: Detector[Any],
-    observations: Observations,
+    observations: EventArrays,
     time_range: TimeRange,
-    latest_signals: Mapping[Scope, Signal],
-    settled: dict[Scope, SavedState] | None = None,
+    latest_signals: Mapping[SignalScope, Signal],
+    settled: dict[SignalScope, SavedState] | None = None,
 ) -> Iterator[Signal]:
     """Yield each signal when it is raised, and once more when it has ended.
 
     `latest_signals` has the last signal of each scope. `settled` receives the states from which to continue later.
     """
     newest = dict(latest_signals)
-    finished: set[Scope] = set()
+    finished: set[SignalScope] = set()
     has_ended = True
     while has_ended:  # harm before the end of a signal does not count for the next one, so evaluate the rule again
         has_ended = False
@@ -42,7 +42,7 @@ def episodes(
                     has_ended = True
 
 
-def _follow(series: Watch, signal: Signal | None) -> Iterator[Signal]:
+def _follow(series: RuleSeries, signal: Signal | None) -> Iterator[Signal]:
     """Yield a new signal if the rule fires and no signal is open. Then yield the open signal's end, if it ends."""
     if signal is None or signal.ended is not None:
         fires = series.fires

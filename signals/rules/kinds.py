@@ -13,22 +13,22 @@ from contracts.flag_files import (
     TelemetryRule,
 )
 from contracts.flags import Contract
-from signals.rules.comparison import Comparison
+from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import Detector
-from signals.rules.metric_threshold import MetricThreshold
-from signals.rules.missing_telemetry import MissingTelemetry
-from signals.rules.requests import Failures, Fallbacks
-from signals.rules.segment_harm import SegmentHarm
-from signals.rules.severe_issue import SevereIssue
+from signals.rules.metric_threshold import MetricThresholdDetector
+from signals.rules.missing_telemetry import MissingTelemetryDetector
+from signals.rules.requests import FailureRateDetector, FallbackRateDetector
+from signals.rules.segment_harm import SegmentHarmDetector
+from signals.rules.severe_issue import SevereIssueDetector
 
 KINDS: Final[Mapping[type, type[Detector[Any]]]] = {
-    GuardrailRule: SevereIssue,
-    TelemetryRule: MissingTelemetry,
-    ComparisonRule: Comparison,
-    MetricRule: MetricThreshold,
-    FallbackRule: Fallbacks,
-    FailureRule: Failures,
-    SegmentRule: SegmentHarm,
+    GuardrailRule: SevereIssueDetector,
+    TelemetryRule: MissingTelemetryDetector,
+    ComparisonRule: WorseByDetector,
+    MetricRule: MetricThresholdDetector,
+    FallbackRule: FallbackRateDetector,
+    FailureRule: FailureRateDetector,
+    SegmentRule: SegmentHarmDetector,
 }
 
 

@@ -9,26 +9,26 @@ from contracts.durations import DAY, HOUR
 from contracts.figures import percent
 from contracts.flag_files import MetricRule
 from contracts.flags import Metric
-from signals.rules.detector import WAITED, Scale, wait_of
-from signals.rules.queries import by_variation
-from signals.rules.thresholds import Threshold, round_numbers
+from signals.rules.detector import WAITED_MINUTES, ChartScale, wait_of
+from signals.rules.queries import by_variation_sql
+from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal
 from signals.statistics.threshold_test import LONGEST_SPAN, span_lengths
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Integers
-from unit_metrics.unit_values.observations import Observations
-from unit_metrics.unit_values.observing import columns_of, observe_metric
-from unit_metrics.unit_values.query import Question, units_sql
+from unit_metrics.unit_values.observations import EventArrays
+from unit_metrics.unit_values.observing import observe_metric, required_columns
+from unit_metrics.unit_values.query import UnitSelection, units_sql
 from unit_metrics.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
-from unit_metrics.unit_values.timeline import Timeline, improves_with_events
+from unit_metrics.unit_values.timeline import MetricTimeline, improves_with_events
 
-LATEST: Final = HOUR
+MAX_OUTCOME_DELAY: Final = HOUR
 """How long to wait for outcomes that are published late, in µs. After that, the flag is taken to be unused."""
 
 _MAX_SLOW_EVENT_SPAN: Final = 3 * DAY
 
 
-class MetricThreshold(Threshold[MetricRule]):
+class MetricThresholdDetector(ThresholdDetector[MetricRule]):
     """Compares a metric with a threshold.
 
     A quantile is tested as a share: p95 is above 4,000 if more than 5% of the values are.
@@ -48,7 +48,7 @@ class MetricThreshold(Threshold[MetricRule]):
 
     @property
     def columns(self) -> set[str]:
-        return columns_of(self.metric)
+        return required_columns(self.metric)
 
     @property
     def lengths(self) -> Integers:
@@ -64,24 +64,24 @@ class MetricThreshold(Threshold[MetricRule]):
     def lookback(self) -> int:
         return super().lookback + self._lead_time
 
-    def observe(self, events: pa.Table) -> Observations:
+    def observe(self, events: pa.Table) -> EventArrays:
         return observe_metric(self.contract, self.metric, events)
 
-    def units(self, observations: Observations, since: int) -> SlidingUnits:
+    def units(self, observations: EventArrays, since: int) -> SlidingUnits:
         """Return the units at once, unless later events could bring them back within the threshold."""
         if self._is_bad_without_event or self._improves_with_events:
-            timeline = Timeline(
+            timeline = MetricTimeline(
                 self.contract, self.metric, observations.at(observations.time >= since - self._lead_time)
             )
             if self._is_bad_without_event or timeline.is_repeated():
                 return SlidingUnits.of_ended_windows(timeline)
 
-        timeline = Timeline(self.contract, self.metric, select_recent(self.metric, observations, since))
+        timeline = MetricTimeline(self.contract, self.metric, select_recent(self.metric, observations, since))
         if self.metric.missing is None:
             return SlidingUnits.of_outcomes(timeline)
         return SlidingUnits.of_exposures(timeline)
 
-    def lateness(self, observations: Observations, until: int) -> int:
+    def lateness(self, observations: EventArrays, until: int) -> int:
         """Return how far the outcomes lag behind `until`, in µs.
 
         Evaluating windows before their outcomes arrive could raise or end a signal wrongly.
@@ -89,33 +89,33 @@ class MetricThreshold(Threshold[MetricRule]):
         times = observations.time[~observations.is_exposure]
         if not len(times) or (self.metric.missing is not None and not self._is_bad_without_event):
             return 0
-        return min(max(until - int(times.max()), 0), LATEST) // STEP * STEP
+        return min(max(until - int(times.max()), 0), MAX_OUTCOME_DELAY) // STEP * STEP
 
     def finding(self, signal: Signal) -> str:
         name = self.rule.metric
         numbers = signal.evidence.numbers
         bound = signal.evidence.bound or 0
-        units = f"{'the calls of ' * self.metric.per_call}{self.name_units(signal)}"
-        if WAITED in numbers:
+        units = f"{'the calls of ' * self.metric.per_call}{self.describe_units(signal)}"
+        if WAITED_MINUTES in numbers:
             units += ", at the end of their metric window"
         if self.metric.kind == "mean":
-            return f"{name} was {self.figure(numbers['mean'])} on average for {units}; the threshold is {bound:g}"
+            return f"{name} was {self.format_rate(numbers['mean'])} on average for {units}; the threshold is {bound:g}"
 
-        share = self.figure(numbers["share"])
-        latest = self.name_latest_share(signal)
+        share = self.format_rate(numbers["share"])
+        latest = self.describe_latest_share(signal)
         if self.metric.kind == "proportion":
             return f"{name} was {share} for {units}{latest}; the threshold is {percent(bound)}"
-        limit = percent(self.allowed)
+        limit = percent(self.allowed_share)
         return f"{name} was {self.bound_field} {bound:g} for {share} of {units}{latest}; the limit is {limit}"
 
-    def scale(self) -> Scale:
+    def scale(self) -> ChartScale:
         rule = self.rule
         bound = self.bound
         kind = self.metric.kind
         highest = 0.99 if kind == "proportion" else bound * 100
         bounds = sorted(round_numbers(bound / 100, highest), reverse=not self.is_upper) if bound > 0 else []
         if kind == "mean":
-            return Scale(
+            return ChartScale(
                 f"Mean {rule.metric}", "mean", bound, rule.window, rule.minimum_units, bounds, self.bound_field
             )
 
@@ -123,7 +123,7 @@ class MetricThreshold(Threshold[MetricRule]):
         title = f"{counted} with {rule.metric} {self.bound_field} {bound:,g}"
         if kind == "proportion":
             title = f"{counted} {'with' if self.is_upper else 'without'} {rule.metric}"
-        return Scale(title, "share", self.allowed, rule.window, rule.minimum_units, bounds)
+        return ChartScale(title, "share", self.allowed_share, rule.window, rule.minimum_units, bounds)
 
     def query(self, signal: Signal) -> str:
         figures = {
@@ -131,15 +131,15 @@ class MetricThreshold(Threshold[MetricRule]):
             "proportion": f"avg({'value' if self.is_upper else '1 - value'}) AS share",
             "quantile": f"avg((value {'>' if self.is_upper else '<'} {self.bound})::DOUBLE) AS share",
         }
-        return by_variation(self.harm_sql(signal)[0], figures[self.metric.kind])
+        return by_variation_sql(self.harm_sql(signal)[0], figures[self.metric.kind])
 
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
         since = signal.evidence.since
         until = signal.evidence.until
         if wait := wait_of(signal):
-            question = Question("ended windows", since - wait, until - wait, until)
+            question = UnitSelection("ended windows", since - wait, until - wait, until)
         else:
-            question = Question("outcomes" if self.metric.missing is None else "exposures", since, until, until)
+            question = UnitSelection("outcomes" if self.metric.missing is None else "exposures", since, until, until)
         excess = f"value - {self.bound}" if self.is_upper else f"{self.bound} - value"
         return units_sql(self.contract, self.metric, question), f"nullif(greatest({excess}, 0), 0)"
 

@@ -12,14 +12,14 @@ import pyarrow as pa
 from contracts.durations import DAY, MINUTE
 from contracts.figures import duration
 from contracts.flag_files import State, TelemetryRule
-from signals.rules.detector import Detector, Numbers, Scale, TimeRange, Watch, published_at
-from signals.rules.queries import events_of
+from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
+from signals.rules.queries import signal_events_sql
 from signals.signal import Signal
-from signals.statistics.silence import RESUMED, SPANS_NEEDED, Silence, find_silence
+from signals.statistics.silence import RESUMED_SHARE, SPANS_NEEDED, SilenceSeries, find_silence
 from signals.statistics.windows import STEP
-from sinks.formats.arrays import Booleans, Coded, Integers
-from unit_metrics.population.silences import SURELY_SOME, has_stopped, is_next_to_none
-from unit_metrics.unit_values.observations import HASHES, Observations
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from unit_metrics.population.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
+from unit_metrics.unit_values.observations import UNIT_HASH_COUNT, EventArrays
 from unit_metrics.unit_values.observing import observe_rows
 
 _KINDS: Final = ("exposures", "outcomes")
@@ -40,7 +40,7 @@ WHERE {events}
 GROUP BY ALL ORDER BY ALL"""
 
 
-class MissingTelemetry(Detector[TelemetryRule]):
+class MissingTelemetryDetector(Detector[TelemetryRule]):
     """Fires for the whole flag, or for a variation that is silent alone."""
 
     kind = "telemetry_missing"
@@ -55,16 +55,16 @@ class MissingTelemetry(Detector[TelemetryRule]):
     def lookback(self) -> int:
         return SPANS_NEEDED * (self.rule.for_ + STEP)
 
-    def observe(self, events: pa.Table) -> Observations:
+    def observe(self, events: pa.Table) -> EventArrays:
         """Return exposures and outcomes. The value is how long after the event each was published."""
-        kind = Coded.of(events["kind"])
+        kind = DictionaryColumn.encode(events["kind"])
         observations = observe_rows(self.contract, events)
         observations.value = (published_at(events) - observations.time).astype(float)
         observations.label[:] = kind.where("outcome".__eq__)
         return observations.at((observations.variation >= 0) & ~kind.where("guardrail".__eq__))
 
-    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
-        windows = time_range.ends()
+    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        windows = time_range.window_ends()
         names = sorted(self.contract.variations)
         if not len(windows):
             return
@@ -75,7 +75,7 @@ class MissingTelemetry(Detector[TelemetryRule]):
 
         for variation, name in [(None, None), *enumerate(names)]:
             silence = find_silence(events, units, span, variation)
-            yield Watch(
+            yield RuleSeries(
                 detector=self,
                 variation=name,
                 since=windows - self.rule.for_,
@@ -87,7 +87,7 @@ class MissingTelemetry(Detector[TelemetryRule]):
                 is_over=partial(_is_over, silence, is_unused, windows),
             )
 
-    def stopped(self, waiting: Mapping[int, int], now: int) -> Signal:
+    def stalled_pipeline_signal(self, waiting: Mapping[int, int], now: int) -> Signal:
         """Return the signal for telemetry that no worker reads; `waiting` is the number of records by partition."""
         numbers = {"unread": sum(waiting.values()), "partitions": len(waiting)}
         return self.signal(None, now - self.rule.for_, now, numbers)
@@ -111,16 +111,16 @@ class MissingTelemetry(Detector[TelemetryRule]):
         events = f"{sum(numbers[f'usual_{name}'] for name in missing):,.0f}"
         return f"no {' and no '.join(missing)}{subject} for {span}, where there were {events} before"
 
-    def scale(self) -> Scale:
+    def scale(self) -> ChartScale:
         allowed = self.rule.for_
         title = "Minutes without exposures or outcomes"
-        return Scale(title, "minutes", allowed / MINUTE, allowed, SURELY_SOME, _BOUNDS)
+        return ChartScale(title, "minutes", allowed / MINUTE, allowed, MIN_EXPECTED_HITS, _BOUNDS)
 
     def query(self, signal: Signal) -> str:
-        return _QUERY.format(events=events_of(signal, "kind <> 'guardrail'", before=self.rule.for_))
+        return _QUERY.format(events=signal_events_sql(signal, "kind <> 'guardrail'", before=self.rule.for_))
 
 
-def _shift_to_arrival(observations: Observations) -> Observations:
+def _shift_to_arrival(observations: EventArrays) -> EventArrays:
     """Return the events at the times at which they are expected in Kafka.
 
     If outcomes are always published twelve minutes after they happen, that is not twelve minutes of silence. A delay
@@ -139,7 +139,7 @@ def _shift_to_arrival(observations: Observations) -> Observations:
 
 
 def _count_by_step(
-    observations: Observations, variations: int, windows: Integers, span: int
+    observations: EventArrays, variations: int, windows: Integers, span: int
 ) -> tuple[Integers, Integers]:
     """Return the number of events and of units by kind, variation and step. A unit counts once in each span."""
     start = int(windows[0]) // STEP - SPANS_NEEDED * span
@@ -149,12 +149,12 @@ def _count_by_step(
     cell = np.ravel_multi_index((observations.label, observations.variation, step - start), shape)
 
     span_cell = np.ravel_multi_index((observations.label, observations.variation, step // span - start // span), shape)
-    _, firsts = np.unique(span_cell * HASHES + observations.unit, return_index=True)
+    _, firsts = np.unique(span_cell * UNIT_HASH_COUNT + observations.unit, return_index=True)
     events, units = (np.bincount(cells, minlength=math.prod(shape)).reshape(shape) for cells in (cell, cell[firsts]))
     return events, units
 
 
-def _describe(silence: Silence, window: int) -> Numbers:
+def _describe(silence: SilenceSeries, window: int) -> SignalNumbers:
     numbers = {"minutes": silence.steps[window] * STEP / MINUTE, "units": silence.usual_units[window]}
     for kind, name in enumerate(_KINDS):
         numbers |= {name: silence.events[kind][window], f"usual_{name}": silence.usual_events[kind][window]}
@@ -164,13 +164,13 @@ def _describe(silence: Silence, window: int) -> Numbers:
 def _missing_kinds(numbers: Mapping[str, float]) -> list[str]:
     """Return which kinds were missing, given the numbers of a signal; none if the pipeline had stopped."""
     expected = [name for name in _KINDS if numbers.get(f"usual_{name}")]
-    return [name for name in expected if is_next_to_none(numbers.get(name, 0), numbers[f"usual_{name}"])]
+    return [name for name in expected if is_negligible(numbers.get(name, 0), numbers[f"usual_{name}"])]
 
 
-def _is_over(silence: Silence, is_unused: Booleans, windows: Integers, signal: Signal) -> Booleans:
+def _is_over(silence: SilenceSeries, is_unused: Booleans, windows: Integers, signal: Signal) -> Booleans:
     """Return in which windows the events are back, or are no longer expected."""
     numbers = signal.evidence.numbers
     are_back = np.ones(len(windows), bool)
     for name in _missing_kinds(numbers):
-        are_back &= silence.events[_KINDS.index(name)] > max(RESUMED * numbers[f"usual_{name}"], 1)
+        are_back &= silence.events[_KINDS.index(name)] > max(RESUMED_SHARE * numbers[f"usual_{name}"], 1)
     return are_back | silence.is_unassigned | is_unused | (windows > signal.time + _MAX_SILENCE)

@@ -5,19 +5,19 @@ from signals.signal import Signal
 from sinks.sql_text import literal
 
 
-def events_of(signal: Signal, condition: str, before: int = 0, after: int = 0) -> str:
+def signal_events_sql(signal: Signal, condition: str, before: int = 0, after: int = 0) -> str:
     """Return an SQL condition for the events in a signal's window, extended by `before` and `after` µs."""
-    return f"flag_key = {literal(signal.flag_key)} AND {condition}\n    AND {during(signal, before, after)}"
+    return f"flag_key = {literal(signal.flag_key)} AND {condition}\n    AND {signal_window_sql(signal, before, after)}"
 
 
-def during(signal: Signal, before: int = 0, after: int = 0) -> str:
+def signal_window_sql(signal: Signal, before: int = 0, after: int = 0) -> str:
     """Return an SQL condition for the time of a signal's window, extended by `before` and `after` µs."""
     since = signal.evidence.since - before
     until = signal.evidence.until + after
     return f"event_time >= '{format_time(since)}' AND event_time < '{format_time(until)}'"
 
 
-def by_variation(units: str, value: str) -> str:
+def by_variation_sql(units: str, value: str) -> str:
     """Return a query for each variation's unit count and `value`. `units` is a WITH clause that defines the units."""
     columns = f"variation, count(DISTINCT unit_id) AS units, {value}"
     return f"{units}\nSELECT {columns}\nFROM units GROUP BY variation ORDER BY variation"

@@ -8,13 +8,13 @@ import pyarrow as pa
 
 from contracts.figures import percent
 from contracts.flag_files import FailureRule, FallbackRule
-from signals.rules.detector import Numbers, Scale
-from signals.rules.queries import by_variation, during, events_of
-from signals.rules.thresholds import Threshold, round_numbers
+from signals.rules.detector import ChartScale, SignalNumbers
+from signals.rules.queries import by_variation_sql, signal_events_sql, signal_window_sql
+from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal
 from unit_metrics.unit_values import attempts, fallbacks
-from unit_metrics.unit_values.observations import Observations, together
-from unit_metrics.unit_values.observing import of_kind
+from unit_metrics.unit_values.observations import EventArrays, concatenate
+from unit_metrics.unit_values.observing import filter_by_kind
 from unit_metrics.unit_values.sliding import SlidingUnits
 
 _Rule = TypeVar("_Rule", FallbackRule, FailureRule)
@@ -22,35 +22,37 @@ _Rule = TypeVar("_Rule", FallbackRule, FailureRule)
 _OTHER_MODELS: Final = "other_models"
 
 
-class _RequestThreshold(Threshold[_Rule]):
+class _RequestThreshold(ThresholdDetector[_Rule]):
     reads = "exposure"
     title: ClassVar[str]
 
     @abstractmethod
-    def observe_exposures(self, exposures: pa.Table) -> Observations:
+    def observe_exposures(self, exposures: pa.Table) -> EventArrays:
         """Return the attempts of requests."""
 
     @abstractmethod
     def units_sql(self, signal: Signal) -> str:
         """Return the SQL that defines `units`, given `attempts`."""
 
-    def observe(self, events: pa.Table) -> Observations:
-        exposures = of_kind(events, "exposure")
-        return self.observe_exposures(exposures) if len(exposures) else together([])
+    def observe(self, events: pa.Table) -> EventArrays:
+        exposures = filter_by_kind(events, "exposure")
+        return self.observe_exposures(exposures) if len(exposures) else concatenate([])
 
-    def scale(self) -> Scale:
+    def scale(self) -> ChartScale:
         rule = self.rule
-        return Scale(self.title, "share", self.allowed, rule.window, rule.minimum_units, round_numbers(0.001, 1))
+        return ChartScale(
+            self.title, "share", self.allowed_share, rule.window, rule.minimum_units, round_numbers(0.001, 1)
+        )
 
     def query(self, signal: Signal) -> str:
-        return by_variation(self.harm_sql(signal)[0], "avg(value) AS share")
+        return by_variation_sql(self.harm_sql(signal)[0], "avg(value) AS share")
 
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
-        exposures = events_of(signal, "kind = 'exposure'", before=self.lookback, after=self.rule.window)
+        exposures = signal_events_sql(signal, "kind = 'exposure'", before=self.lookback, after=self.rule.window)
         return f"{attempts.attempts_sql(self.contract, exposures)}, {self.units_sql(signal)}", "nullif(value, 0)"
 
 
-class Failures(_RequestThreshold[FailureRule]):
+class FailureRateDetector(_RequestThreshold[FailureRule]):
     """Compares the failure rate with a threshold."""
 
     kind = "failures"
@@ -58,22 +60,22 @@ class Failures(_RequestThreshold[FailureRule]):
     metric = attempts.FAILURE_RATE
     columns = attempts.FAILURE_COLUMNS
 
-    def observe_exposures(self, exposures: pa.Table) -> Observations:
+    def observe_exposures(self, exposures: pa.Table) -> EventArrays:
         return attempts.observe_failures(self.contract, exposures, with_cancelled=self.rule.cancelled)
 
-    def units(self, observations: Observations, since: int) -> SlidingUnits:
+    def units(self, observations: EventArrays, since: int) -> SlidingUnits:
         return attempts.failure_rates(observations, since)
 
     def units_sql(self, signal: Signal) -> str:
-        return attempts.failure_rates_sql(during(signal), with_cancelled=self.rule.cancelled)
+        return attempts.failure_rates_sql(signal_window_sql(signal), with_cancelled=self.rule.cancelled)
 
     def finding(self, signal: Signal) -> str:
-        requests = f"{percent(signal.evidence.numbers['share'])} of the requests of {self.name_units(signal)}"
+        requests = f"{percent(signal.evidence.numbers['share'])} of the requests of {self.describe_units(signal)}"
         failed = "failed or were cancelled" if self.rule.cancelled else "failed"
-        return f"{requests} {failed}{self.name_latest_share(signal)}; the threshold is {percent(self.bound)}"
+        return f"{requests} {failed}{self.describe_latest_share(signal)}; the threshold is {percent(self.bound)}"
 
 
-class Fallbacks(_RequestThreshold[FallbackRule]):
+class FallbackRateDetector(_RequestThreshold[FallbackRule]):
     """Compares the share of units that got a fallback with a threshold."""
 
     kind = "fallbacks"
@@ -81,23 +83,23 @@ class Fallbacks(_RequestThreshold[FallbackRule]):
     metric = fallbacks.GOT_FALLBACK
     columns = fallbacks.FALLBACK_COLUMNS
 
-    def observe_exposures(self, exposures: pa.Table) -> Observations:
+    def observe_exposures(self, exposures: pa.Table) -> EventArrays:
         return fallbacks.observe_answers(self.contract, exposures)
 
-    def units(self, observations: Observations, since: int) -> SlidingUnits:
+    def units(self, observations: EventArrays, since: int) -> SlidingUnits:
         return fallbacks.fallback_units(observations, since)
 
     def units_sql(self, signal: Signal) -> str:
         with_other_models = signal.variation if signal.evidence.numbers.get(_OTHER_MODELS) else None
-        return fallbacks.fallback_units_sql(self.contract, during(signal), with_other_models)
+        return fallbacks.fallback_units_sql(self.contract, signal_window_sql(signal), with_other_models)
 
-    def count_causes(self, observations: Observations, variation: int, since: int, until: int) -> Numbers:
+    def count_causes(self, observations: EventArrays, variation: int, since: int, until: int) -> SignalNumbers:
         times = observations.time[fallbacks.is_other_model(observations) & (observations.variation == variation)]
         return {_OTHER_MODELS: int(np.count_nonzero((times >= since) & (times < until)))} if len(times) else {}
 
     def finding(self, signal: Signal) -> str:
-        units = f"{percent(signal.evidence.numbers['share'])} of {self.name_units(signal)}"
-        return f"{units} got a fallback{self.name_latest_share(signal)}; the threshold is {percent(self.bound)}"
+        units = f"{percent(signal.evidence.numbers['share'])} of {self.describe_units(signal)}"
+        return f"{units} got a fallback{self.describe_latest_share(signal)}; the threshold is {percent(self.bound)}"
 
     def summary(self, signal: Signal) -> str:
         summary = super().summary(signal)

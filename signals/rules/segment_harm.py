@@ -15,22 +15,22 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.aggregates import traits
-from contracts.comparison import boundary, tuned_to, units_needed
+from contracts.aggregates import aggregate_traits
+from contracts.comparison import sequential_boundary, tuned_to, units_needed
 from contracts.durations import DAY, HOUR
 from contracts.figures import amount
 from contracts.flag_files import SegmentRule
 from contracts.margins import Margin
-from signals.rules.against_control import AgainstControl
-from signals.rules.detector import Numbers, Scale, TimeRange, Watch, waited
+from signals.rules.against_control import ControlComparisonDetector
+from signals.rules.detector import ChartScale, RuleSeries, SignalNumbers, TimeRange, wait_as_numbers
 from signals.signal import Signal
-from signals.statistics.cohorts import NO_MARGIN, Sample
-from signals.statistics.rollbacks import is_abandoned, restarts
-from sinks.formats.arrays import Booleans, Coded, Integers, lookup
-from unit_metrics.unit_values.observations import EVERY_SAMPLE, UNTESTED, Observations
-from unit_metrics.unit_values.timeline import Entries, Timeline
+from signals.statistics.cohorts import NO_MARGIN, ComparisonSample
+from signals.statistics.rollbacks import find_restarts, is_abandoned
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_lookup
+from unit_metrics.unit_values.observations import ALWAYS_SAMPLED_UNIT, UNTESTED, EventArrays
+from unit_metrics.unit_values.timeline import MetricTimeline, TimelineEntries
 
-LOOK: Final = HOUR
+LOOK_INTERVAL: Final = HOUR
 
 _HISTORY: Final = 30 * DAY
 _SHORT_HISTORY: Final = 3 * DAY
@@ -43,11 +43,11 @@ _DAILY_TESTS: Final = 300
 """Each day's test gets 1/300 of `_ALPHA` (Bonferroni), so 30 daily tests add a tenth to the false alarm rate."""
 
 
-class SegmentHarm(AgainstControl[SegmentRule]):
+class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
     """Fires for a variation and segment whose metric is worse than in control by more than the rule allows."""
 
     kind = "segment_harm"
-    interval = LOOK
+    interval = LOOK_INTERVAL
 
     @property
     def lookback(self) -> int:
@@ -56,11 +56,13 @@ class SegmentHarm(AgainstControl[SegmentRule]):
     @property
     def wait(self) -> int:
         """How long after its entry a unit is compared, in µs. A value that still grows would depend on its age."""
-        growing = [part for part in self.metric.parts if part.missing is not None or traits(part.aggregate).grows]
+        growing = [
+            part for part in self.metric.parts if part.missing is not None or aggregate_traits(part.aggregate).grows
+        ]
         return max((part.window_us for part in growing), default=0)
 
     @property
-    def needed(self) -> int:
+    def minimum_units(self) -> int:
         """How many units with a value each of the two variations needs."""
         return max(self.rule.minimum_units, units_needed(self.metric.kind))
 
@@ -71,41 +73,41 @@ class SegmentHarm(AgainstControl[SegmentRule]):
     def label(self, events: pa.Table) -> Integers:
         """Return the index of each event's segment in the rule. All other segments share the next free index."""
         indices = {segment: index for index, segment in enumerate(self.rule.segments)}
-        attribute = Coded.of(lookup(events["attributes"], self.rule.attribute))
-        labels = attribute.numbers(lambda segment: indices.get(segment, len(self.rule.segments)))
-        labels[Coded.of(events["contract_version"]).where(self.other_tests.__contains__)] = UNTESTED
+        attribute = DictionaryColumn.encode(map_lookup(events["attributes"], self.rule.attribute))
+        labels = attribute.map_to_integers(lambda segment: indices.get(segment, len(self.rule.segments)))
+        labels[DictionaryColumn.encode(events["contract_version"]).where(self.other_tests.__contains__)] = UNTESTED
         return labels
 
-    def shrink(self, observations: Observations, now: int) -> Observations:
+    def shrink(self, observations: EventArrays, now: int) -> EventArrays:
         """Drop the units of other segments, and if that saves little, the older days."""
         relevant = observations.at(
-            self._is_watched(observations) | (observations.time >= now - LOOK)
+            self._is_watched(observations) | (observations.time >= now - LOOK_INTERVAL)
         )  # an exposure may still be on its way
         if len(relevant) < len(observations) / 2:
             return relevant
         return relevant.at(relevant.time >= now - _SHORT_HISTORY - self.wait)
 
-    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
-        times = time_range.ends(LOOK)
+    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        times = time_range.window_ends(LOOK_INTERVAL)
         if self.contract.control is None or not len(times):
             return
-        timeline = Timeline(self.contract, self.metric, observations.at(self._is_watched(observations)))
+        timeline = MetricTimeline(self.contract, self.metric, observations.at(self._is_watched(observations)))
         entries_since = lru_cache(maxsize=2)(timeline.first_entries)
         candidates = [name for name in self.contract.variations if name != self.contract.control]
 
         for index in range(len(self.rule.segments)):
-            traffic = timeline.tested.at(timeline.tested.label == index)
+            traffic = timeline.tested_exposures.at(timeline.tested_exposures.label == index)
             for name in candidates if len(traffic) else ():
-                test = _Test(self, entries_since, index, self.number_of(name), time_range)
-                yield self._watch_segment(test, name, traffic, int(timeline.tested.time.min()))
+                test = _Test(self, entries_since, index, self.variation_number(name), time_range)
+                yield self._watch_segment(test, name, traffic, int(timeline.tested_exposures.time.min()))
 
-    def _watch_segment(self, test: "_Test", variation: str, traffic: Observations, first_exposure: int) -> Watch:
+    def _watch_segment(self, test: "_Test", variation: str, traffic: EventArrays, first_exposure: int) -> RuleSeries:
         segment = f"{self.rule.attribute}={self.rule.segments[test.segment]}"
         begin = max(test.time_range.restarts.get(self.scope(variation, segment), 0), first_exposure)
-        times = test.time_range.ends(LOOK)
+        times = test.time_range.window_ends(LOOK_INTERVAL)
         looks = [test.look(begin, at) for at in times.tolist()]
         has_no_traffic = is_abandoned(traffic, test.candidate, times)
-        return Watch(
+        return RuleSeries(
             detector=self,
             variation=variation,
             segment=segment,
@@ -124,30 +126,32 @@ class SegmentHarm(AgainstControl[SegmentRule]):
         values = f"{amount(numbers.get('value'))} instead of control's {amount(numbers.get('control'))}"
         return f"{self.rule.metric} of {subject} is {values}; a difference of {self.rule.worse_by:g} is too much"
 
-    def scale(self) -> Scale:
+    def scale(self) -> ChartScale:
         rule = self.rule
         segments = f"{rule.attribute} {' or '.join(rule.segments)}"
-        return Scale(
+        return ChartScale(
             title=f"How much worse {rule.metric} is than in control, {segments}",
             measure="points" if self.metric.kind == "proportion" else "loss",
             limit=rule.worse_by,
-            units=self.needed,
+            units=self.minimum_units,
             bounds=[rule.worse_by * factor for factor in (0.1, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3, 5, 10)],
         )
 
-    def _is_watched(self, observations: Observations) -> Booleans:
+    def _is_watched(self, observations: EventArrays) -> Booleans:
         """Return which events are of units that were ever in one of the rule's segments."""
         is_member = (
             observations.is_exposure & (observations.label >= 0) & (observations.label < len(self.rule.segments))
         )
-        return np.asarray(pc.is_in(observations.unit, pa.array(np.append(observations.unit[is_member], EVERY_SAMPLE))))
+        return np.asarray(
+            pc.is_in(observations.unit, pa.array(np.append(observations.unit[is_member], ALWAYS_SAMPLED_UNIT)))
+        )
 
 
 class _Look(NamedTuple):
     """The units of a segment since a time, at one look."""
 
     since: int
-    numbers: Numbers
+    numbers: SignalNumbers
     loss: float
     """NaN with too few units."""
     harm: float = 0.0
@@ -158,8 +162,8 @@ class _Look(NamedTuple):
 class _Test:
     """The sequential test of one variation against control, in one segment."""
 
-    detector: SegmentHarm
-    entries_since: Callable[[int], Entries]
+    detector: SegmentHarmDetector
+    entries_since: Callable[[int], TimelineEntries]
     segment: int
     candidate: int
     time_range: TimeRange
@@ -175,11 +179,11 @@ class _Test:
             looks.append(look)
         return max(looks, key=lambda look: look.harm)
 
-    def is_over(self, traffic: Observations, looks: Integers, has_no_traffic: Booleans, signal: Signal) -> Booleans:
+    def is_over(self, traffic: EventArrays, looks: Integers, has_no_traffic: Booleans, signal: Signal) -> Booleans:
         """Return at which looks the variation is rolled back or was restarted, or its harm has clearly fallen."""
-        since = max(signal.time, int(looks[0]) - 2 * LOOK)
-        restarted = restarts(traffic, self.candidate, since, int(looks[-1]))
-        is_over = has_no_traffic | np.isin(looks, np.ceil(restarted / LOOK) * LOOK)
+        since = max(signal.time, int(looks[0]) - 2 * LOOK_INTERVAL)
+        restarted = find_restarts(traffic, self.candidate, since, int(looks[-1]))
+        is_over = has_no_traffic | np.isin(looks, np.ceil(restarted / LOOK_INTERVAL) * LOOK_INTERVAL)
         for number, at in enumerate(looks.tolist()):
             if at > signal.time and self._has_recovered(signal, at):
                 is_over[number] = True
@@ -206,21 +210,23 @@ class _Test:
     def _entered_until(self, at: int) -> int:
         return min(at, self.time_range.known_until) - self.detector.wait
 
-    def _measure(self, since: int, at: int) -> tuple[Sample, _Look]:
+    def _measure(self, since: int, at: int) -> tuple[ComparisonSample, _Look]:
         detector = self.detector
         entries = self.entries_since(since)
         until = self._entered_until(at)
-        rows = entries.between(since, until, [detector.number_of(detector.contract.control), self.candidate])
+        rows = entries.between(since, until, [detector.variation_number(detector.contract.control), self.candidate])
         sample = detector.sample(entries, rows[entries.exposures.label[rows] == self.segment], at)
 
-        numbers = sample.describe() | {"needed": detector.needed} | waited(at - until)
+        numbers = sample.describe() | {"needed": detector.minimum_units} | wait_as_numbers(at - until)
         numbers["units"] = min(numbers["units"], numbers.pop("control_units")) * self.time_range.one_in
-        loss = detector.loss(numbers) if numbers["units"] >= detector.needed else math.nan
+        loss = detector.loss(numbers) if numbers["units"] >= detector.minimum_units else math.nan
         return sample, _Look(since, numbers, loss)
 
-    def _significance(self, sample: Sample, margin: Margin, tests: int) -> float:
+    def _significance(self, sample: ComparisonSample, margin: Margin, tests: int) -> float:
         """Return 1 or more if the variation is shown to be worse by more than a margin, and -1 or less if by less."""
         contract = self.detector.contract
         alpha = _ALPHA / tests / len(self.detector.rule.segments) / (len(contract.variations) - 1)
         with_values = sample.where(sample.values.is_known)
-        return with_values.cohorts(margin).significance(boundary(len(with_values.time), tuned_to(contract), alpha))
+        return with_values.cohorts(margin).significance(
+            sequential_boundary(len(with_values.time), tuned_to(contract), alpha)
+        )

@@ -11,16 +11,16 @@ from contracts.durations import MINUTE
 from contracts.flag_files import GuardrailRule
 from contracts.flags import Contract
 from contracts.times import format_time
-from signals.rules.detector import Detector, Numbers, Scale, TimeRange, Watch, published_at
+from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
 from signals.signal import OffsetRange, Signal
-from signals.statistics.rollbacks import REACH, restarts
+from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, find_restarts
 from signals.statistics.windows import STEP, count_by_window
-from signals.store import QUIET
-from sinks.formats.arrays import Booleans, Coded, Integers, entries, times
+from signals.store import QUIET_PERIOD
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_entries, to_microseconds
 from sinks.sql_text import literal
 from unit_metrics.unit_values.attempts import is_set
-from unit_metrics.unit_values.observations import EVERY_SAMPLE, Floats, Observations, together
-from unit_metrics.unit_values.observing import observe_rows, of_kind
+from unit_metrics.unit_values.observations import ALWAYS_SAMPLED_UNIT, EventArrays, Floats, concatenate
+from unit_metrics.unit_values.observing import filter_by_kind, observe_rows
 
 _COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values"}
 _REPORT_COLUMNS: Final = ["flag_key", "event_time", "variation", "topic", "offset", *_COLUMNS]
@@ -54,11 +54,11 @@ ORDER BY reports.event_time, unit_id
 LIMIT 100"""
 
 
-class SevereIssue(Detector[GuardrailRule]):
+class SevereIssueDetector(Detector[GuardrailRule]):
     """Fires for each variation at the first report."""
 
     kind = "severe_issue"
-    lookback = QUIET + REACH
+    lookback = QUIET_PERIOD + ROLLBACK_LOOKBACK
     columns = _COLUMNS
 
     def is_reported(self, events: pa.Table) -> Booleans:
@@ -66,38 +66,38 @@ class SevereIssue(Detector[GuardrailRule]):
 
         Events with severity `info` do not. Nor do events whose value, a boolean, count or score, is below 0.5 in size.
         """
-        is_issue = Coded.of(events["guardrail"]).where(self.rule.guardrails.__contains__)
-        is_issue &= Coded.of(events["severity"]).where(lambda severity: severity != "info")
+        is_issue = DictionaryColumn.encode(events["guardrail"]).where(self.rule.guardrails.__contains__)
+        is_issue &= DictionaryColumn.encode(events["severity"]).where(lambda severity: severity != "info")
         if self.rule.confirmed:
             is_issue &= is_set(events["confirmed"])
 
-        _, values, row = entries(events["values"])
+        _, values, row = map_entries(events["values"])
         is_positive = np.zeros(len(events), bool)
         is_positive[row[np.abs(values.to_numpy()) >= _MIN_POSITIVE_SCORE]] = True
         return is_issue & is_positive
 
-    def observe(self, events: pa.Table) -> Observations:
+    def observe(self, events: pa.Table) -> EventArrays:
         """Return the reports, and the exposures, which show a restart."""
         rows = events.filter(pa.array(self.is_reported(events)))
         reports = observe_rows(self.contract, rows)
         reports.time = published_at(rows)  # people may confirm an issue days later
-        reports.unit[:] = EVERY_SAMPLE
+        reports.unit[:] = ALWAYS_SAMPLED_UNIT
         reports.value[:] = 1
-        observations = together([reports, observe_rows(self.contract, of_kind(events, "exposure"))])
+        observations = concatenate([reports, observe_rows(self.contract, filter_by_kind(events, "exposure"))])
         return observations.at(observations.variation >= 0)
 
-    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
-        windows = time_range.ends()
+    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        windows = time_range.window_ends()
         names = sorted(self.contract.variations)
         reports = observations.at(~observations.is_exposure)
         new_reports = count_by_window(reports, reports.time + STEP, len(names), windows)
-        recent_reports = count_by_window(reports, reports.time + QUIET, len(names), windows)
+        recent_reports = count_by_window(reports, reports.time + QUIET_PERIOD, len(names), windows)
 
-        def describe(variation: int, window: int) -> Numbers:
+        def describe(variation: int, window: int) -> SignalNumbers:
             return {"events": new_reports[variation, window]}
 
         for variation, name in enumerate(names):
-            yield Watch(
+            yield RuleSeries(
                 detector=self,
                 variation=name,
                 since=windows - STEP,
@@ -115,9 +115,9 @@ class SevereIssue(Detector[GuardrailRule]):
     def _name_issue(self, variation: str | None, issue: str) -> str:
         return f"{variation} had a {'confirmed ' * self.rule.confirmed}{issue}"
 
-    def scale(self) -> Scale:
+    def scale(self) -> ChartScale:
         events = "Confirmed events" if self.rule.confirmed else "Events"
-        return Scale(f"{events} of {' or '.join(self.rule.guardrails)}", "events", 1)
+        return ChartScale(f"{events} of {' or '.join(self.rule.guardrails)}", "events", 1)
 
     def query(self, signal: Signal) -> str:
         """Return a query for all reports of a signal so far."""
@@ -134,12 +134,12 @@ class SevereIssue(Detector[GuardrailRule]):
         """Return a query for the first reports and their traces. Each row also has the total reports and units."""
         return _INCIDENTS.format(reports=self.query(signal), flag=literal(signal.flag_key))
 
-    def signal_reports(self, events: pa.Table, flag_keys: Coded, partition: int) -> Iterator[Signal]:
+    def signal_reports(self, events: pa.Table, flag_keys: DictionaryColumn, partition: int) -> Iterator[Signal]:
         """Yield a signal for the first and the last report of each variation, among the events of any flags."""
         is_this_flag = flag_keys.where(self.contract.flag_key.__eq__)
         reports = events.filter(pa.array(is_this_flag & self.is_reported(events)))
         published = published_at(reports)
-        variations = Coded.of(reports["variation"]).codes
+        variations = DictionaryColumn.encode(reports["variation"]).codes
         for variation in dict.fromkeys(variations.tolist()):
             rows = np.flatnonzero(variations == variation)
             first = rows[published[rows].argmin()]
@@ -150,7 +150,7 @@ class SevereIssue(Detector[GuardrailRule]):
     def _signal_report(self, report: pa.Table, partition: int) -> Signal:
         """Return the signal of a single report, the row of a table."""
         [row] = report.select(["variation", "guardrail", "topic", "offset"]).to_pylist()
-        happened = int(times(report["event_time"])[0]) // _MILLISECOND * _MILLISECOND
+        happened = int(to_microseconds(report["event_time"])[0]) // _MILLISECOND * _MILLISECOND
         at = (int(published_at(report)[0]) // _MILLISECOND + 1) * _MILLISECOND
         signal = self.signal(row["variation"], happened, at, {"events": 1})
         offsets = OffsetRange(topic=row["topic"], partition=partition, first=row["offset"], last=row["offset"])
@@ -167,21 +167,21 @@ def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch
     if not batches:
         return
     guardrails = pa.Table.from_batches(batches).unify_dictionaries()
-    flag_keys = Coded.of(guardrails["flag_key"])
+    flag_keys = DictionaryColumn.encode(guardrails["flag_key"])
     for contract in contracts:
         for name, rule in contract.rollback_rules.items():
             if isinstance(rule, GuardrailRule):
-                yield from SevereIssue(contract, name, rule).signal_reports(guardrails, flag_keys, partition)
+                yield from SevereIssueDetector(contract, name, rule).signal_reports(guardrails, flag_keys, partition)
 
 
 def _is_over(
-    observations: Observations, variation: int, recent_reports: Floats, windows: Integers, signal: Signal
+    observations: EventArrays, variation: int, recent_reports: Floats, windows: Integers, signal: Signal
 ) -> Booleans:
     """Return in which windows the reports have been quiet for long enough, or the variation was restarted.
 
     A rollback alone does not end the signal, since reviewers keep confirming earlier answers.
     """
-    is_quiet: Booleans = (recent_reports == 0) & (windows > signal.time + QUIET)
-    since = max(signal.time, int(windows[0]) - QUIET)
-    restarted = restarts(observations.at(observations.is_exposure), variation, since, int(windows[-1]))
+    is_quiet: Booleans = (recent_reports == 0) & (windows > signal.time + QUIET_PERIOD)
+    since = max(signal.time, int(windows[0]) - QUIET_PERIOD)
+    restarted = find_restarts(observations.at(observations.is_exposure), variation, since, int(windows[-1]))
     return is_quiet | np.isin(windows, restarted)

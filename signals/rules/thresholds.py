@@ -16,22 +16,22 @@ from contracts.durations import MINUTE
 from contracts.figures import amount, duration, percent
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
-from signals.rules.detector import Detector, Numbers, TimeRange, Watch, waited
+from signals.rules.detector import Detector, RuleSeries, SignalNumbers, TimeRange, wait_as_numbers
 from signals.signal import Signal
-from signals.statistics.rollbacks import REACH, is_rolled_back
-from signals.statistics.spans import Means, Shares
-from signals.statistics.target import Target, target_of
+from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back
+from signals.statistics.spans import SpanMeans, SpanShares
+from signals.statistics.target import TargetComparison, target_of
 from signals.statistics.threshold_test import WINDOW_SPAN, ThresholdTest, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP, sum_by_window
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.unit_values.observations import Floats, Observations
+from unit_metrics.unit_values.observations import EventArrays, Floats
 from unit_metrics.unit_values.readings import UnitValues
 from unit_metrics.unit_values.sliding import SlidingUnits
 
 _Rule = TypeVar("_Rule", bound=FallbackRule | FailureRule | MetricRule)
 
 
-class Threshold(Detector[_Rule]):
+class ThresholdDetector(Detector[_Rule]):
     """Compares a share, or a mean, with the threshold of a rule, for each variation."""
 
     @property
@@ -40,7 +40,7 @@ class Threshold(Detector[_Rule]):
         """How the events of a unit become one number."""
 
     @abstractmethod
-    def units(self, observations: Observations, since: int) -> SlidingUnits:
+    def units(self, observations: EventArrays, since: int) -> SlidingUnits:
         """Return the units of the spans that begin at a time or later, in µs."""
 
     @abstractmethod
@@ -70,22 +70,22 @@ class Threshold(Detector[_Rule]):
         return int(self.lengths[-1]) + STEP
 
     @property
-    def allowed(self) -> float:
+    def allowed_share(self) -> float:
         """The share of units that may be affected: 0.05 for `above: 0.05`, for `below: 0.95`, or for a limit on p95."""
         upper = self.bound if self.metric.quantile is None else 1 - self.metric.quantile
         return upper if self.is_upper else 1 - upper
 
-    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
-        windows = time_range.ends()
+    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        windows = time_range.window_ends()
         if not len(windows):
             return
         lengths = self.lengths if any(windows % SLOW_STEP == 0) else self.lengths[: WINDOW_SPAN + 1]
-        units = self.units(observations, int(windows[0] - max(lengths[-1], REACH)))
+        units = self.units(observations, int(windows[0] - max(lengths[-1], ROLLBACK_LOOKBACK)))
         test = self._build_test(units, lengths, time_range)
         since = windows - lengths[test.reported_span]
 
-        def describe(variation: int, target: Target | None, window: int) -> Numbers:
-            numbers = test.describe(variation, window) | waited(units.delay)
+        def describe(variation: int, target: TargetComparison | None, window: int) -> SignalNumbers:
+            numbers = test.describe(variation, window) | wait_as_numbers(units.delay)
             if target:
                 numbers |= target.describe(window)
             numbers |= self.count_causes(observations, variation, since[variation, window], windows[window])
@@ -93,8 +93,12 @@ class Threshold(Detector[_Rule]):
 
         target_name = target_of(self.contract)
         for variation, name in enumerate(sorted(self.contract.variations)):
-            target = None if target_name in {None, name} else Target(test, variation, self.number_of(target_name))
-            yield Watch(
+            target = (
+                None
+                if target_name in {None, name}
+                else TargetComparison(test, variation, self.variation_number(target_name))
+            )
+            yield RuleSeries(
                 detector=self,
                 variation=name,
                 since=since[variation],
@@ -106,45 +110,45 @@ class Threshold(Detector[_Rule]):
                 is_over=partial(_is_over, test, units, variation, target),
             )
 
-    def count_causes(self, observations: Observations, variation: int, since: int, until: int) -> Numbers:  # noqa: ARG002
+    def count_causes(self, observations: EventArrays, variation: int, since: int, until: int) -> SignalNumbers:  # noqa: ARG002
         """Return further numbers for the signal of a span of time."""
         return {}
 
     def summary(self, signal: Signal) -> str:
         if signal.rollback_helps:
             return self.finding(signal)
-        target = self.figure(signal.evidence.numbers["target"])
+        target = self.format_rate(signal.evidence.numbers["target"])
         return f"{self.finding(signal)}, but {target_of(self.contract)} has {target}"
 
-    def figure(self, rate: float) -> str:
+    def format_rate(self, rate: float) -> str:
         """Return a mean or an affected share as people read it: a proportion is always the share of yes."""
         if self.metric.kind == "mean":
             return amount(rate)
         return percent(1 - rate if self.metric.kind == "proportion" and not self.is_upper else rate)
 
-    def name_units(self, signal: Signal) -> str:
+    def describe_units(self, signal: Signal) -> str:
         numbers = signal.evidence.numbers
         span = duration(signal.time - signal.evidence.since)
         return f"{'about ' * ('one_in' in numbers)}{numbers['units']:,.0f} units of {signal.variation} in {span}"
 
-    def name_latest_share(self, signal: Signal) -> str:
+    def describe_latest_share(self, signal: Signal) -> str:
         """Return the share of the latest units in brackets, if it is worse than that of the signal."""
         numbers = signal.evidence.numbers
         span = duration(signal.time - signal.evidence.since)
         if numbers["lately"] <= numbers["share"]:
             return ""
         latest = duration(numbers["lately_minutes"] * MINUTE).removeprefix("1 ").removesuffix(f" {span.split()[1]}")
-        return f" ({self.figure(numbers['lately'])} in the last {latest})"
+        return f" ({self.format_rate(numbers['lately'])} in the last {latest})"
 
     def _build_test(self, units: SlidingUnits, lengths: Integers, time_range: TimeRange) -> ThresholdTest:
-        windows = time_range.ends()
+        windows = time_range.window_ends()
         restarts = np.array([time_range.restarts.get(self.scope(name), 0) for name in sorted(self.contract.variations)])
         sums = np.stack([self._sum_terms(units, windows, length, restarts) for length in lengths.tolist()], axis=1)
 
         minimum = self.rule.minimum_units / time_range.one_in
         if self.metric.kind == "mean":
-            return ThresholdTest(Means.of_sums(sums), lengths, windows, self.bound, minimum, self.is_upper)
-        return ThresholdTest(Shares.of_sums(sums), lengths, windows, self.allowed, minimum)
+            return ThresholdTest(SpanMeans.of_sums(sums), lengths, windows, self.bound, minimum, self.is_upper)
+        return ThresholdTest(SpanShares.of_sums(sums), lengths, windows, self.allowed_share, minimum)
 
     def _sum_terms(self, units: SlidingUnits, windows: Integers, length: int, restarts: Integers) -> Floats:
         """Return the sums of one span's terms, by term, variation and window.
@@ -152,22 +156,22 @@ class Threshold(Detector[_Rule]):
         Harm before a variation's restart was already signalled. Means omit these units. Shares count them as
         unaffected, so that the rule need not wait for `minimumUnits` again.
         """
-        ranges = units.stays(windows, length)
-        unit = ranges.firsts.unit
-        since = ranges.firsts.time
+        ranges = units.constant_value_ranges(windows, length)
+        unit = ranges.first_events.unit
+        since = ranges.first_events.time
         until = windows[ranges.begin]
         values = since_restart = units.values(unit, since, until)
 
-        restart = restarts[ranges.firsts.variation] - units.delay
+        restart = restarts[ranges.first_events.variation] - units.delay
         if (since < restart).any():
             since_restart = units.values(unit, np.maximum(since, restart), until)
             since_restart.total[(since < restart) & units.enter_at_exposure] = np.nan
 
         if self.metric.kind == "mean":
             size = since_restart.size * since_restart.is_known
-            terms = Means.terms(np.nan_to_num(since_restart.total), size, self.bound)
+            terms = SpanMeans.terms(np.nan_to_num(since_restart.total), size, self.bound)
         else:
-            terms = Shares.terms(self._count_affected(since_restart), values.size * values.is_known)
+            terms = SpanShares.terms(self._count_affected(since_restart), values.size * values.is_known)
         return np.array([sum_by_window(ranges, term, len(restarts), len(windows)) for term in terms])
 
     def _count_affected(self, values: UnitValues) -> Floats:
@@ -184,7 +188,7 @@ def round_numbers(minimum: float, maximum: float) -> list[float]:
 
 
 def _is_over(
-    test: ThresholdTest, units: SlidingUnits, variation: int, target: Target | None, signal: Signal
+    test: ThresholdTest, units: SlidingUnits, variation: int, target: TargetComparison | None, signal: Signal
 ) -> Booleans:
     """Return in which windows a signal ends.
 

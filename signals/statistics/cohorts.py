@@ -22,14 +22,14 @@ import numpy as np
 
 from contracts.durations import HOUR, MINUTE
 from contracts.margins import Margin
-from sinks.formats.arrays import Booleans, Integers, is_first
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.unit_values.observations import Floats
 from unit_metrics.unit_values.readings import UnitValues
 
 NO_MARGIN: Final = Margin(0.0, is_relative=False)
 
-SHORTEST_COHORT: Final = 15 * MINUTE
-LONGEST_COHORT: Final = 6 * HOUR
+MIN_COHORT_LENGTH: Final = 15 * MINUTE
+MAX_COHORT_LENGTH: Final = 6 * HOUR
 
 _VALUES_PER_COHORT: Final = 16
 """A cohort grows until it has about this many values, since it gives no evidence without both variations."""
@@ -39,7 +39,7 @@ _WINSORIZED_SHARE: Final = 0.01
 
 
 @dataclass(frozen=True, slots=True)
-class Cohorts:
+class CohortStatistics:
     """How much worse the candidate is in each cohort.
 
     `excess`, `variance` and `largest_step` have one column per cohort, and two rows. Row 0 imputes a good value for the
@@ -56,7 +56,7 @@ class Cohorts:
     largest_step: Floats
     """How much a single unit can add to the excess."""
 
-    def z_since(self) -> Floats:
+    def z_scores_since(self) -> Floats:
         """Return for each cohort the z-score of that cohort and all later cohorts together.
 
         Uses the imputation with the higher score; NaN without values.
@@ -77,7 +77,7 @@ class Cohorts:
 
 
 @dataclass(frozen=True)
-class Sample:
+class ComparisonSample:
     """The units of a candidate and of control, in order of entry."""
 
     time: Integers
@@ -102,7 +102,7 @@ class Sample:
             "control": control.overall(),
         }
 
-    def cohorts(self, margin: Margin, discount: float = 0.0) -> Cohorts:
+    def cohorts(self, margin: Margin, discount: float = 0.0) -> CohortStatistics:
         """Summarise each cohort. The candidate may be worse by the margin plus `discount` standard deviations."""
         badness = self._badness(margin)
         is_known = self.values.is_known
@@ -130,7 +130,7 @@ class Sample:
         has_both_variations = weight > 0
 
         since, until = self._cohort_bounds()
-        return Cohorts(
+        return CohortStatistics(
             since=since,
             until=until,
             excess=excess - allowance,
@@ -138,7 +138,7 @@ class Sample:
             largest_step=largest_step * has_both_variations,
         )
 
-    def lasting_error(self) -> float:
+    def persistent_error(self) -> float:
         """Return the standard error that more days do not reduce, in standard deviations of badness.
 
         If the candidate happens to get users who are hard to please, it looks worse on every day that they return. The
@@ -170,10 +170,10 @@ class Sample:
 
     def _cohort_bounds(self) -> tuple[Integers, Integers]:
         """Return the start and end of each cohort, rounded outwards to quarter hours."""
-        starts_cohort = is_first(self._cohort)
+        starts_cohort = is_run_start(self._cohort)
         ends_cohort = np.roll(starts_cohort, -1)
-        quarter_hour = self.time // SHORTEST_COHORT
-        return quarter_hour[starts_cohort] * SHORTEST_COHORT, (quarter_hour[ends_cohort] + 1) * SHORTEST_COHORT
+        quarter_hour = self.time // MIN_COHORT_LENGTH
+        return quarter_hour[starts_cohort] * MIN_COHORT_LENGTH, (quarter_hour[ends_cohort] + 1) * MIN_COHORT_LENGTH
 
     def _variance_inflation(self, controls: Floats, candidates: Floats) -> Floats:
         """Return the factor by which the pooled variance is too low, given the units in each cohort.
@@ -188,12 +188,14 @@ class Sample:
     @cached_property
     def _cohort(self) -> Integers:
         """The cohort number of each unit. Quarter hours are joined until they have enough values, up to six hours."""
-        quarter_starts = np.flatnonzero(is_first(self.time // SHORTEST_COHORT))
+        quarter_starts = np.flatnonzero(is_run_start(self.time // MIN_COHORT_LENGTH))
         units_per_quarter = np.diff(quarter_starts, append=len(self.time))
         values_per_quarter = np.add.reduceat(self.values.is_known, quarter_starts, dtype=np.int64)
 
         earlier_values = np.cumsum(values_per_quarter) - values_per_quarter
-        starts_cohort = is_first(earlier_values // _VALUES_PER_COHORT, self.time[quarter_starts] // LONGEST_COHORT)
+        starts_cohort = is_run_start(
+            earlier_values // _VALUES_PER_COHORT, self.time[quarter_starts] // MAX_COHORT_LENGTH
+        )
         return np.repeat(np.cumsum(starts_cohort) - 1, units_per_quarter)
 
     @cached_property
@@ -231,7 +233,7 @@ class Sample:
         if not is_known.any():
             return np.zeros(len(is_known))
 
-        unit, readings = self.values.singles()
+        unit, readings = self.values.compared_values()
         losses = readings if metric.goal == "decrease" else -readings
         if metric.kind == "mean":
             losses = _winsorize(losses)
@@ -275,7 +277,7 @@ class Sample:
         return total * _group_means(size, group) + _group_means(total, group) * (1 - size)
 
 
-def z_of_shares(is_marked: Booleans, is_candidate: Booleans) -> float:
+def two_proportion_z(is_marked: Booleans, is_candidate: Booleans) -> float:
     """Return the z-score of a pooled two-proportion test; positive if the candidate's marked share is higher."""
     units = np.bincount(is_candidate, minlength=2)
     if not units.all() or not is_marked.var():

@@ -16,7 +16,7 @@ from typing import Final
 import numpy as np
 
 from contracts.durations import DAY
-from signals.statistics.cohorts import Cohorts
+from signals.statistics.cohorts import CohortStatistics
 from unit_metrics.unit_values.observations import Floats
 
 _BETS: Final = np.array([0.1, 0.3, 0.9, 2.7])[:, np.newaxis]
@@ -28,7 +28,7 @@ FIRST_STAKE: Final = np.full((2, len(_BETS)), math.log(0.2))
 """The log of the wealth before the first cohort, by imputation and bet."""
 
 
-def log_wealth(cohorts: Cohorts, before: Floats) -> Floats:
+def log_wealth(cohorts: CohortStatistics, before: Floats) -> Floats:
     """Return the log of the wealth after each cohort, by imputation, bet and cohort."""
     step = np.maximum(cohorts.largest_step, 1e-3)[:, np.newaxis]
     variance_penalty = (

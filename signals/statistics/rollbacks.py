@@ -9,9 +9,9 @@ import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.statistics.windows import STEP, count_by_window
-from sinks.formats.arrays import Booleans, Integers, is_first
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.population.silences import has_stopped
-from unit_metrics.unit_values.observations import NEVER, Floats, Observations
+from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats
 
 _PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]
 """The lengths of pauses that are tested. The less traffic there is, the longer a pause must be to stand out."""
@@ -19,7 +19,7 @@ _PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]
 _BASELINE: Final = 10 * MINUTE
 """The time before a pause that shows the usual traffic."""
 
-REACH: Final = _PAUSES[-1] + _BASELINE + STEP
+ROLLBACK_LOOKBACK: Final = _PAUSES[-1] + _BASELINE + STEP
 """How far before the end of a window events are needed to recognise a rollback, in µs."""
 
 _SWITCH_OFF_PAUSE: Final = 3 * MINUTE
@@ -36,17 +36,17 @@ _MIN_RESTART_UNITS: Final = 3
 """Units after a pause that show a restart."""
 
 
-def is_rolled_back(observations: Observations, variation: int, windows: Integers) -> Booleans:
+def is_rolled_back(observations: EventArrays, variation: int, windows: Integers) -> Booleans:
     """Return at the end of which windows the variation has stopped getting units."""
     observations = (
-        observations.at((observations.time >= windows[0] - REACH) & (observations.time < windows[-1]))
+        observations.at((observations.time >= windows[0] - ROLLBACK_LOOKBACK) & (observations.time < windows[-1]))
         .by_unit()
         .by_variation()
     )
     return _is_reassigned(observations, variation, windows) | _is_switched_off(observations, variation, windows)
 
 
-def is_abandoned(observations: Observations, variation: int, times: Integers) -> Booleans:
+def is_abandoned(observations: EventArrays, variation: int, times: Integers) -> Booleans:
     """Return at which times the variation has had no events for a day, or for an hour although many were expected."""
     variation_times = np.sort(observations.time[observations.variation == variation])
     flag_times = np.sort(observations.time)
@@ -59,7 +59,7 @@ def is_abandoned(observations: Observations, variation: int, times: Integers) ->
     return is_missed | np.equal(count(variation_times, DAY), 0)
 
 
-def restarts(observations: Observations, variation: int, since: int, until: int) -> Integers:
+def find_restarts(observations: EventArrays, variation: int, since: int, until: int) -> Integers:
     """Return the ends of the windows in which the variation got units again after a pause since a time, in µs."""
     windows = np.arange(since // STEP + 1, until // STEP + 1) * STEP
     if not len(windows):
@@ -72,7 +72,7 @@ def restarts(observations: Observations, variation: int, since: int, until: int)
     return windows[np.diff(is_back, prepend=False) & is_back]
 
 
-def _is_reassigned(observations: Observations, variation: int, windows: Integers) -> Booleans:
+def _is_reassigned(observations: EventArrays, variation: int, windows: Integers) -> Booleans:
     """Return in which windows the flag has units, but the variation lacks its usual share of them."""
     is_reassigned = np.zeros(len(windows), bool)
     for pause in _PAUSES:
@@ -84,7 +84,7 @@ def _is_reassigned(observations: Observations, variation: int, windows: Integers
     return is_reassigned
 
 
-def _is_switched_off(observations: Observations, variation: int, windows: Integers) -> Booleans:
+def _is_switched_off(observations: EventArrays, variation: int, windows: Integers) -> Booleans:
     """Return in which windows steady traffic has stopped. Traffic that comes in bursts pauses all the time."""
     minutes = [windows - _SWITCH_OFF_PAUSE - earlier for earlier in range(MINUTE, _BASELINE // 2, MINUTE)]
     min_per_minute = np.min(
@@ -95,8 +95,10 @@ def _is_switched_off(observations: Observations, variation: int, windows: Intege
     return has_stopped(expected, during)
 
 
-def _count_units(observations: Observations, variation: int, length: int, windows: Integers) -> Floats:
+def _count_units(observations: EventArrays, variation: int, length: int, windows: Integers) -> Floats:
     """Return the distinct units by variation, including this one, and by window."""
     variations = int(observations.variation.max(initial=variation)) + 1
-    next_event = np.roll(np.where(is_first(observations.unit, observations.variation), NEVER, observations.time), -1)
+    next_event = np.roll(
+        np.where(is_run_start(observations.unit, observations.variation), NEVER, observations.time), -1
+    )
     return count_by_window(observations, np.minimum(observations.time + length, next_event), variations, windows)

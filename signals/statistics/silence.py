@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.population.silences import has_stopped, is_next_to_none, running_total
+from unit_metrics.population.silences import has_stopped, is_negligible, running_total
 
 _BASELINE_SPANS: Final = 3
 """How many spans before the silence had to have events. Traffic that fades in the evening raises no alarm then."""
@@ -19,7 +19,7 @@ _BASELINE_SPANS: Final = 3
 SPANS_NEEDED: Final = _BASELINE_SPANS + 2
 """The spans needed up to the end of a window: the baseline, and two more. A longer silence was already signalled."""
 
-RESUMED: Final = 0.05
+RESUMED_SHARE: Final = 0.05
 """The share of the usual events that ends a silence. It is low because a silence may begin at noon and end at night."""
 
 _LOST_OF_VARIATION: Final = 0.7
@@ -32,7 +32,7 @@ the units were just reassigned to other variations.
 """
 
 
-class Silence(NamedTuple):
+class SilenceSeries(NamedTuple):
     """The silence of a variation or a flag, at the end of each window."""
 
     steps: Integers
@@ -70,16 +70,16 @@ class _Counts:
         """Return the last step with events, up to each end. A span with only strays counts as empty."""
         active = np.where(self.by_step > 0, np.arange(len(self.by_step)), 0)
         last = np.maximum.accumulate(active)[end]
-        has_only_strays = is_next_to_none(self.total(end, self.span), self.usual(end - self.span))
+        has_only_strays = is_negligible(self.total(end, self.span), self.usual(end - self.span))
         return np.where(has_only_strays, np.minimum(last, end - self.span), last)
 
     def is_active(self, end: Integers) -> Booleans:
         """Return whether the last half of a span has events."""
         expected = self.total(end - self.span, _BASELINE_SPANS * self.span) / _BASELINE_SPANS
-        return ~is_next_to_none(self.total(end, math.ceil(self.span / 2)), expected)
+        return ~is_negligible(self.total(end, math.ceil(self.span / 2)), expected)
 
 
-def find_silence(events: Integers, units: Integers, span: int, variation: int | None) -> Silence:
+def find_silence(events: Integers, units: Integers, span: int, variation: int | None) -> SilenceSeries:
     """Return the silence of a variation, or of the whole flag.
 
     `events` and `units` are by kind, variation and step; exposures are first. A variation is not silent while the whole
@@ -103,7 +103,7 @@ def find_silence(events: Integers, units: Integers, span: int, variation: int | 
         is_silent &= ~is_unassigned & [kind.is_active(end) for kind in flag_kinds]
 
     steps = (is_silent * (end - last)).max(axis=0)
-    return Silence(
+    return SilenceSeries(
         steps=steps,
         fires=steps // span == 1,
         events=[kind.total(end, span) for kind in kinds],
@@ -128,4 +128,4 @@ def _is_unassigned(variation: _Counts, flag: _Counts, last: Integers, end: Integ
         _LOST_DEVIATIONS * np.sqrt(expected),
     ]
     is_flag_intact: Booleans = lost < np.max(loss_thresholds, axis=0)
-    return is_flag_intact & (variation.total(until, steps) <= RESUMED * variation_expected)
+    return is_flag_intact & (variation.total(until, steps) <= RESUMED_SHARE * variation_expected)

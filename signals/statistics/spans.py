@@ -33,7 +33,7 @@ _ROUNDING: Final = 1e-6
 
 
 @dataclass(frozen=True, slots=True)
-class Shares:
+class SpanShares:
     """The shares of affected units or calls."""
 
     units: Floats
@@ -96,7 +96,7 @@ class Shares:
 
 
 @dataclass(frozen=True, slots=True)
-class Means:
+class SpanMeans:
     """The means of a metric, with the methods of `SpanShares`."""
 
     units: Floats

@@ -38,7 +38,7 @@ def target_of(contract: Contract) -> str | None:
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class TargetComparison:
     """Compares one variation with the rollback target. Both are given by their numbers."""
 
     test: ThresholdTest

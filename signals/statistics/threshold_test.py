@@ -13,7 +13,7 @@ import numpy as np
 
 from contracts.durations import HOUR, MINUTE
 from signals.signal import Signal
-from signals.statistics.spans import Means, Shares
+from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.windows import SLOW_STEP
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.population.silences import has_stopped
@@ -48,7 +48,7 @@ def span_lengths(window: int, longest: int = LONGEST_SPAN) -> Integers:
 class ThresholdTest:
     """The test of all variations in all windows."""
 
-    spans: Shares | Means
+    spans: SpanShares | SpanMeans
     lengths: Integers
     windows: Integers
     threshold: float
@@ -58,7 +58,7 @@ class ThresholdTest:
     @cached_property
     def is_tested(self) -> Booleans:
         """By span and window. Means and long spans change slowly, so they are tested less often."""
-        is_frequent = (np.arange(len(self.lengths)) <= WINDOW_SPAN) & isinstance(self.spans, Shares)
+        is_frequent = (np.arange(len(self.lengths)) <= WINDOW_SPAN) & isinstance(self.spans, SpanShares)
         return np.asarray(is_frequent[:, np.newaxis] | (self.windows % SLOW_STEP == 0))
 
     @cached_property
@@ -102,7 +102,7 @@ class ThresholdTest:
         shorter = min(self.clearest_span[variation, window], span - 1)
 
         numbers = {"units": units, "lately": rates[shorter], "lately_minutes": self.lengths[shorter] / MINUTE}
-        if isinstance(self.spans, Means):
+        if isinstance(self.spans, SpanMeans):
             return numbers | {"mean": rates[span]}
         return numbers | {"affected": rates[span] * units, "share": rates[span], "allowed": self.threshold}
 

@@ -8,8 +8,8 @@ from typing import Final
 import numpy as np
 
 from sinks.formats.arrays import Integers
-from unit_metrics.unit_values.observations import Floats, Observations
-from unit_metrics.unit_values.sliding import Stays
+from unit_metrics.unit_values.observations import EventArrays, Floats
+from unit_metrics.unit_values.sliding import ConstantValueRanges
 
 STEP: Final = 20_000_000
 """µs between the ends of two windows."""
@@ -18,15 +18,15 @@ SLOW_STEP: Final = 15 * STEP
 """µs between two tests of slowly changing values, such as means."""
 
 
-def count_by_window(observations: Observations, until: Integers, variations: int, windows: Integers) -> Floats:
+def count_by_window(observations: EventArrays, until: Integers, variations: int, windows: Integers) -> Floats:
     """Count events by variation and window. An event counts in the windows that end in `(its time, until]`."""
     begin, end = (np.searchsorted(windows, time, "right") for time in (observations.time, until))
-    return sum_by_window(Stays(observations, begin, end), None, variations, len(windows))
+    return sum_by_window(ConstantValueRanges(observations, begin, end), None, variations, len(windows))
 
 
-def sum_by_window(ranges: Stays, weights: Floats | None, variations: int, windows: int) -> Floats:
+def sum_by_window(ranges: ConstantValueRanges, weights: Floats | None, variations: int, windows: int) -> Floats:
     """Return the sum of the units' weights, or their number, by variation and window."""
-    row_start = ranges.firsts.variation * (windows + 1)
+    row_start = ranges.first_events.variation * (windows + 1)
     size = variations * (windows + 1)
     change = np.bincount(row_start + ranges.begin, weights, size) - np.bincount(row_start + ranges.end, weights, size)
     return np.cumsum(change.reshape(variations, windows + 1), axis=1)[:, :windows].astype(float)

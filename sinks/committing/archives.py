@@ -14,18 +14,28 @@ from typing import Any, Final, Literal, TypeVar
 
 import pyarrow as pa
 
-from sinks.committing.manifest import ArchiveRef, Close, FileRef, Log, Manifest, Range, Removal, Retired, merged
-from sinks.formats.parquet import Stamp, read_parquet, write_parquet
+from sinks.committing.manifest import (
+    ArchiveRef,
+    Close,
+    FileRef,
+    Manifest,
+    PartitionLog,
+    Range,
+    Removal,
+    Retired,
+    merge_ranges,
+)
+from sinks.formats.parquet import FileOrigin, read_parquet, write_parquet
 from sinks.storage import Storage
 
-Ranges = Literal["undelivered", "removed", "lost", "mirrored"]
+RangeListName = Literal["undelivered", "removed", "lost", "mirrored"]
 """The lists of offset ranges. `lost` covers gaps; `mirrored` covers unread records that came from other topics."""
-Holds = Literal["files", "closes", "removals", Ranges]
+ArchivedListName = Literal["files", "closes", "removals", RangeListName]
 
-WITHOUT_ROWS: Final[tuple[Ranges, ...]] = ("undelivered", "removed", "lost")
+FATES_WITHOUT_ROWS: Final[tuple[RangeListName, ...]] = ("undelivered", "removed", "lost")
 """The fates of offsets that have no row in any table."""
 
-LISTED: Final[dict[Holds, int]] = {
+MAX_INLINE_ENTRIES: Final[dict[ArchivedListName, int]] = {
     "files": 500,
     "closes": 500,
     "removals": 500,
@@ -46,7 +56,7 @@ _RANGES: Final = pa.schema(
     ]
 )
 
-SCHEMAS: Final[dict[Holds, pa.Schema]] = {
+ARCHIVE_SCHEMAS: Final[dict[ArchivedListName, pa.Schema]] = {
     "files": pa.schema(
         [("table", pa.string()), ("name", pa.string()), ("flag_tags", pa.string())]
         + [(name, pa.int64()) for name in ("rows", "size", "crc32", "columns", "min_event_time", "max_event_time")]
@@ -66,9 +76,9 @@ SCHEMAS: Final[dict[Holds, pa.Schema]] = {
 _T = TypeVar("_T")
 
 
-def archived(storage: Storage, manifest: Manifest, origin: Stamp) -> Manifest:
+def archive_long_lists(storage: Storage, manifest: Manifest, origin: FileOrigin) -> Manifest:
     """Move the long lists of an uncommitted manifest to new, durable archives, and return the shorter manifest."""
-    for list_name, max_entries in LISTED.items():
+    for list_name, max_entries in MAX_INLINE_ENTRIES.items():
         if len(_inline_entries(manifest, list_name)) > max_entries:
             manifest = _move_to_archive(storage, manifest, list_name, origin, _inline_rows(manifest, list_name))
     return manifest
@@ -87,20 +97,20 @@ def table_files(storage: Storage, manifest: Manifest) -> Iterator[FileRef]:
 def file_list(storage: Storage, manifest: Manifest) -> pa.Table:
     """Return the partition's table files as Arrow rows, which readers can filter without an object per file."""
     older = [_read_archive(storage, manifest, archive) for archive in manifest.archives if archive.holds == "files"]
-    return pa.concat_tables([*older, pa.Table.from_pylist([*map(vars, manifest.files)], SCHEMAS["files"])])
+    return pa.concat_tables([*older, pa.Table.from_pylist([*map(vars, manifest.files)], ARCHIVE_SCHEMAS["files"])])
 
 
-def closes(storage: Storage, manifest: Manifest) -> Iterator[Close]:
+def read_closes(storage: Storage, manifest: Manifest) -> Iterator[Close]:
     """Yield every close of the partition, oldest first; DamagedFile if an archive was changed."""
     return chain(_archived_entries(storage, manifest, "closes", Close), manifest.closes)
 
 
-def removals(storage: Storage, manifest: Manifest) -> Iterator[Removal]:
+def read_removals(storage: Storage, manifest: Manifest) -> Iterator[Removal]:
     """Yield every removal of the partition, oldest first; DamagedFile if an archive was changed."""
     return chain(_archived_entries(storage, manifest, "removals", Removal), manifest.removals)
 
 
-def ranges(storage: Storage, manifest: Manifest, holds: Ranges) -> pa.Table:
+def read_ranges(storage: Storage, manifest: Manifest, holds: RangeListName) -> pa.Table:
     """Return a list of half-open ranges: `topic`, `partition`, `first_offset`, `next_offset`, `generation`.
 
     Raises DamagedFile if an archive was changed.
@@ -109,16 +119,20 @@ def ranges(storage: Storage, manifest: Manifest, holds: Ranges) -> pa.Table:
     return pa.concat_tables([*older, _inline_rows(manifest, holds)])
 
 
-def ranges_by_log(rows: pa.Table) -> dict[Log, tuple[Range, ...]]:
+def ranges_by_log(rows: pa.Table) -> dict[PartitionLog, tuple[Range, ...]]:
     """Group the result of `read_ranges` by log, sorted and merged."""
-    by_log = defaultdict[Log, list[Range]](list)
+    by_log = defaultdict[PartitionLog, list[Range]](list)
     for topic, partition, first, end, generation in zip(*rows.to_pydict().values(), strict=True):
-        by_log[Log(generation, topic, partition)].append((first, end))
-    return {log: merged(log_ranges) for log, log_ranges in by_log.items()}
+        by_log[PartitionLog(generation, topic, partition)].append((first, end))
+    return {log: merge_ranges(log_ranges) for log, log_ranges in by_log.items()}
 
 
 def add_ranges(
-    storage: Storage, manifest: Manifest, list_name: Ranges, added: Mapping[Log, Iterable[Range]], origin: Stamp
+    storage: Storage,
+    manifest: Manifest,
+    list_name: RangeListName,
+    added: Mapping[PartitionLog, Iterable[Range]],
+    origin: FileOrigin,
 ) -> Manifest:
     """Write the added ranges to a new archive, and return the uncommitted manifest that names it."""
     rows = _range_rows(added)
@@ -130,7 +144,7 @@ def add_ranges(
 
 
 def _archived_entries(
-    storage: Storage, manifest: Manifest, list_name: Holds, entry_type: Callable[..., _T]
+    storage: Storage, manifest: Manifest, list_name: ArchivedListName, entry_type: Callable[..., _T]
 ) -> Iterator[_T]:
     """Yield the archived entries of a list."""
     for archive in manifest.archives:
@@ -144,15 +158,15 @@ def _archived_entries(
 
 def _read_archive(storage: Storage, manifest: Manifest, archive: ArchiveRef) -> pa.Table:
     """Return the entries of an archive; columns that it lacks are null."""
-    columns = SCHEMAS[archive.holds].empty_table()
+    columns = ARCHIVE_SCHEMAS[archive.holds].empty_table()
     rows = pa.concat_tables([columns, read_parquet(storage, archive)], promote_options="default")
-    if SCHEMAS[archive.holds] is _RANGES:  # formats 1 and 2 name only the topic
+    if ARCHIVE_SCHEMAS[archive.holds] is _RANGES:  # formats 1 and 2 name only the topic
         for name, default in (("generation", 1), ("partition", manifest.partition)):
             rows = rows.set_column(_RANGES.get_field_index(name), name, rows[name].fill_null(default))
     return rows
 
 
-def _inline_entries(manifest: Manifest, list_name: Holds) -> Sequence[Any]:
+def _inline_entries(manifest: Manifest, list_name: ArchivedListName) -> Sequence[Any]:
     """Return the entries that are in the manifest itself, except the files that it has yet to publish."""
     if list_name == "files":
         return [file for file in manifest.files if file.staged is None]
@@ -165,15 +179,17 @@ def _inline_entries(manifest: Manifest, list_name: Holds) -> Sequence[Any]:
     ]
 
 
-def _inline_rows(manifest: Manifest, list_name: Holds) -> pa.Table:
-    schema = SCHEMAS[list_name]
+def _inline_rows(manifest: Manifest, list_name: ArchivedListName) -> pa.Table:
+    schema = ARCHIVE_SCHEMAS[list_name]
     entries = _inline_entries(manifest, list_name)
     is_range = schema is _RANGES
     rows = [dict(zip(schema.names, entry, strict=True)) if is_range else dict(entry) for entry in entries]
     return pa.Table.from_pylist(rows, schema=schema)
 
 
-def _move_to_archive(storage: Storage, manifest: Manifest, list_name: Holds, origin: Stamp, rows: pa.Table) -> Manifest:
+def _move_to_archive(
+    storage: Storage, manifest: Manifest, list_name: ArchivedListName, origin: FileOrigin, rows: pa.Table
+) -> Manifest:
     """Return the manifest with a list moved to an archive; `rows` include the entries that the manifest lists."""
     other_archives = [archive for archive in manifest.archives if archive.holds != list_name]
     archives = [archive for archive in manifest.archives if archive.holds == list_name]
@@ -187,10 +203,10 @@ def _move_to_archive(storage: Storage, manifest: Manifest, list_name: Holds, ori
     name = f"archives/p{origin.partition:05d}/{origin.seq:012d}-{origin.writer}.{list_name}.parquet"
     new_archive = ArchiveRef(**dict(write_parquet(storage, name, rows, rows.schema, origin)), holds=list_name)
 
-    emptied: dict[str, object] = {list_name: manifest.unpublished() if list_name == "files" else ()}
-    if list_name not in LISTED:
+    emptied: dict[str, object] = {list_name: manifest.unpublished_files() if list_name == "files" else ()}
+    if list_name not in MAX_INLINE_ENTRIES:
         emptied = {}
-    elif SCHEMAS[list_name] is _RANGES:
+    elif ARCHIVE_SCHEMAS[list_name] is _RANGES:
         emptied = {"topics": {kind: topic.model_copy(update=emptied) for kind, topic in manifest.topics.items()}}
 
     retired = (Retired(name=archive.name, at=manifest.committed_at) for archive in absorbed)
@@ -198,7 +214,7 @@ def _move_to_archive(storage: Storage, manifest: Manifest, list_name: Holds, ori
     return manifest.model_copy(update={**changes, **emptied})
 
 
-def _range_rows(by_log: Mapping[Log, Iterable[Range]]) -> pa.Table:
+def _range_rows(by_log: Mapping[PartitionLog, Iterable[Range]]) -> pa.Table:
     rows = [
         (log.topic, log.partition, *offsets, log.generation)
         for log, log_ranges in by_log.items()

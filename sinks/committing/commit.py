@@ -21,20 +21,20 @@ from typing import Final
 
 from contracts.errors import DamagedFile, Fenced, StorageUnavailable
 from sinks.committing.lineage import Lineage
-from sinks.committing.manifest import Manifest, staging
+from sinks.committing.manifest import Manifest, staging_prefix
 from sinks.formats import version_1
-from sinks.storage import Storage, way_out
+from sinks.storage import Storage, damaged_file_fix
 
 COMMIT_STEPS: Final = ("commit", "publish", "prune")
 
-MARKER: Final = "run-the-query-again-compacting"
+COMPACTION_MARKER: Final = "run-the-query-again-compacting"
 """The prefix of a marker file's name; see `publish`. It sorts after the names of table files."""
 
 _ATTEMPT: Final = re.compile(r"(\d{12})-[0-9a-f]+")
 """Matches the checkpoint number and the writer ID in a file name."""
 
 
-class Committer:
+class ManifestCommitter:
     """Commits manifests for one worker; use a partition from one thread at a time."""
 
     def __init__(self, storage: Storage, on_step: Callable[[str], None]) -> None:
@@ -61,17 +61,17 @@ class Committer:
         self._on_step("prune")
         prune(self._storage, manifest)
         if all(topic.closed_offset == topic.next_offset for topic in manifest.topics.values()):  # after each close
-            sweep(self._storage, manifest)
+            delete_orphan_files(self._storage, manifest)
         del self._unfinished[manifest.partition]
 
-    def earlier(self, base: Manifest) -> Manifest | None:
+    def finish_failed_commit(self, base: Manifest) -> Manifest | None:
         """Publish and return the manifest that a failed attempt created on top of `base`; None if it created none.
 
         Raises Fenced if another writer has committed since.
         """
         if base.partition not in self._unfinished:
             return None
-        newest = recover(self._storage, base.partition)
+        newest = recover_partition(self._storage, base.partition)
         writer, on_commit = self._unfinished.pop(base.partition)
         if newest is None or newest.seq <= base.seq:
             return None
@@ -81,24 +81,24 @@ class Committer:
         return newest
 
 
-def recover(storage: Storage, partition: int) -> Manifest | None:
+def recover_partition(storage: Storage, partition: int) -> Manifest | None:
     """Return the newest manifest, published and pruned; None if the partition has none."""
     lineage = Lineage(storage, partition)
     manifest = lineage.newest()
     if manifest is not None:
         lineage.install(manifest)
         if manifest.schema_version == 1 and manifest.replaced:
-            prefix = staging(manifest.partition, manifest.seq, manifest.writer)
-            version_1.restore(storage, prefix, manifest.replaced)
+            prefix = staging_prefix(manifest.partition, manifest.seq, manifest.writer)
+            version_1.restore_swapped_files(storage, prefix, manifest.replaced)
             stage_marker(storage, prefix)
         publish(storage, manifest)
         prune(storage, manifest)
-        sweep(storage, manifest)
+        delete_orphan_files(storage, manifest)
     return manifest
 
 
 @contextmanager
-def fencing(storage: Storage, base: Manifest) -> Iterator[None]:
+def detect_fencing(storage: Storage, base: Manifest) -> Iterator[None]:
     """Raise Fenced in place of a storage error if another writer has committed on top of `base`.
 
     The other writer may have pruned this writer's staged files, or files that `base` names. A file that is missing for
@@ -114,7 +114,8 @@ def fencing(storage: Storage, base: Manifest) -> Iterator[None]:
             raise
         name = str(error.filename or error)
         raise DamagedFile(
-            f"{name} is named by manifest {base.seq} of partition {base.partition} but is gone; {way_out(name)}"
+            f"{name} is named by manifest {base.seq} of partition {base.partition} but is gone; "
+            f"{damaged_file_fix(name)}"
         ) from error
 
 
@@ -133,14 +134,14 @@ def publish(storage: Storage, manifest: Manifest) -> None:
     The marker is a staged file too, which is deleted before its copies are. So a writer that continues after another
     one has published its manifest cannot leave a marker behind.
     """
-    prefix = staging(manifest.partition, manifest.seq, manifest.writer)
-    staged = {file.name: str(file.staged) for file in manifest.unpublished()}
+    prefix = staging_prefix(manifest.partition, manifest.seq, manifest.writer)
+    staged = {file.name: str(file.staged) for file in manifest.unpublished_files()}
     if not manifest.replaced:
         storage.copy(staged)
         return
     directories = {name.rpartition("/")[0] for name in manifest.replaced}
     markers = {
-        f"{directory}/{MARKER}-p{manifest.partition:05d}-{manifest.seq:012d}.parquet": f"{prefix}.marker"
+        f"{directory}/{COMPACTION_MARKER}-p{manifest.partition:05d}-{manifest.seq:012d}.parquet": f"{prefix}.marker"
         for directory in directories
     }
     storage.copy(markers)
@@ -154,15 +155,15 @@ def publish(storage: Storage, manifest: Manifest) -> None:
 
 def prune(storage: Storage, manifest: Manifest) -> None:
     """Delete the files named in the manifest that neither it nor running queries need any more."""
-    expired = [file.name for file in manifest.retired if file.has_lingered(manifest.committed_at)]
-    staged = [str(file.staged) for file in manifest.unpublished()]
+    expired = [file.name for file in manifest.retired if file.is_deletable(manifest.committed_at)]
+    staged = [str(file.staged) for file in manifest.unpublished_files()]
     storage.delete(*expired, *staged, Lineage(storage, manifest.partition).name(max(manifest.seq - 2, 0)))
 
 
-def sweep(storage: Storage, manifest: Manifest) -> None:
+def delete_orphan_files(storage: Storage, manifest: Manifest) -> None:
     """Delete the files of writers that died or were fenced."""
     referenced = {
-        *manifest.live(),
+        *manifest.state_file_names(),
         *(file.name for file in manifest.retired),
         *(file.name for file in manifest.archives),
     }

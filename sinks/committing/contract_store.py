@@ -12,7 +12,7 @@ from contracts.errors import ContractError, DamagedFile, LakeError
 from contracts.flags import Contract, load_contract
 from sinks.committing.manifest import Manifest
 from sinks.formats.file_index import flag_tag
-from sinks.storage import WAY_OUT, Storage, parallel
+from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
 
 _TEXTS: Final = "contracts"
 _RELEASES: Final = "releases"
@@ -20,7 +20,7 @@ _INDEX: Final = "release-index"
 """Has an empty file `<number>-<flag tag>-<version>` for each release, so that one listing replaces reading them all."""
 
 
-class Release(msgspec.Struct, frozen=True):
+class ContractRelease(msgspec.Struct, frozen=True):
     """A version of a flag file that all workers use, until there is a later release of the same flag."""
 
     flag_key: str
@@ -37,10 +37,10 @@ class ContractStore:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._contracts: dict[str, Contract] = {}
-        self._releases: dict[str, Release] = {}  # by file name
+        self._releases: dict[str, ContractRelease] = {}  # by file name
         self._indexed: set[str] = set()
 
-    def keep(self, contract: Contract) -> None:
+    def save(self, contract: Contract) -> None:
         """Store the text of a contract; durable on return."""
         if contract.version not in self._contracts:
             self._storage.create_once(contract_name(contract.version), contract.text.encode())
@@ -52,7 +52,7 @@ class ContractStore:
             name = contract_name(version)
             contract = stored_contract(name, self._storage.read(name))
             if contract.version != version:
-                raise DamagedFile(f"{name} was changed after it was written; {WAY_OUT}")
+                raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}")
             self._contracts[version] = contract
         return self._contracts[version]
 
@@ -60,7 +60,7 @@ class ContractStore:
         """Return the versions of all stored contracts."""
         return [PurePosixPath(name).stem for name in self._storage.list(_TEXTS)]
 
-    def releases(self) -> Sequence[Release]:
+    def releases(self) -> Sequence[ContractRelease]:
         """Return all releases, oldest first."""
         for name in self._storage.list(_RELEASES):
             if name not in self._releases:
@@ -75,14 +75,14 @@ class ContractStore:
                 self._storage.create_once(entry, b"")
             self._indexed = entries
 
-    def release(self, release: Release, number: int) -> None:
+    def add_release(self, release: ContractRelease, number: int) -> None:
         """Add a release, unless another worker has added one with this number (from 0, without gaps)."""
         self._storage.create_once(f"{_RELEASES}/{number:06d}.json", msgspec.json.encode(release))
 
     def backdate(self, contract: Contract, changed_at: int, source: str) -> None:
         """Store a contract and release it as of a time in µs, for a history that is played while no worker runs."""
-        self.keep(contract)
-        self.release(Release(contract.flag_key, contract.version, changed_at, source), len(self.releases()))
+        self.save(contract)
+        self.add_release(ContractRelease(contract.flag_key, contract.version, changed_at, source), len(self.releases()))
 
 
 def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str | None = None) -> list[Contract]:
@@ -106,18 +106,18 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
     names = storage.list(_TEXTS)
     if flag is not None:
         names = [name for name in names if tags.get(PurePosixPath(name).stem) in {None, flag_tag(flag)}]
-    contracts = map(stored_contract, names, parallel(storage.read, names))
+    contracts = map(stored_contract, names, parallel_map(storage.read, names))
     wanted = [contract for contract in contracts if flag in {None, contract.flag_key}]
     return sorted(
         wanted, key=lambda contract: (release_numbers.get(contract.version, -1), last_offsets.get(contract.version, -1))
     )
 
 
-def releases_of(storage: Storage, flag: str) -> list[Release]:
+def releases_of(storage: Storage, flag: str) -> list[ContractRelease]:
     """Return the releases of one flag, oldest first."""
     entries = (PurePosixPath(entry).name.split("-", 2) for entry in _release_index(storage))
     names = [f"{_RELEASES}/{number}.json" for number, tag, _ in entries if tag == flag_tag(flag)]
-    return [release for release in parallel(partial(_read_release, storage), names) if release.flag_key == flag]
+    return [release for release in parallel_map(partial(_read_release, storage), names) if release.flag_key == flag]
 
 
 def contract_name(version: str) -> str:
@@ -136,14 +136,14 @@ def stored_contract(name: str, text: bytes) -> Contract:
     except (ContractError, UnicodeDecodeError) as error:
         if hashlib.sha256(text).hexdigest().startswith(PurePosixPath(name).stem):
             raise LakeError(f"{error}; a later version of this software wrote it, upgrade this one") from error
-        raise DamagedFile(f"{name} was changed after it was written; {WAY_OUT}") from error
+        raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
 
 
-def _read_release(storage: Storage, name: str) -> Release:
+def _read_release(storage: Storage, name: str) -> ContractRelease:
     try:
-        return msgspec.json.decode(storage.read(name), type=Release)  # ignores fields that later versions add
+        return msgspec.json.decode(storage.read(name), type=ContractRelease)  # ignores fields that later versions add
     except ValueError as error:  # msgspec's errors, and that of texts that are not UTF-8
-        raise DamagedFile(f"{name} was changed after it was written; {WAY_OUT}") from error
+        raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
 
 
 def _release_index(storage: Storage) -> list[str]:
@@ -155,5 +155,5 @@ def _release_index(storage: Storage) -> list[str]:
     ]
 
 
-def _index_entry(name: str, release: Release) -> str:
+def _index_entry(name: str, release: ContractRelease) -> str:
     return f"{_INDEX}/{PurePosixPath(name).stem}-{flag_tag(release.flag_key)}-{release.version}"

@@ -11,8 +11,8 @@ from contextlib import suppress
 from typing import Final
 
 from contracts.errors import DamagedFile, Fenced, LakeError
-from sinks.committing.manifest import SCHEMA_VERSION, Manifest, staging
-from sinks.storage import Storage, parallel
+from sinks.committing.manifest import SCHEMA_VERSION, Manifest, staging_prefix
+from sinks.storage import Storage, parallel_map
 
 LAKE_FILE: Final = "lake.json"
 
@@ -116,7 +116,7 @@ def generation_file(generation: int) -> str:
 
 def staged_manifest(partition: int, seq: int, writer: str) -> str:
     """Return where the first manifest of a generation is staged."""
-    return f"{staging(partition, seq, writer)}.manifest"
+    return f"{staging_prefix(partition, seq, writer)}.manifest"
 
 
 def lineages(storage: Storage) -> list[Lineage]:
@@ -153,7 +153,7 @@ def _newest_per_partition(storage: Storage) -> list[Manifest]:
         manifests = [_parse(name, content) for name, content in contents.items()]
         if not any(manifest.sealed for manifest in manifests):  # otherwise its successor may be staged
             return manifests
-    return [*filter(None, parallel(Lineage.newest, lineages(storage)))]
+    return [*filter(None, parallel_map(Lineage.newest, lineages(storage)))]
 
 
 def _parse(name: str, content: bytes) -> Manifest:
@@ -180,10 +180,10 @@ def open_lake(storage: Storage, new_id: Callable[[], str]) -> str:
     except FileNotFoundError:
         data = (json.dumps({"lake_id": new_id(), "schema_version": SCHEMA_VERSION}) + "\n").encode()
     storage.create_once(LAKE_FILE, data)  # also if the lake exists: checks for conditional writes
-    return read_lake(storage)
+    return read_lake_id(storage)
 
 
-def read_lake(storage: Storage) -> str:
+def read_lake_id(storage: Storage) -> str:
     """Return the lake's ID. Raises `LakeError` if there is no lake or a later version wrote it, or `DamagedFile`."""
     try:
         data = storage.read(LAKE_FILE)

@@ -13,9 +13,9 @@ from pydantic import BaseModel, Field, NonNegativeInt, ValidationError, model_va
 
 from contracts.errors import DamagedFile, LakeError
 from sinks.formats import version_1
-from sinks.storage import WAY_OUT, StoredFile
+from sinks.storage import DAMAGED_FILE_FIX, StoredFile
 
-LINGER: Final = 600_000_000
+RETIRED_FILE_GRACE: Final = 600_000_000
 """How long a retired file stays for running queries, in µs."""
 
 SCHEMA_VERSION: Final = 5
@@ -28,7 +28,7 @@ Range = tuple[NonNegativeInt, NonNegativeInt]
 GapReason = Literal["expired", "topic_replaced", "lost_segment"]
 
 
-class Log(NamedTuple):
+class PartitionLog(NamedTuple):
     """One partition of one topic in one generation. A log and an offset are the position of a record."""
 
     generation: int
@@ -67,7 +67,7 @@ class TopicState(_Part):
         if not self.first_offset <= self.next_offset:
             raise ValueError(f"topic {self.name}: next_offset is below first_offset")
         for name, ranges in (("undelivered", self.undelivered), ("removed", self.removed)):
-            if ranges != merged(ranges):
+            if ranges != merge_ranges(ranges):
                 raise ValueError(f"topic {self.name}: {name} ranges are not sorted and apart")
             if ranges and not self.first_offset <= ranges[0][0] <= ranges[-1][1] <= self.next_offset:
                 raise ValueError(f"topic {self.name}: {name} ranges leave [first_offset, next_offset)")
@@ -85,8 +85,8 @@ class LogSpan(_Part):
     next_offset: NonNegativeInt
 
     @property
-    def log(self) -> Log:
-        return Log(self.generation, self.topic, self.partition)
+    def log(self) -> PartitionLog:
+        return PartitionLog(self.generation, self.topic, self.partition)
 
 
 class Gap(_Part):
@@ -186,9 +186,9 @@ class Retired(_Part):
     at: int
     """When it was retired."""
 
-    def has_lingered(self, now: int) -> bool:
+    def is_deletable(self, now: int) -> bool:
         """Return whether running queries have had time to finish with it."""
-        return self.at + LINGER <= now
+        return self.at + RETIRED_FILE_GRACE <= now
 
 
 class ContractUse(_Part):
@@ -291,9 +291,9 @@ class Manifest(_Part):
         """Whether it only reserves the number of a partition that its generation does not use."""
         return not self.topics and (self.sealed or self.generation > 1)
 
-    def log(self, topic: str) -> Log:
+    def log(self, topic: str) -> PartitionLog:
         """Return the log that this partition reads of a topic."""
-        return Log(self.generation, topic, self.partition)
+        return PartitionLog(self.generation, topic, self.partition)
 
     def logs(self) -> tuple[LogSpan, ...]:
         """Return the offsets that were read in all generations, oldest first."""
@@ -313,15 +313,15 @@ class Manifest(_Part):
         closed = {topic.name: topic.closed_offset for topic in self.topics.values()}
         return segment.awaits_close or any(last >= closed.get(topic, 0) for topic, (_, last) in segment.offsets.items())
 
-    def live(self) -> frozenset[str]:
+    def state_file_names(self) -> frozenset[str]:
         """Return the names of the segments and residue that the next close reads."""
         return frozenset(file.name for file in (*self.segments, *self.residue))
 
-    def unpublished(self) -> tuple[FileRef, ...]:
+    def unpublished_files(self) -> tuple[FileRef, ...]:
         """Return the table files that this checkpoint has staged, and that its writer or the next owner publishes."""
         return tuple(file for file in self.files if file.staged is not None)
 
-    def published(self) -> tuple[FileRef, ...]:
+    def files_as_published(self) -> tuple[FileRef, ...]:
         """Return the table files as the next manifest names them: all published."""
         return tuple(file.model_copy(update={"staged": None}) for file in self.files)
 
@@ -332,10 +332,10 @@ class Manifest(_Part):
             "schema_version": SCHEMA_VERSION,
             "writer": writer,
             "committed_at": now,
-            "files": self.published(),
+            "files": self.files_as_published(),
             "replaced": (),
             "retired": (
-                *(file for file in self.retired if not file.has_lingered(self.committed_at)),
+                *(file for file in self.retired if not file.is_deletable(self.committed_at)),
                 *(Retired(name=name, at=now) for name in sorted(retire)),
             ),
         }
@@ -356,31 +356,33 @@ class Manifest(_Part):
             body = json.loads(data)
             stored_digest = body.pop("sha256")
         except (ValueError, AttributeError, KeyError, TypeError) as error:
-            raise DamagedFile(f"{file} is no manifest: {WAY_OUT}") from error
+            raise DamagedFile(f"{file} is no manifest: {DAMAGED_FILE_FIX}") from error
         text = _canonical_json(body)
         if hashlib.sha256(text).hexdigest() != stored_digest:
-            raise DamagedFile(f"{file} was changed after it was written: {WAY_OUT}")
+            raise DamagedFile(f"{file} was changed after it was written: {DAMAGED_FILE_FIX}")
         version = body.get("schema_version", 0)
         if version > SCHEMA_VERSION:
             raise LakeError(
                 f"{file} has schema version {version}, this software reads up to {SCHEMA_VERSION}; upgrade it"
             )
         if version == 1:
-            text = _canonical_json(version_1.upgraded(body))
+            text = _canonical_json(version_1.upgrade_manifest(body))
         try:
             return cls.model_validate_json(text)
         except ValidationError as error:
             first = error.errors()[0]
             place = ".".join(map(str, first["loc"]))
-            raise DamagedFile(f"{file} has a wrong {place or 'content'} ({first['msg']}): {WAY_OUT}") from error
+            raise DamagedFile(
+                f"{file} has a wrong {place or 'content'} ({first['msg']}): {DAMAGED_FILE_FIX}"
+            ) from error
 
 
-def staging(partition: int, seq: int, writer: str) -> str:
+def staging_prefix(partition: int, seq: int, writer: str) -> str:
     """Return the prefix of all files that a writer stages for a checkpoint."""
     return f"staging/p{partition:05d}/{seq:012d}-{writer}"
 
 
-def merged(ranges: Iterable[Range]) -> tuple[Range, ...]:
+def merge_ranges(ranges: Iterable[Range]) -> tuple[Range, ...]:
     """Return half-open ranges with the same offsets, sorted, disjoint, and none of them empty."""
     result: list[Range] = []
     for first, end in sorted(ranges):

@@ -19,14 +19,14 @@ Booleans = npt.NDArray[np.bool_]
 
 
 @dataclass(frozen=True, slots=True)
-class Coded:
+class DictionaryColumn:
     """A dictionary-encoded column. Its methods call a function once per distinct value, instead of once per row."""
 
     codes: Integers
     values: Sequence[Any]
 
     @classmethod
-    def of(cls, column: pa.ChunkedArray | pa.Array) -> "Coded":
+    def encode(cls, column: pa.ChunkedArray | pa.Array) -> "DictionaryColumn":
         """Encode an Arrow column. Null becomes the value None."""
         coded = as_array(column).dictionary_encode()
         codes = (coded.indices.fill_null(len(coded.dictionary)) if coded.null_count else coded.indices).to_numpy()
@@ -38,11 +38,11 @@ class Coded:
             codes = (np.cumsum(is_used) - 1).take(codes)
         return cls(codes, [*compress(values, is_used)])
 
-    def at(self, rows: Integers | slice) -> "Coded":
+    def take(self, rows: Integers | slice) -> "DictionaryColumn":
         """Return the column for these rows."""
-        return Coded(self.codes[rows], self.values)
+        return DictionaryColumn(self.codes[rows], self.values)
 
-    def paired(self, *others: "Coded") -> "Coded":
+    def zip_with(self, *others: "DictionaryColumn") -> "DictionaryColumn":
         """Combine this column with others into one column of tuples."""
         return reduce(_zip_columns, others, self)
 
@@ -50,11 +50,11 @@ class Coded:
         """Return a mask of the rows whose value meets the predicate. A tuple is passed as separate arguments."""
         return np.array(self._map_values(predicate), np.bool_).take(self.codes)  # twice as fast as an index of 32 bits
 
-    def numbers(self, function: Callable[..., int]) -> Integers:
+    def map_to_integers(self, function: Callable[..., int]) -> Integers:
         """Map each row's value to an integer."""
         return np.array(self._map_values(function), np.int64).take(self.codes)
 
-    def texts(self, function: Callable[..., str | None] = lambda text: text) -> pa.DictionaryArray:
+    def map_to_strings(self, function: Callable[..., str | None] = lambda text: text) -> pa.DictionaryArray:
         """Map each row's value to a string or None, and return a dictionary array."""
         strings = pa.array(self._map_values(function), pa.string()).dictionary_encode()
         return strings.take(pa.array(self.codes))
@@ -63,14 +63,14 @@ class Coded:
         return [function(*value) if isinstance(value, tuple) else function(value) for value in self.values]
 
 
-def _zip_columns(left: Coded, right: Coded) -> Coded:
+def _zip_columns(left: DictionaryColumn, right: DictionaryColumn) -> DictionaryColumn:
     # Encode only the pairs that occur. The possible pairs may far outnumber the rows.
     pairs = pa.array(left.codes * np.int64(len(right.values)) + right.codes).dictionary_encode()
     code_pairs = [divmod(pair, len(right.values)) for pair in pairs.dictionary.to_pylist()]
 
     left_tuples = [value if isinstance(value, tuple) else (value,) for value in left.values]
     values = [(*left_tuples[left_code], right.values[right_code]) for left_code, right_code in code_pairs]
-    return Coded(pairs.indices.to_numpy(), values)
+    return DictionaryColumn(pairs.indices.to_numpy(), values)
 
 
 def as_array(column: pa.ChunkedArray | pa.Array) -> pa.Array:
@@ -80,12 +80,12 @@ def as_array(column: pa.ChunkedArray | pa.Array) -> pa.Array:
     return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
 
 
-def times(column: pa.ChunkedArray) -> Integers:
+def to_microseconds(column: pa.ChunkedArray) -> Integers:
     """Return times as µs since the epoch."""
     return column.cast(pa.int64()).to_numpy()  # type: ignore[no-any-return]
 
 
-def is_first(*keys: npt.NDArray[np.generic]) -> Booleans:
+def is_run_start(*keys: npt.NDArray[np.generic]) -> Booleans:
     """Return a mask of the rows that start a run of equal keys."""
     first = np.ones(len(keys[0]), bool)
     if len(first):
@@ -93,14 +93,14 @@ def is_first(*keys: npt.NDArray[np.generic]) -> Booleans:
     return first
 
 
-def is_shared(*keys: npt.NDArray[np.generic]) -> Booleans:
+def equals_neighbour(*keys: npt.NDArray[np.generic]) -> Booleans:
     """Return a mask of the rows whose keys all equal the keys of the previous or the next row."""
-    shared = ~is_first(*keys)
+    shared = ~is_run_start(*keys)
     shared[:-1] |= shared[1:]
     return shared
 
 
-def entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
+def map_entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
     """Return the key, the value and the row number of every map entry. A null map has no entries."""
     array = as_array(maps)
     lists = array.cast(pa.list_(pa.struct([("key", array.type.key_type), ("value", array.type.item_type)])))
@@ -108,9 +108,9 @@ def entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
     return keys, values, pc.list_parent_indices(lists).to_numpy()
 
 
-def lookup(maps: pa.ChunkedArray, key: str) -> pa.Array:
+def map_lookup(maps: pa.ChunkedArray, key: str) -> pa.Array:
     """Return the value of a key in each map; null if the map lacks the key."""
-    keys, values, row = entries(maps)
+    keys, values, row = map_entries(maps)
     if pa.types.is_dictionary(keys.type):
         is_key = np.asarray(pc.equal(keys.dictionary, key)).take(keys.indices.to_numpy())
     else:
@@ -123,22 +123,22 @@ def lookup(maps: pa.ChunkedArray, key: str) -> pa.Array:
     return values.take(pa.array(entry_of_row, mask=entry_of_row < 0))
 
 
-def meet(conditions: Iterable[Condition], events: pa.Table) -> Booleans:
+def meet_conditions(conditions: Iterable[Condition], events: pa.Table) -> Booleans:
     """Return which events meet all conditions, by their `values` and `attributes`."""
     is_met = np.ones(len(events), np.bool_)
     for condition in conditions:
-        texts = Coded.of(lookup(events["attributes"], condition.field))
-        numbers = Coded.of(lookup(events["values"], condition.field))
-        is_met &= texts.paired(numbers).where(condition.matches_stored)
+        texts = DictionaryColumn.encode(map_lookup(events["attributes"], condition.field))
+        numbers = DictionaryColumn.encode(map_lookup(events["values"], condition.field))
+        is_met &= texts.zip_with(numbers).where(condition.matches_stored)
     return is_met
 
 
-def offsets(entry_rows: Integers, row_count: int) -> pa.Array:
+def list_offsets(entry_rows: Integers, row_count: int) -> pa.Array:
     """Return where the entries of each row begin in a list or map, given the row of each entry, ascending."""
     return pa.array(np.append(0, np.cumsum(np.bincount(entry_rows, minlength=row_count))), pa.int32())
 
 
-def table_of(
+def build_table(
     rows: pa.Table, overrides: Mapping[str, pa.ChunkedArray | pa.Array | str | int], schema: pa.Schema
 ) -> pa.Table:
     """Build a table of this schema from `overrides`, or else from `rows`. Strings may stay dictionary-encoded.

@@ -17,9 +17,9 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from contracts.columns import plain_type
-from sinks.committing.manifest import SCHEMA_VERSION, Range, staging
-from sinks.formats.arrays import Coded, is_first
-from sinks.storage import Sink, Storage, StoredFile
+from sinks.committing.manifest import SCHEMA_VERSION, Range, staging_prefix
+from sinks.formats.arrays import DictionaryColumn, is_run_start
+from sinks.storage import ChecksummedWriter, Storage, StoredFile
 
 ROW_GROUP_ROWS: Final = 122_880
 """DuckDB's default: one of its threads reads a row group at a time, and a filter can skip it."""
@@ -33,12 +33,12 @@ _MIN_ROWS_PER_UNIT: Final = 4
 BUFFER_BYTES: Final = 2**20
 """Pages are collected before they are written: each write takes the GIL from other threads."""
 
-UNREPEATED: Final = frozenset(
+HIGH_CARDINALITY_COLUMNS: Final = frozenset(
     {"value", "trace_id", "event_id", "checksum", "values.key_value.value", "metrics.key_value.value"}
 )
 """Leaf columns that a dictionary does not shrink."""
 
-FILTERED: Final = frozenset(
+FILTER_COLUMNS: Final = frozenset(
     {
         *("flag_key", "experiment_key", "variation", "contract_version", "kind", "event", "reason"),
         *("window_start", "window_end", "event_time", "record_time"),
@@ -49,7 +49,7 @@ FILTERED: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Stamp:
+class FileOrigin:
     """The checkpoint that writes a file; it is in the file's name and metadata."""
 
     lake_id: str
@@ -62,17 +62,17 @@ class Stamp:
     """By topic: the offsets that this checkpoint read, half-open."""
 
     @property
-    def file(self) -> str:
+    def file_stem(self) -> str:
         """The name, without directory and extension, that all its table files have."""
         return f"p{self.partition:05d}-{self.seq:012d}-{self.writer}"
 
     @property
-    def staging(self) -> str:
+    def staging_prefix(self) -> str:
         """The prefix of its staged files."""
-        return staging(self.partition, self.seq, self.writer)
+        return staging_prefix(self.partition, self.seq, self.writer)
 
     @property
-    def segment(self) -> str:
+    def segment_prefix(self) -> str:
         """The prefix of its segment and residue files."""
         return f"segments/p{self.partition:05d}/{self.seq:012d}-{self.writer}"
 
@@ -89,7 +89,7 @@ class Stamp:
         }
 
 
-def write_pieces(sink: Sink, pieces: Iterable[pa.Table], schema: pa.Schema, origin: Stamp) -> int:
+def write_pieces(sink: ChecksummedWriter, pieces: Iterable[pa.Table], schema: pa.Schema, origin: FileOrigin) -> int:
     """Write a Parquet file of exactly this schema, which may be larger than memory; return the number of its rows."""
     remaining = iter(pieces)
     first = next(remaining, schema.empty_table())
@@ -106,7 +106,7 @@ def write_pieces(sink: Sink, pieces: Iterable[pa.Table], schema: pa.Schema, orig
     return count
 
 
-def gathered(pieces: Iterable[pa.Table], max_rows: int, max_bytes: int) -> Iterator[pa.Table]:
+def coalesce_tables(pieces: Iterable[pa.Table], max_rows: int, max_bytes: int) -> Iterator[pa.Table]:
     """Concatenate consecutive small tables, up to the limits. Never yields an empty table."""
     buffered: list[pa.Table] = []
     buffered_rows = buffered_bytes = 0
@@ -126,7 +126,7 @@ def gathered(pieces: Iterable[pa.Table], max_rows: int, max_bytes: int) -> Itera
         yield pa.concat_tables(buffered).unify_dictionaries()
 
 
-def write_parquet(storage: Storage, name: str, rows: pa.Table, schema: pa.Schema, origin: Stamp) -> StoredFile:
+def write_parquet(storage: Storage, name: str, rows: pa.Table, schema: pa.Schema, origin: FileOrigin) -> StoredFile:
     """Write the rows, in their order, as one durable Parquet file of exactly this schema.
 
     Strings may be dictionary-encoded, which halves the time. Raises `ValueError` if the rows do not have this schema,
@@ -161,7 +161,7 @@ def writer_partition(name: str) -> int:
     return int(name.rpartition("/p")[2].partition("-")[0])
 
 
-def stamp_in_place_of(files: Mapping[str, str], origin: Stamp) -> Stamp:
+def origin_of_replacement(files: Mapping[str, str], origin: FileOrigin) -> FileOrigin:
     """Return the origin of a table file that replaces other files: their newest checkpoint, and all their offsets.
 
     `files` maps the name of each replaced file to its local path.
@@ -187,7 +187,7 @@ def _row_group_bounds(rows: pa.Table) -> list[int]:
     """
     if "kind" not in rows.column_names:
         return [0, len(rows)]
-    starts = np.flatnonzero(is_first(Coded.of(rows["kind"]).codes))
+    starts = np.flatnonzero(is_run_start(DictionaryColumn.encode(rows["kind"]).codes))
     ends = starts[1:][np.diff(starts) >= _MIN_GROUP_ROWS]
     return [0, *ends[ends <= len(rows) - _MIN_GROUP_ROWS].tolist(), len(rows)]
 
@@ -196,7 +196,7 @@ def _high_cardinality_columns(rows: pa.Table) -> frozenset[str]:
     """Return the leaf columns that a dictionary does not shrink. These include `unit_id`, unless units repeat."""
     ids = rows["unit_id"] if "unit_id" in rows.column_names else None
     units_repeat = ids is not None and len(ids) >= _MIN_ROWS_PER_UNIT * len(pc.unique(ids))
-    return UNREPEATED if units_repeat else UNREPEATED | {"unit_id"}
+    return HIGH_CARDINALITY_COLUMNS if units_repeat else HIGH_CARDINALITY_COLUMNS | {"unit_id"}
 
 
 def _writer_options(first_rows: pa.Table) -> dict[str, Any]:
@@ -209,7 +209,7 @@ def _writer_options(first_rows: pa.Table) -> dict[str, Any]:
         "write_batch_size": 8_192,  # rows: a tenth less time than with the default, 1,024
         "use_dictionary": [leaf for _, leaf in leaves if leaf not in without_dictionary],
         "column_encoding": dict.fromkeys(deltas, "DELTA_BINARY_PACKED"),
-        "write_statistics": [leaf for field, leaf in leaves if field.name in FILTERED],
+        "write_statistics": [leaf for field, leaf in leaves if field.name in FILTER_COLUMNS],
         "store_schema": False,  # Parquet's own types suffice, and Arrow's copy takes 3 KB per file
     }
 

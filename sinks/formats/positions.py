@@ -10,13 +10,13 @@ from typing import Final, TypeAlias
 import numpy as np
 import pyarrow as pa
 
-from sinks.committing.manifest import Log, Range
-from sinks.formats.arrays import Booleans, Coded, Integers
+from sinks.committing.manifest import PartitionLog, Range
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 
-POSITION: Final = ["generation", "topic", "partition", "offset"]
-ORIGIN: Final = ["origin_generation", "origin_partition"]
+POSITION_COLUMNS: Final = ["generation", "topic", "partition", "offset"]
+ORIGIN_COLUMNS: Final = ["origin_generation", "origin_partition"]
 
-Offsets: TypeAlias = Mapping[Log, Integers]
+OffsetsByLog: TypeAlias = Mapping[PartitionLog, Integers]
 
 
 def with_positions(events: pa.Table, generation: int, partition: int) -> pa.Table:
@@ -25,19 +25,19 @@ def with_positions(events: pa.Table, generation: int, partition: int) -> pa.Tabl
     return events.append_column("partition", events["origin_partition"].fill_null(partition))
 
 
-def offsets_by_log(records: pa.Table) -> dict[Log, Integers]:
-    """Return the offsets of rows that have the columns `POSITION`."""
+def offsets_by_log(records: pa.Table) -> dict[PartitionLog, Integers]:
+    """Return the offsets of rows that have the columns `POSITION_COLUMNS`."""
     logs = _logs(records)
     offsets = records["offset"].to_numpy()
-    return {Log(*log): offsets[logs.codes == code] for code, log in enumerate(logs.values)}
+    return {PartitionLog(*log): offsets[logs.codes == code] for code, log in enumerate(logs.values)}
 
 
-def are_among(records: pa.Table, offsets: Offsets) -> Booleans:
+def is_in_offsets(records: pa.Table, offsets: OffsetsByLog) -> Booleans:
     """Return which rows have one of the offsets, which must be sorted."""
     is_among = np.zeros(len(records), np.bool_)
     logs = _logs(records)
     for code, log in enumerate(logs.values):
-        sorted_offsets = offsets.get(Log(*log), ())
+        sorted_offsets = offsets.get(PartitionLog(*log), ())
         if len(sorted_offsets):
             in_log = logs.codes == code
             row_offsets = records["offset"].to_numpy()[in_log]
@@ -56,5 +56,7 @@ def as_ranges(offsets: Integers) -> list[Range]:
     return [*zip(offsets[starts].tolist(), (offsets[ends] + 1).tolist(), strict=True)]
 
 
-def _logs(records: pa.Table) -> Coded:
-    return Coded.of(records["generation"]).paired(Coded.of(records["topic"]), Coded.of(records["partition"]))
+def _logs(records: pa.Table) -> DictionaryColumn:
+    return DictionaryColumn.encode(records["generation"]).zip_with(
+        DictionaryColumn.encode(records["topic"]), DictionaryColumn.encode(records["partition"])
+    )

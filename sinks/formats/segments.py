@@ -24,7 +24,7 @@ from contracts.columns import EVENT, TIMESTAMP
 from contracts.placement import unit_hashes
 from sinks.committing.manifest import ResidueRef, SegmentRef
 from sinks.formats import version_1
-from sinks.formats.parquet import BUFFER_BYTES, Stamp, gathered
+from sinks.formats.parquet import BUFFER_BYTES, FileOrigin, coalesce_tables
 from sinks.storage import Storage, StoredFile
 
 UNIT_HASH: Final = pa.field("unit_hash", pa.uint64(), nullable=False)
@@ -42,7 +42,7 @@ RESIDUE: Final = pa.schema(
 )
 """The columns of residue."""
 
-Batch: TypeAlias = Callable[[Sequence[str]], pa.RecordBatch]
+BatchReader: TypeAlias = Callable[[Sequence[str]], pa.RecordBatch]
 """Reads the named columns of one batch of a few thousand rows."""
 
 
@@ -50,10 +50,10 @@ _F = TypeVar("_F", SegmentRef, ResidueRef)
 
 
 @dataclass(frozen=True)
-class Source:
+class SegmentReader:
     """The rows of a segment or of residue, in a file or in memory."""
 
-    batches: Sequence[Batch]
+    batches: Sequence[BatchReader]
     rows: int
     since: int = 0
     """No event is before this time, in µs."""
@@ -83,12 +83,12 @@ _OPTIONS: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False, e
 """Writing with lz4 takes 0.4 µs and 80 bytes per event; without compression, 0.2 µs and 440 bytes."""
 
 
-def in_memory(rows: pa.Table) -> Source:
+def in_memory_segment(rows: pa.Table) -> SegmentReader:
     """Return a reader for in-memory rows of `SEGMENT` or `RESIDUE`."""
-    return Source([batch.select for batch in rows.to_batches()], len(rows))
+    return SegmentReader([batch.select for batch in rows.to_batches()], len(rows))
 
 
-def stored(file: StoredFile, source: str | pa.BufferReader) -> Source:
+def open_segment(file: StoredFile, source: str | pa.BufferReader) -> SegmentReader:
     """Open a segment or residue file, given its local path or its content.
 
     The file stays open for as long as the reader is used. Columns that it lacks are null.
@@ -104,7 +104,7 @@ def stored(file: StoredFile, source: str | pa.BufferReader) -> Source:
         arrays = [batch[name] if name in present else pa.nulls(len(batch), schema.field(name).type) for name in columns]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema([schema.field(name) for name in columns]))
 
-    return Source([partial(read, number) for number in range(rows.batches)], file.rows, since)
+    return SegmentReader([partial(read, number) for number in range(rows.batches)], file.rows, since)
 
 
 class _ArrowRows:
@@ -123,13 +123,13 @@ class _ArrowRows:
         return self._readers[wanted].get_batch(number).select(columns)
 
 
-def hashed(rows: pa.Table) -> pa.Table:
+def with_unit_hashes(rows: pa.Table) -> pa.Table:
     """Append the column `unit_hash`, which segment and residue files store."""
     hashes = [unit_hashes(chunk) for chunk in rows["unit_id"].chunks]
     return rows.append_column(UNIT_HASH, pa.chunked_array(hashes, UNIT_HASH.type))
 
 
-def count_ranges(minimum: float) -> int:
+def hash_range_count(minimum: float) -> int:
     """Round a number of hash ranges up to a power of two, so that ranges of different sizes align."""
     return 1 << min(ceil(minimum) - 1, 2**16 - 1).bit_length()
 
@@ -141,7 +141,7 @@ def hash_ranges(rows: pa.Table, count: int) -> npt.NDArray[np.uint16]:
 
 
 def write_segment(
-    storage: Storage, pieces: Iterable[pa.Table], origin: Stamp, part: int = 0, *, ranges: int = 1
+    storage: Storage, pieces: Iterable[pa.Table], origin: FileOrigin, part: int = 0, *, ranges: int = 1
 ) -> SegmentRef | None:
     """Write the events of all pieces, rows of `SEGMENT`, as a durable segment.
 
@@ -153,8 +153,8 @@ def write_segment(
     saves 0.15 µs per event. More ranges than parts only make batches small, which slows all readers.
     """
     aggregates = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
-    name = f"{origin.segment}-{part}.arrow"
-    divided = (_divide_by_hash(group, ranges) for group in gathered(pieces, sys.maxsize, _BATCH_BYTES))
+    name = f"{origin.segment_prefix}-{part}.arrow"
+    divided = (_divide_by_hash(group, ranges) for group in coalesce_tables(pieces, sys.maxsize, _BATCH_BYTES))
     groups = divided if ranges > 1 else _combine(pieces)
     written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], aggregates)
     if written is None:
@@ -173,9 +173,9 @@ def write_segment(
     )
 
 
-def write_residue(storage: Storage, pieces: Iterable[pa.Table], origin: Stamp, part: int = 0) -> ResidueRef | None:
+def write_residue(storage: Storage, pieces: Iterable[pa.Table], origin: FileOrigin, part: int = 0) -> ResidueRef | None:
     """Write closed windows, rows of `RESIDUE`, as `write_segment` does events."""
-    name = f"{origin.segment}-{part}.residue.arrow"
+    name = f"{origin.segment_prefix}-{part}.residue.arrow"
     written = _write(storage, name, _combine(pieces), RESIDUE, ["flag_key"], [("window_end", "max")])
     if written is None:
         return None
@@ -184,10 +184,10 @@ def write_residue(storage: Storage, pieces: Iterable[pa.Table], origin: Stamp, p
     return ResidueRef(**dict(file), flags=_latest_by_flag(spans, "window_end_max"))
 
 
-def write_again(
+def rewrite_state_files(
     storage: Storage,
     files: Iterable[_F],
-    origin: Stamp,
+    origin: FileOrigin,
     needs_rewrite: Callable[[_F], bool],
     transform: Callable[[pa.Table], pa.Table] = lambda rows: rows,
 ) -> tuple[_F, ...]:
@@ -196,7 +196,7 @@ def write_again(
     for part, file in enumerate(files):
         if needs_rewrite(file):
             schema, write = (SEGMENT, write_segment) if isinstance(file, SegmentRef) else (RESIDUE, write_residue)
-            rows = stored(file, storage.source(file)).tables(schema.names)
+            rows = open_segment(file, storage.source(file)).tables(schema.names)
             written = write(storage, map(transform, rows), origin, part)
             if written is not None and isinstance(file, SegmentRef):
                 written = written.model_copy(update={"awaits_close": file.awaits_close})
@@ -208,12 +208,12 @@ def write_again(
 
 def _combine(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
     """Return the rows in groups of about a batch."""
-    return map(pa.Table.combine_chunks, gathered(pieces, _BATCH_ROWS, _BATCH_BYTES))
+    return map(pa.Table.combine_chunks, coalesce_tables(pieces, _BATCH_ROWS, _BATCH_BYTES))
 
 
 def _divide_by_hash(group: pa.Table, max_ranges: int) -> pa.Table:
     """Return the rows with a chunk for each range of hashes."""
-    ranges = hash_ranges(group, count_ranges(min(max_ranges, len(group) / _RANGE_ROWS)))
+    ranges = hash_ranges(group, hash_range_count(min(max_ranges, len(group) / _RANGE_ROWS)))
     rows = group.take(np.argsort(ranges, kind="stable"))
     bounds = accumulate(np.bincount(ranges), initial=0)
     return pa.concat_tables(rows[first:end] for first, end in pairwise(bounds))

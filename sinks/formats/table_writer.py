@@ -12,9 +12,9 @@ import pyarrow as pa
 
 from contracts.durations import DAY
 from sinks.committing.manifest import FileRef
-from sinks.formats.arrays import times
-from sinks.formats.parquet import Stamp
-from sinks.formats.tables import ORDERS, stage_table
+from sinks.formats.arrays import to_microseconds
+from sinks.formats.parquet import FileOrigin
+from sinks.formats.tables import TABLE_ORDERS, stage_table
 from sinks.storage import Storage
 
 _Directory: TypeAlias = tuple[str, int]
@@ -24,17 +24,17 @@ _Directory: TypeAlias = tuple[str, int]
 class TableWriter:
     """Buffers rows of any table. When the buffer is full, it writes the day with the most bytes."""
 
-    def __init__(self, storage: Storage, origin: Stamp, waiting: int) -> None:
+    def __init__(self, storage: Storage, origin: FileOrigin, max_buffered_bytes: int) -> None:
         self._storage = storage
         self._origin = origin
-        self._max_buffered_bytes = waiting
+        self._max_buffered_bytes = max_buffered_bytes
         self._pieces = defaultdict[_Directory, list[pa.Table]](list)
         self._sizes = Counter[_Directory]()
         self._parts = Counter[_Directory]()
         self._files: list[FileRef] = []
 
     def add(self, table: str, rows: pa.Table) -> None:
-        days = times(rows[ORDERS[table].day]) // DAY
+        days = to_microseconds(rows[TABLE_ORDERS[table].day_column]) // DAY
         for day in pa.array(days).unique().to_pylist():
             is_of_day = days == day
             piece = rows if is_of_day.all() else rows.take(np.flatnonzero(is_of_day))  # a slice would keep all rows

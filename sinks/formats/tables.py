@@ -14,12 +14,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.columns import EVENT, TIMESTAMP, utf8
+from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from contracts.durations import DAY
-from contracts.flags import DIMENSIONS
+from contracts.flags import ROUTE_DIMENSIONS
 from sinks.committing.manifest import FileRef
 from sinks.formats.file_index import FileIndex
-from sinks.formats.parquet import Stamp, write_parquet
+from sinks.formats.parquet import FileOrigin, write_parquet
 from sinks.storage import Storage, StoredFile
 
 _text = pa.string()
@@ -35,7 +35,7 @@ def _required_strings(*names: str) -> list[pa.Field]:
 
 def _event_fields(*names: str) -> list[pa.Field]:
     """Return columns that decoded events have too."""
-    return [utf8(EVENT).field(name) for name in names]
+    return [plain_schema(EVENT).field(name) for name in names]
 
 
 _PARTITION: Final = _required("partition", pa.int32())
@@ -50,7 +50,7 @@ FACTS: Final = pa.schema(
         pa.field("state", _text),
         *(_required(name, TIMESTAMP) for name in ("window_start", "window_end", "last_exposure_at")),
         *(_required(name, pa.int64()) for name in ("exposures", "fallbacks", "failures")),
-        *_required_strings(*DIMENSIONS),
+        *_required_strings(*ROUTE_DIMENSIONS),
         *(_required(name, pa.int64()) for name in ("outcomes", "guardrails")),
         _required("metrics", _NUMBERS),
         _required("flags", pa.list_(_text)),
@@ -71,7 +71,7 @@ EVENTS: Final = pa.schema(
         *_event_fields("offset", "event", "event_time", "variation"),
         _required("mismatched", pa.bool_()),
         _required("values", _NUMBERS),
-        *_event_fields(*DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
+        *_event_fields(*ROUTE_DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
         *_event_fields("contract_version", "trace_id"),
         *_event_fields("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
         _GENERATION,
@@ -87,7 +87,7 @@ UNJOINED: Final = pa.schema(
         *_required_strings("flag_key", "unit_id", "variation", "value", "contract_version"),
         # The decoded event, so that readouts can count late records. Files of formats 1 and 2 lack these.
         *(pa.field(name, _text) for name in ("kind", "event")),
-        *_event_fields("values", *DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
+        *_event_fields("values", *ROUTE_DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
         *_event_fields("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
         _GENERATION,
         *_event_fields("trace_id", "settings"),
@@ -128,32 +128,32 @@ TABLES: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class TableOrder:
     """The time whose day decides the directory of a row, and the columns that files are sorted by."""
 
-    day: str
-    by: tuple[str, ...]
+    day_column: str
+    sort_columns: tuple[str, ...]
 
 
-ORDERS: Final = {
-    "facts": Order("window_start", ("flag_key", "window_start")),
-    "events": Order("window_start", ("flag_key", "kind", "event_time")),  # mixed kinds take twice the space
-    "unjoined": Order("event_time", ("flag_key", "event_time")),
-    "refused": Order("record_time", ("record_time",)),
-    "unit_events": Order("record_time", ("kind", "event", "event_time")),  # a metric reads one event
+TABLE_ORDERS: Final = {
+    "facts": TableOrder("window_start", ("flag_key", "window_start")),
+    "events": TableOrder("window_start", ("flag_key", "kind", "event_time")),  # mixed kinds take twice the space
+    "unjoined": TableOrder("event_time", ("flag_key", "event_time")),
+    "refused": TableOrder("record_time", ("record_time",)),
+    "unit_events": TableOrder("record_time", ("kind", "event", "event_time")),  # a metric reads one event
 }
 
 
-def stage_table(storage: Storage, table: str, rows: pa.Table, origin: Stamp, part: int = 0) -> tuple[FileRef, ...]:
+def stage_table(storage: Storage, table: str, rows: pa.Table, origin: FileOrigin, part: int = 0) -> tuple[FileRef, ...]:
     """Write the rows of one table to the staging directory of their checkpoint, one durable file per day.
 
     Several parts of a table in one checkpoint are numbered from 0. Without rows, no file is written. Unsorted rows take
     about twice as long as rows in the table's order. Raises `ValueError` if the rows do not have the table's schema.
     """
     files = []
-    for day, day_rows in partition_by_day(rows, ORDERS[table]):
-        path = f"{table}/dt={day.isoformat()}/{origin.file}{f'.{part}' if part else ''}.parquet"
-        staged = f"{origin.staging}.{table}.{day.isoformat()}.{part}.parquet"
+    for day, day_rows in partition_by_day(rows, TABLE_ORDERS[table]):
+        path = f"{table}/dt={day.isoformat()}/{origin.file_stem}{f'.{part}' if part else ''}.parquet"
+        staged = f"{origin.staging_prefix}.{table}.{day.isoformat()}.{part}.parquet"
         written = write_parquet(storage, staged, day_rows, TABLES[table], origin)
         index = FileIndex()
         index.add(day_rows)
@@ -167,7 +167,7 @@ def staged_file(table: str, name: str, written: StoredFile, index: FileIndex) ->
     return FileRef(**dict(written) | fields | index.fields())
 
 
-def table_source(storage: Storage, file: FileRef) -> str:
+def table_file_path(storage: Storage, file: FileRef) -> str:
     """Return the local path of a table file, which is still under its staged name until its writer publishes it."""
     try:
         return storage.source(file)
@@ -187,7 +187,7 @@ def read_table_file(
     """
     schema = TABLES[file.table]
     wanted = [name for name in columns if name in schema.names]
-    path = table_source(storage, file)
+    path = table_file_path(storage, file)
     metadata = pq.read_metadata(path)
     source = pq.ParquetFile(path, metadata=metadata, read_dictionary=[*{*coded} & {*metadata.schema.names}])
     present = [name for name in wanted if name in source.schema_arrow.names]
@@ -200,7 +200,7 @@ def read_table_file(
         yield rows.select(wanted)
 
 
-def edits_of(name: str) -> int:
+def edit_count(name: str) -> int:
     """Return how often rows were deleted or changed in a table file, including the files that were merged into it."""
     match = re.search(r"\.e(\d+)\.parquet$", name)
     return int(match[1]) if match else 0
@@ -217,14 +217,14 @@ def day_of(file: FileRef) -> int:
     return (date.fromisoformat(file.name.split("/")[2].removeprefix("dt=")) - _EPOCH).days * DAY
 
 
-def partition_by_day(rows: pa.Table, order: Order) -> Iterator[tuple[date, pa.Table]]:
+def partition_by_day(rows: pa.Table, order: TableOrder) -> Iterator[tuple[date, pa.Table]]:
     """Yield each day (UTC) that has rows, in order, with its rows in the order of the table."""
     if not rows.num_rows:
         return
-    days = _sort_keys(rows[order.day]) // DAY
+    days = _sort_keys(rows[order.day_column]) // DAY
     first = int(days.min())
     # Small numbers are sorted ten times as fast as large ones, except times, which come nearly in order.
-    keys = [_downcast(days - first), *(_sort_keys(rows[name]) for name in order.by)]
+    keys = [_downcast(days - first), *(_sort_keys(rows[name]) for name in order.sort_columns)]
     indices = np.lexsort(keys[::-1])
     if (np.diff(indices) != 1).any():
         rows = rows.take(pa.array(indices))

@@ -24,7 +24,7 @@ _COLUMNS: Final = {True: (21, 21, 10, 6), False: (24, 22, 10, 8)}
 
 _WRITER: Final = r"p(\d{5,})-(\d{12})-[0-9a-f.]+\.parquet$"
 
-MISSING: Final[Mapping[str, Mapping[str, str]]] = {
+MISSING_COLUMN_DEFAULTS: Final[Mapping[str, Mapping[str, str]]] = {
     "facts": {
         "failures": "0",
         "partition": f"regexp_extract(filename, '{_WRITER}', 1)::INTEGER",
@@ -35,7 +35,7 @@ MISSING: Final[Mapping[str, Mapping[str, str]]] = {
 """The values of columns that some table files lack, in DuckDB's SQL."""
 
 
-def upgraded(manifest: Mapping[str, Any]) -> dict[str, Any]:
+def upgrade_manifest(manifest: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a manifest as version 2 has them."""
     horizons = {
         flag: {**horizon, "decided_through": horizon["decided_through"] or 0}
@@ -46,7 +46,7 @@ def upgraded(manifest: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in manifest.items() if name != "stopped"} | changes
 
 
-def restore(storage: "Storage", staging: str, replaced: Collection[str]) -> None:
+def restore_swapped_files(storage: "Storage", staging: str, replaced: Collection[str]) -> None:
     """Restore the table files that a compaction of 0.0.1 left under the prefix `staging`.
 
     This happens if a worker died between two renames, on a file system that cannot swap directories, such as NFS.

@@ -28,25 +28,25 @@ from contracts.errors import DamagedFile, StorageUnavailable
 from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats import version_1
 from sinks.formats.file_index import FileIndex
-from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, stamp_in_place_of, write_pieces, writer_partition
-from sinks.formats.tables import ORDERS, TABLES, day_of, edits_of, replacement_name, staged_file
-from sinks.maintenance.rewriting import NewFiles, Rewriter
-from sinks.sql_text import literal, parquet_rows, quoted, selected
-from sinks.storage import WAY_OUT, Storage, parallel
+from sinks.formats.parquet import ROW_GROUP_ROWS, FileOrigin, origin_of_replacement, write_pieces, writer_partition
+from sinks.formats.tables import TABLE_ORDERS, TABLES, day_of, edit_count, replacement_name, staged_file
+from sinks.maintenance.rewriting import NewFiles, PartitionRewriter
+from sinks.sql_text import literal, parquet_rows, quote_identifier, select_list
+from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
 from sinks.storage.temporary import process_directory
 
-TARGET: Final = 64 << 20
+TARGET_BYTES: Final = 64 << 20
 """Bytes of a merged file, about three million facts. Files of half that size and more are left alone."""
 
-FEWEST: Final = 4
+MIN_FILES_TO_MERGE: Final = 4
 """Number of files of a table and day from which merging is worth it."""
 
 _MAX_SIZE_RATIO: Final = 4  # a file this many times as large as all smaller ones together is not merged with them
-_MAX_ROUND_BYTES: Final = TARGET  # in one compaction: some seconds of work, at 2 to 3 µs a row
+_MAX_ROUND_BYTES: Final = TARGET_BYTES  # in one compaction: some seconds of work, at 2 to 3 µs a row
 _MAX_ROUND_FILES: Final = 2_000  # in one compaction: its manifest names them, 80 bytes each
 _THREADS: Final = 1  # leaves the other cores to reading and checkpoints
 
-Group = tuple[FileRef, ...]
+MergeGroup = tuple[FileRef, ...]
 """Files of one table and day that are merged into one."""
 
 
@@ -55,7 +55,7 @@ def decided_through(manifest: Manifest) -> int:
     return min((horizon.decided_through for horizon in manifest.horizons.values()), default=0)
 
 
-def groups_to_merge(files: Iterable[FileRef], through: int, fewest: int = FEWEST) -> list[Group]:
+def groups_to_merge(files: Iterable[FileRef], through: int, min_files: int = MIN_FILES_TO_MERGE) -> list[MergeGroup]:
     """Return the groups of files to merge, oldest first, at most one group per table, day and writing partition.
 
     Only days that ended by `through` (µs) are merged. A group has at least `min_files` files and at most about
@@ -73,9 +73,9 @@ def groups_to_merge(files: Iterable[FileRef], through: int, fewest: int = FEWEST
     for (day, table, _), day_files in sorted(days.items()):
         if outdated := [file for file in day_files if lacks_columns(file)]:
             groups.append(_smallest_files(outdated))
-        elif ORDERS[table].day == "record_time" or day + DAY <= through:
-            similar = _files_of_similar_size([file for file in day_files if file.size * 2 < TARGET])
-            groups += [similar] if len(similar) >= fewest else []
+        elif TABLE_ORDERS[table].day_column == "record_time" or day + DAY <= through:
+            similar = _files_of_similar_size([file for file in day_files if file.size * 2 < TARGET_BYTES])
+            groups += [similar] if len(similar) >= min_files else []
     return groups
 
 
@@ -100,10 +100,10 @@ def _smallest_files(files: Sequence[FileRef]) -> tuple[FileRef, ...]:
     """Return the smallest files, up to TARGET_BYTES in all, but at least one file."""
     ordered = sorted(files, key=lambda file: (file.size, file.name))
     sums = [*accumulate(file.size for file in ordered)]
-    return tuple(ordered[: max(bisect_right(sums, TARGET), 1)])
+    return tuple(ordered[: max(bisect_right(sums, TARGET_BYTES), 1)])
 
 
-class Compactor:
+class TableCompactor:
     """Compacts any partition. A call blocks for a few seconds of work at most, plus the time for I/O.
 
     Use one partition from one thread at a time, and not while it has a checkpoint running.
@@ -116,7 +116,7 @@ class Compactor:
         clock: Callable[[], int],
         new_id: Callable[[], str],
         memory_limit: str = "1GB",
-        fewest: int = FEWEST,
+        min_files: int = MIN_FILES_TO_MERGE,
         on_step: Callable[[str], None] = lambda _: None,
     ) -> None:
         """`clock`, `new_id` and `on_step` are as for a `PartitionRewriter` named "compact".
@@ -125,8 +125,8 @@ class Compactor:
         """
         self._storage = storage
         self._memory_limit = memory_limit
-        self._min_files = fewest
-        self._rewriter = Rewriter(storage, "compact", clock, new_id, on_step)
+        self._min_files = min_files
+        self._rewriter = PartitionRewriter(storage, "compact", clock, new_id, on_step)
 
     def compact(self, base: Manifest) -> Manifest | None:
         """Merge some files of decided days; return the new manifest, or None if there is nothing to merge.
@@ -147,9 +147,9 @@ class Compactor:
         return self._rewriter.rewrite(base, merge_groups)
 
 
-def _limit_to_one_round(groups: Sequence[Group]) -> list[Group]:
+def _limit_to_one_round(groups: Sequence[MergeGroup]) -> list[MergeGroup]:
     """Return as many of the first groups as fit into one compaction, but at least one group."""
-    chosen: list[Group] = []
+    chosen: list[MergeGroup] = []
     size = files = 0
     for group in groups:
         size += sum(file.size for file in group)
@@ -160,7 +160,7 @@ def _limit_to_one_round(groups: Sequence[Group]) -> list[Group]:
     return chosen
 
 
-def _merge_files(storage: Storage, files: Group, origin: Stamp, memory_limit: str) -> FileRef:
+def _merge_files(storage: Storage, files: MergeGroup, origin: FileOrigin, memory_limit: str) -> FileRef:
     """Write the rows of these published files of one table and day to one staged file; return it.
 
     Each file is verified against its CRC-32 first. The new file is named after the newest checkpoint that wrote one of
@@ -168,10 +168,12 @@ def _merge_files(storage: Storage, files: Group, origin: Stamp, memory_limit: st
     file, `DamagedFile` for a changed one, and `StorageUnavailable` if memory or disk space runs out.
     """
     first = files[0]
-    sources = parallel(storage.source, files)
-    merged_origin = stamp_in_place_of({file.name: source for file, source in zip(files, sources, strict=True)}, origin)
+    sources = parallel_map(storage.source, files)
+    merged_origin = origin_of_replacement(
+        {file.name: source for file, source in zip(files, sources, strict=True)}, origin
+    )
     directory = first.name.rpartition("/")[0]
-    staged = f"{origin.staging}.{first.table}.{directory.rpartition('=')[2]}.{merged_origin.partition}.parquet"
+    staged = f"{origin.staging_prefix}.{first.table}.{directory.rpartition('=')[2]}.{merged_origin.partition}.parquet"
     expected = sum(file.rows for file in files)
     index = FileIndex()
 
@@ -183,8 +185,8 @@ def _merge_files(storage: Storage, files: Group, origin: Stamp, memory_limit: st
     with _resource_errors(memory_limit), storage.write(staged) as sink:
         rows = write_pieces(sink, indexed_rows(), TABLES[first.table], merged_origin)
     if rows != expected:
-        raise DamagedFile(f"{first.name} and the files with it have {rows} rows, not {expected}; {WAY_OUT}")
-    name = replacement_name(first.name, merged_origin.file, sum(edits_of(file.name) for file in files))
+        raise DamagedFile(f"{first.name} and the files with it have {rows} rows, not {expected}; {DAMAGED_FILE_FIX}")
+    name = replacement_name(first.name, merged_origin.file_stem, sum(edit_count(file.name) for file in files))
     return staged_file(first.table, name, sink.file(staged, rows), index)
 
 
@@ -197,9 +199,10 @@ def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Itera
     config["temp_directory"] = str(process_directory() / "compaction")  # DuckDB creates it if it needs it
     with duckdb.connect(config=config) as connection:
         connection.execute("SET TimeZone = 'UTC'")
-        columns = selected(schema, version_1.MISSING.get(table, {}))
+        columns = select_list(schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
         files = parquet_rows(f"[{', '.join(literal(glob.escape(path)) for path in sources)}]", schema)
-        query = f"SELECT {columns} FROM {files} ORDER BY {', '.join(map(quoted, ORDERS[table].by))}"  # noqa: S608 - the names are ours
+        order = ", ".join(map(quote_identifier, TABLE_ORDERS[table].sort_columns))
+        query = f"SELECT {columns} FROM {files} ORDER BY {order}"  # noqa: S608 - the names are ours
         for batch in connection.sql(query).to_arrow_reader(ROW_GROUP_ROWS):
             yield pa.Table.from_batches([batch]).cast(schema)
 

@@ -16,10 +16,10 @@ from deltalake.transaction import AddAction, RemoveAction
 
 from contracts.errors import StorageUnavailable
 from sinks.committing.archives import table_files
-from sinks.committing.lineage import newest_manifests, read_lake
+from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import FileRef
-from sinks.formats.tables import TABLES, edits_of
-from sinks.storage import Storage, one_line, open_storage
+from sinks.formats.tables import TABLES, edit_count
+from sinks.storage import Storage, open_storage, summarize_store_error
 
 _STORAGE_OPTIONS: Final = {
     "allow_http": "true",  # an endpoint with http:// is the user's choice
@@ -46,11 +46,13 @@ def update_logs(lake: str, now: int) -> list[LogChange]:
     get an error, never wrong rows.
     """
     storage = open_storage(lake)
-    read_lake(storage)
+    read_lake_id(storage)
     try:
         return [*_update_tables(lake, storage, now // 1_000)]
     except (DeltaError, OSError) as error:
-        raise StorageUnavailable(f"cannot write the Delta log of {lake}: {one_line(error)}; run it again") from error
+        raise StorageUnavailable(
+            f"cannot write the Delta log of {lake}: {summarize_store_error(error)}; run it again"
+        ) from error
 
 
 def _update_tables(lake: str, storage: Storage, now: int) -> Iterator[LogChange]:
@@ -135,7 +137,7 @@ def _compacted_files(removed: set[str], replacements: set[str], rows: Mapping[st
     """Return the files of those days and partitions whose replacements have exactly the rows of the removed files."""
     replaced_checkpoints = {_checkpoint(name) for name in removed}
     changed = {_day_and_partition(name) for name in replacements if _checkpoint(name) not in replaced_checkpoints}
-    for measure in (rows.__getitem__, edits_of):
+    for measure in (rows.__getitem__, edit_count):
         balance = Counter[str]()
         for name in removed:
             balance[_day_and_partition(name)] += measure(name)

@@ -24,37 +24,37 @@ import pyarrow.parquet as pq
 
 from contracts.errors import Fenced, LakeError, StorageUnavailable
 from sinks.committing.archives import table_files
-from sinks.committing.commit import fencing, recover
+from sinks.committing.commit import detect_fencing, recover_partition
 from sinks.committing.manifest import SCHEMA_VERSION, FileRef, Manifest, SegmentRef
-from sinks.formats.arrays import Booleans, times
-from sinks.formats.parquet import Stamp, stamp_in_place_of, write_pieces
-from sinks.formats.positions import POSITION, Offsets, are_among, with_positions
-from sinks.formats.segments import RESIDUE, SEGMENT, stored, write_again
-from sinks.formats.tables import TABLES, edits_of, read_table_file, replacement_name
-from sinks.maintenance.mentions import Mention, Mentions
-from sinks.maintenance.rewriting import NewFiles, Removed, Rewriter
-from sinks.storage import Sink, Storage, StoredFile, parallel
+from sinks.formats.arrays import Booleans, to_microseconds
+from sinks.formats.parquet import FileOrigin, origin_of_replacement, write_pieces
+from sinks.formats.positions import POSITION_COLUMNS, OffsetsByLog, is_in_offsets, with_positions
+from sinks.formats.segments import RESIDUE, SEGMENT, open_segment, rewrite_state_files
+from sinks.formats.tables import TABLES, edit_count, read_table_file, replacement_name
+from sinks.maintenance.mentions import IdMention, MentionEraser
+from sinks.maintenance.rewriting import NewFiles, PartitionRewriter, RemovedRows
+from sinks.storage import ChecksummedWriter, Storage, StoredFile, parallel_map
 from sinks.storage.file_cache import FileCache
 
 _MAX_ATTEMPTS: Final = 100  # to commit before a busy worker does; each takes about a second
 _PIECE_BYTES: Final = 1 << 20
-_COUNTED_COLUMNS: Final = frozenset({*POSITION, "unit_id", "reason", "event_time", "last_exposure_at"})
+_COUNTED_COLUMNS: Final = frozenset({*POSITION_COLUMNS, "unit_id", "reason", "event_time", "last_exposure_at"})
 
 
 @dataclass(slots=True)
-class RowsOfUnits:
+class UnitMatches:
     """The rows and mentions of the forgotten units in a partition."""
 
     units: dict[str, int] = field(default_factory=dict)
     """The latest event time of each unit that has rows."""
     files: set[str] = field(default_factory=set)
     """The names of all files that have to change."""
-    removal: Removed = field(default_factory=Removed)
+    removal: RemovedRows = field(default_factory=RemovedRows)
     renamed: Counter[str] = field(default_factory=Counter)
     """The number of rows that stay under a pseudonym, by fate."""
-    erased: Counter[Mention] = field(default_factory=Counter)
+    erased: Counter[IdMention] = field(default_factory=Counter)
     """The number of other units' rows in which a pseudonym replaces an ID."""
-    remaining: set[Mention] = field(default_factory=set)
+    remaining: set[IdMention] = field(default_factory=set)
     """The mentions that cannot be replaced."""
 
     @property
@@ -62,7 +62,7 @@ class RowsOfUnits:
         """The number of rows to remove, by fate."""
         return self.removal.rows
 
-    def add(self, other: "RowsOfUnits") -> None:
+    def add(self, other: "UnitMatches") -> None:
         """Add the numbers of another partition or file."""
         self.units |= other.units
         self.removal.rows += other.removed
@@ -77,11 +77,11 @@ class _FileHits:
 
     rows: list[pa.Table] = field(default_factory=list)
     """The units' own rows, reduced to `_COUNTED_COLUMNS`."""
-    mentions: RowsOfUnits = field(default_factory=RowsOfUnits)
+    mentions: UnitMatches = field(default_factory=UnitMatches)
 
 
 @dataclass
-class Forgetter:
+class UnitRemover:
     """Removes the same units from any partition. It caches each file's search result, so repeating a call is quick."""
 
     storage: Storage
@@ -91,13 +91,13 @@ class Forgetter:
     new_id: Callable[[], str]
     rename: Callable[[str], str] | None = None
     """Returns another ID for a unit. With it, all rows of tables stay under that ID."""
-    mentions: Mentions | None = None
+    mentions: MentionEraser | None = None
     """Replaces the IDs in the rows that stay."""
-    unjoined: Offsets = field(default_factory=dict)
+    unjoined: OffsetsByLog = field(default_factory=dict)
     """Single unjoined records to remove as well."""
     rule: str = "forget"
     """How the view `removals` names the deletion."""
-    on_found: Callable[[RowsOfUnits], None] = lambda _: None
+    on_found: Callable[[UnitMatches], None] = lambda _: None
     """Called before a partition is changed."""
     on_step: Callable[[str], None] = lambda _: None
     """Called with each of `rewrite_steps("forget")` as it begins."""
@@ -105,24 +105,24 @@ class Forgetter:
     def __post_init__(self) -> None:
         """Start without knowledge of any file."""
         self._unit_set = pa.array(sorted(self.units), pa.string())
-        self._rewriter = Rewriter(self.storage, "forget", self.clock, self.new_id, self.on_step)
+        self._rewriter = PartitionRewriter(self.storage, "forget", self.clock, self.new_id, self.on_step)
         self._hits: dict[str, _FileHits] = {}  # by file
         self._replacements: dict[str, FileRef] = {}  # by table file: the new one, staged in `_scratch`
-        self._scratch = FileCache(most_bytes=2**62)
+        self._scratch = FileCache(max_bytes=2**62)
 
-    def find(self, manifest: Manifest) -> RowsOfUnits:
+    def find(self, manifest: Manifest) -> UnitMatches:
         """Search a partition for the units. Raises FileNotFoundError if workers have replaced a file."""
         tables = [file for file in table_files(self.storage, manifest) if self.units or file.table == "unjoined"]
         files = [*tables, *manifest.segments, *manifest.residue]
-        matches = RowsOfUnits()
-        for file, hits in zip(files, parallel(partial(self._search, manifest), files), strict=True):
+        matches = UnitMatches()
+        for file, hits in zip(files, parallel_map(partial(self._search, manifest), files), strict=True):
             matches.add(hits.mentions)
             if hits.rows or hits.mentions.erased:
                 matches.files.add(file.name)
             for rows in hits.rows:
                 _note_latest_times(rows, matches.units)
 
-        decided = Removed()
+        decided = RemovedRows()
         for table_file in tables:
             for rows in self._hits[table_file.name].rows:
                 decided.add(rows, table_file.table)
@@ -134,10 +134,10 @@ class Forgetter:
 
         for segment in manifest.segments:  # a segment may still contain decided events, which must not count twice
             for rows in self._hits[segment.name].rows:
-                matches.removal.add(rows.filter(pa.array(~are_among(rows, decided_offsets))))
+                matches.removal.add(rows.filter(pa.array(~is_in_offsets(rows, decided_offsets))))
         return matches
 
-    def forget(self, partition: int) -> RowsOfUnits:
+    def forget(self, partition: int) -> UnitMatches:
         """Remove the units from a partition, and return what was found.
 
         After an error, call it again with a new instance. Raises LakeError if the partition cannot be changed now.
@@ -147,10 +147,10 @@ class Forgetter:
                 return self._attempt(partition)
         return self._attempt(partition)
 
-    def _attempt(self, partition: int) -> RowsOfUnits:
-        base = recover(self.storage, partition)
+    def _attempt(self, partition: int) -> UnitMatches:
+        base = recover_partition(self.storage, partition)
         if base is None:
-            return RowsOfUnits()
+            return UnitMatches()
         if base.schema_version != SCHEMA_VERSION:
             raise LakeError(
                 f"partition {partition} was written by an older version; start a new worker, then run this again"
@@ -158,7 +158,7 @@ class Forgetter:
         if base.sealed:
             raise LakeError("a change of topics has not finished; run evidence topics adopt, then this again")
 
-        with fencing(self.storage, base):
+        with detect_fencing(self.storage, base):
             matches = self.find(base)
         if matches.files:
             self.on_found(matches)
@@ -181,7 +181,7 @@ class Forgetter:
             self._hits[file.name] = hits
         return self._hits[file.name]
 
-    def _note_mentions(self, rows: pa.Table, is_chosen: Booleans, matches: RowsOfUnits) -> None:
+    def _note_mentions(self, rows: pa.Table, is_chosen: Booleans, matches: UnitMatches) -> None:
         if self.mentions is None:
             return
         for row in rows.filter(pa.array(self.mentions.candidates(rows) & ~is_chosen)).to_pylist():
@@ -194,20 +194,20 @@ class Forgetter:
         if isinstance(file, FileRef):
             yield from read_table_file(self.storage, file, TABLES[file.table].names)
         elif isinstance(file, SegmentRef):
-            for rows in stored(file, self.storage.source(file)).tables(SEGMENT.names):
+            for rows in open_segment(file, self.storage.source(file)).tables(SEGMENT.names):
                 yield with_positions(rows, manifest.generation, manifest.partition)
         else:
-            yield from stored(file, self.storage.source(file)).tables(RESIDUE.names)
+            yield from open_segment(file, self.storage.source(file)).tables(RESIDUE.names)
 
     def _are_chosen(self, rows: pa.Table) -> Booleans:
         is_chosen: Booleans = pc.is_in(rows["unit_id"], self._unit_set).to_numpy()
         if self.unjoined and "offset" in rows.column_names:
-            return is_chosen | are_among(rows, self.unjoined)
+            return is_chosen | is_in_offsets(rows, self.unjoined)
         return is_chosen
 
     # Rewriting
 
-    def _write_files(self, base: Manifest, matches: RowsOfUnits, files: Sequence[FileRef]) -> NewFiles:
+    def _write_files(self, base: Manifest, matches: UnitMatches, files: Sequence[FileRef]) -> NewFiles:
         origin = self._rewriter.stage(base)
         replacements = [self._write_replacement(base, file, origin) for file in files if file.name in matches.files]
 
@@ -217,20 +217,20 @@ class Forgetter:
         def needs_rewrite(file: StoredFile) -> bool:
             return file.name in matches.files
 
-        segments = write_again(self.storage, base.segments, origin, needs_rewrite, clean_events)
-        residue = write_again(self.storage, base.residue, origin, needs_rewrite, self._drop_chosen)
+        segments = rewrite_state_files(self.storage, base.segments, origin, needs_rewrite, clean_events)
+        residue = rewrite_state_files(self.storage, base.residue, origin, needs_rewrite, self._drop_chosen)
         tables = [file for file in files if not needs_rewrite(file)]
         tables += [self._upload(file, origin) for file in replacements if file.rows]
         return NewFiles(origin, segments, residue, tables, {self.rule: matches.removal})
 
-    def _write_replacement(self, base: Manifest, file: FileRef, origin: Stamp) -> FileRef:
+    def _write_replacement(self, base: Manifest, file: FileRef, origin: FileOrigin) -> FileRef:
         """Write the remaining rows of a table file to a temporary file, and return it; it may have no rows."""
         if file.name in self._replacements:
             return self._replacements[file.name]
 
         path = self.storage.source(file)
         schema = pa.schema([TABLES[file.table].field(name) for name in pq.read_schema(path).names])
-        new_origin = stamp_in_place_of({file.name: path}, origin)
+        new_origin = origin_of_replacement({file.name: path}, origin)
         part = len(self._replacements)
 
         def remaining_rows(rows: pa.Table) -> pa.Table:
@@ -238,20 +238,20 @@ class Forgetter:
             return rest.select(schema.names).cast(schema)
 
         with self._scratch.adding(f"{part}.parquet") as copy:
-            sink = Sink(copy.write)
+            sink = ChecksummedWriter(copy.write)
             count = write_pieces(sink, map(remaining_rows, self._read(base, file)), schema, new_origin)
 
-        name = replacement_name(file.name, f"{new_origin.file}.{part}", edits_of(file.name) + 1)
+        name = replacement_name(file.name, f"{new_origin.file_stem}.{part}", edit_count(file.name) + 1)
         replacement = file.model_copy(update={**dict(sink.file(name, count)), "staged": f"{part}.parquet"})
         self._replacements[file.name] = replacement
         return replacement
 
-    def _upload(self, file: FileRef, origin: Stamp) -> FileRef:
+    def _upload(self, file: FileRef, origin: FileOrigin) -> FileRef:
         """Copy a new table file from the temporary directory to the lake."""
         path = self._scratch.path(str(file.staged))
         if path is None:
             raise StorageUnavailable("a temporary file was deleted while the command ran; run it again")
-        staged = f"{origin.staging}.{file.staged}"
+        staged = f"{origin.staging_prefix}.{file.staged}"
         with path.open("rb") as copy, self.storage.write(staged) as sink:
             copyfileobj(copy, sink, _PIECE_BYTES)
         return file.model_copy(update={"staged": staged})
@@ -270,7 +270,7 @@ class Forgetter:
 
 def _note_latest_times(rows: pa.Table, latest: dict[str, int]) -> None:
     column = next((name for name in ("event_time", "last_exposure_at") if name in rows.column_names), None)
-    event_times = times(rows[column].fill_null(0)).tolist() if column else [0] * len(rows)
+    event_times = to_microseconds(rows[column].fill_null(0)).tolist() if column else [0] * len(rows)
     for unit, time in zip(rows["unit_id"].to_pylist(), event_times, strict=True):
         latest[unit] = max(time, latest.get(unit, 0))
 

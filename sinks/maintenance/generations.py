@@ -25,24 +25,32 @@ import pyarrow as pa
 from contracts.errors import Fenced
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.placement import partition_of_hashes
-from sinks.committing.archives import WITHOUT_ROWS, add_ranges, archived, ranges, ranges_by_log, removals, table_files
-from sinks.committing.commit import Committer, fencing, recover
+from sinks.committing.archives import (
+    FATES_WITHOUT_ROWS,
+    add_ranges,
+    archive_long_lists,
+    ranges_by_log,
+    read_ranges,
+    read_removals,
+    table_files,
+)
+from sinks.committing.commit import ManifestCommitter, detect_fencing, recover_partition
 from sinks.committing.lineage import generation_file, lineages, staged_manifest
 from sinks.committing.manifest import (
     ContractUse,
     Gap,
     Horizon,
     Inheritance,
-    Log,
     Manifest,
+    PartitionLog,
     Range,
     ResidueRef,
     Retired,
     SegmentRef,
     TopicState,
 )
-from sinks.formats.arrays import table_of
-from sinks.formats.parquet import Stamp, gathered
+from sinks.formats.arrays import build_table
+from sinks.formats.parquet import FileOrigin, coalesce_tables
 from sinks.formats.segments import SEGMENT, write_residue, write_segment
 from sinks.maintenance.open_state import closed_windows, decided_offsets, undecided_events
 from sinks.storage import Storage
@@ -59,7 +67,7 @@ class NextGeneration:
 
     topics: Sequence[Mapping[str, TopicState]]
     """By partition, then by kind of event."""
-    mirrored: Mapping[Log, Sequence[Range]] = field(default_factory=dict)
+    mirrored: Mapping[PartitionLog, Sequence[Range]] = field(default_factory=dict)
     """Unread offsets that workers skip, because the lake has their records."""
     gaps: Sequence[Gap] = ()
     """What is lost with the old topics."""
@@ -74,7 +82,7 @@ class NextGeneration:
 class _CarriedFiles:
     """The files written for one partition of the next generation."""
 
-    origin: Stamp
+    origin: FileOrigin
     segments: list[SegmentRef] = field(default_factory=list)
     residue: list[ResidueRef] = field(default_factory=list)
 
@@ -110,12 +118,12 @@ class GenerationChange:
         carried = [_CarriedFiles(self._origin(manifest)) for manifest in sealed[: len(next_generation.topics)]]
         slowest = self._merge_horizons(sealed[: _partition_count(sealed)], sealed)
         for manifest in sealed:
-            with fencing(self.storage, manifest):
+            with detect_fencing(self.storage, manifest):
                 self._carry_events(manifest, carried)
                 self._carry_windows(manifest, slowest, carried)
 
         for last in sealed:
-            with fencing(self.storage, last):
+            with detect_fencing(self.storage, last):
                 first = self._empty_successor(last)
                 if last.partition < len(carried):
                     first = self._first_manifest(first, sealed, next_generation, carried[last.partition])
@@ -129,22 +137,22 @@ class GenerationChange:
 
         self.on_step("install")
         for manifest in sealed:
-            recover(self.storage, manifest.partition)
+            recover_partition(self.storage, manifest.partition)
 
     def _seal_partition(self, partition: int, peer: Manifest) -> Manifest:
         while True:
-            base = recover(self.storage, partition) or _empty_manifest(peer, partition=partition, seq=0)
+            base = recover_partition(self.storage, partition) or _empty_manifest(peer, partition=partition, seq=0)
             if base.generation > peer.generation:
                 raise _overtaken_error(base.generation)
             if base.sealed:
                 return base
             sealed = base.successor(self.writer, self.clock(), retire=(), sealed=True)
             with suppress(Fenced):  # its worker has committed meanwhile
-                Committer(self.storage, lambda _: None).commit(sealed)
+                ManifestCommitter(self.storage, lambda _: None).commit(sealed)
                 return sealed
 
-    def _origin(self, last: Manifest) -> Stamp:
-        return Stamp(last.lake_id, last.partition, last.seq + 1, self.writer, last.pipeline_version, {})
+    def _origin(self, last: Manifest) -> FileOrigin:
+        return FileOrigin(last.lake_id, last.partition, last.seq + 1, self.writer, last.pipeline_version, {})
 
     def _carry_events(self, manifest: Manifest, carried: Sequence[_CarriedFiles]) -> None:
         """Distribute the open events of an old partition. Events that no close has seen stay in separate segments."""
@@ -155,7 +163,7 @@ class GenerationChange:
                 undecided_events(self.storage, manifest, segments, decided), carried
             ):
                 origin = {"origin_generation": events["generation"], "origin_partition": events["partition"]}
-                rows = table_of(events, origin, SEGMENT)
+                rows = build_table(events, origin, SEGMENT)
                 if segment := write_segment(self.storage, [rows], target.origin, len(target.segments)):
                     target.segments.append(segment.model_copy(update={"awaits_close": is_new}))
 
@@ -172,7 +180,11 @@ class GenerationChange:
 
     def _empty_successor(self, last: Manifest) -> Manifest:
         """Return the next manifest of a partition that is not in use. Its old files are deleted at once."""
-        old_files = {*last.live(), *(file.name for file in last.archives), *(file.name for file in last.retired)}
+        old_files = {
+            *last.state_file_names(),
+            *(file.name for file in last.archives),
+            *(file.name for file in last.retired),
+        }
         return _empty_manifest(
             last,
             seq=last.seq + 1,
@@ -232,23 +244,23 @@ class GenerationChange:
         manifest = manifest.model_copy(update=changes)
         mirrored = {log: skipped for log, skipped in next_generation.mirrored.items() if log.partition == partition}
         manifest = add_ranges(self.storage, manifest, "mirrored", mirrored, carried.origin)
-        return archived(self.storage, manifest, carried.origin)
+        return archive_long_lists(self.storage, manifest, carried.origin)
 
-    def _inherit_history(self, manifest: Manifest, predecessors: Sequence[Manifest], origin: Stamp) -> Manifest:
+    def _inherit_history(self, manifest: Manifest, predecessors: Sequence[Manifest], origin: FileOrigin) -> Manifest:
         """Return the manifest with the table files of its predecessors, and with their account of offsets."""
         totals = Counter[str]()
         lists = defaultdict[str, tuple[object, ...]](tuple)
         for old in predecessors:
             totals.update(old.totals)
             lists["files"] += tuple(table_files(self.storage, old))
-            lists["removals"] += tuple(removals(self.storage, old))
+            lists["removals"] += tuple(read_removals(self.storage, old))
             lists["earlier_logs"] += old.logs()
             lists["gaps"] += old.gaps
             lists["deleted_names"] += old.deleted_names
         manifest = manifest.model_copy(update={**lists, "totals": dict(totals)})
 
-        for list_name in WITHOUT_ROWS:
-            rows = pa.concat_tables(ranges(self.storage, old, list_name) for old in predecessors)
+        for list_name in FATES_WITHOUT_ROWS:
+            rows = pa.concat_tables(read_ranges(self.storage, old, list_name) for old in predecessors)
             manifest = add_ranges(self.storage, manifest, list_name, ranges_by_log(rows), origin)
         return manifest
 
@@ -280,7 +292,7 @@ def _split_by_partition(
     pieces: Iterable[pa.Table], targets: Sequence[_CarriedFiles]
 ) -> Iterator[tuple[_CarriedFiles, pa.Table]]:
     """Split rows by the new partition of their unit, a chunk at a time."""
-    for rows in gathered(pieces, _CHUNK_ROWS, _CHUNK_BYTES):
+    for rows in coalesce_tables(pieces, _CHUNK_ROWS, _CHUNK_BYTES):
         partitions = partition_of_hashes(rows["unit_hash"].to_numpy(), len(targets))
         for partition in np.unique(partitions):
             yield targets[partition], rows.filter(pa.array(partitions == partition))

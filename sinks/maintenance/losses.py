@@ -11,12 +11,12 @@ import pyarrow as pa
 
 from contracts.errors import DamagedFile
 from contracts.placement import partition_of_hashes
-from sinks.committing.archives import WITHOUT_ROWS, add_ranges, ranges, ranges_by_log, table_files
-from sinks.committing.commit import Committer
+from sinks.committing.archives import FATES_WITHOUT_ROWS, add_ranges, ranges_by_log, read_ranges, table_files
+from sinks.committing.commit import ManifestCommitter
 from sinks.committing.lineage import newest_manifests
-from sinks.committing.manifest import Gap, Log, LogSpan, Manifest, Range, ResidueRef, SegmentRef
-from sinks.formats.parquet import Stamp
-from sinks.formats.positions import POSITION, as_ranges, offsets_by_log
+from sinks.committing.manifest import Gap, LogSpan, Manifest, PartitionLog, Range, ResidueRef, SegmentRef
+from sinks.formats.parquet import FileOrigin
+from sinks.formats.positions import POSITION_COLUMNS, as_ranges, offsets_by_log
 from sinks.formats.segments import write_residue
 from sinks.formats.tables import read_table_file
 from sinks.maintenance.open_state import closed_windows, decided_offsets, undecided_events
@@ -57,7 +57,7 @@ def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: int) -> 
 
     residue = base.residue
     if any(file in unreadable for file in residue):
-        origin = Stamp(base.lake_id, base.partition, base.seq + 1, writer, base.pipeline_version, {})
+        origin = FileOrigin(base.lake_id, base.partition, base.seq + 1, writer, base.pipeline_version, {})
         rebuilt = write_residue(storage, _windows_of_partition(storage, base, others), origin)
         residue = (rebuilt,) if rebuilt else ()
 
@@ -77,7 +77,7 @@ def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: int) -> 
         )
         gaps.append(gap)
 
-    retire = base.live() - {file.name for file in (*segments, *residue)}
+    retire = base.state_file_names() - {file.name for file in (*segments, *residue)}
     manifest = base.successor(writer, now, retire, segments=segments, residue=residue)
     manifest = _add_losses(storage, manifest, gaps, {span.log: offsets for span, offsets in lost.items()})
     _commit(storage, _recount_open_events(storage, manifest))
@@ -119,16 +119,18 @@ def _lost_offsets(
     return {span: offsets for span, offsets in lost.items() if offsets}
 
 
-def _accounted_ranges(storage: Storage, manifest: Manifest) -> Iterator[tuple[Log, Sequence[Range]]]:
+def _accounted_ranges(storage: Storage, manifest: Manifest) -> Iterator[tuple[PartitionLog, Sequence[Range]]]:
     """Yield the offsets that have a fate in a partition, or are in one of its readable segments."""
-    for list_name in WITHOUT_ROWS:
-        yield from ranges_by_log(ranges(storage, manifest, list_name)).items()
+    for list_name in FATES_WITHOUT_ROWS:
+        yield from ranges_by_log(read_ranges(storage, manifest, list_name)).items()
 
     unreadable = unreadable_files(storage, manifest)
     readable = [segment for segment in manifest.segments if segment not in unreadable]
     sources = [undecided_events(storage, manifest, readable, decided={})]
     sources += [
-        read_table_file(storage, file, POSITION) for file in table_files(storage, manifest) if file.table != "facts"
+        read_table_file(storage, file, POSITION_COLUMNS)
+        for file in table_files(storage, manifest)
+        if file.table != "facts"
     ]
     for source in sources:
         for records in source:
@@ -137,13 +139,15 @@ def _accounted_ranges(storage: Storage, manifest: Manifest) -> Iterator[tuple[Lo
 
 
 def _add_losses(
-    storage: Storage, manifest: Manifest, gaps: Sequence[Gap], lost: Mapping[Log, Sequence[Range]]
+    storage: Storage, manifest: Manifest, gaps: Sequence[Gap], lost: Mapping[PartitionLog, Sequence[Range]]
 ) -> Manifest:
     if not gaps:
         return manifest
     totals = {**manifest.totals, "lost": manifest.totals.get("lost", 0) + sum(gap.records or 0 for gap in gaps)}
     manifest = manifest.model_copy(update={"gaps": (*manifest.gaps, *gaps), "totals": totals})
-    origin = Stamp(manifest.lake_id, manifest.partition, manifest.seq, manifest.writer, manifest.pipeline_version, {})
+    origin = FileOrigin(
+        manifest.lake_id, manifest.partition, manifest.seq, manifest.writer, manifest.pipeline_version, {}
+    )
     return add_ranges(storage, manifest, "lost", lost, origin)
 
 
@@ -157,4 +161,4 @@ def _recount_open_events(storage: Storage, manifest: Manifest) -> Manifest:
 
 
 def _commit(storage: Storage, manifest: Manifest) -> None:
-    Committer(storage, lambda _: None).commit(manifest)
+    ManifestCommitter(storage, lambda _: None).commit(manifest)

@@ -16,9 +16,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from sinks.formats.arrays import Booleans, entries
+from sinks.formats.arrays import Booleans, map_entries
 
-SHORTEST: Final = 5
+MIN_SEARCHED_ID_LENGTH: Final = 5
 """IDs with at least this many characters are also searched for inside longer texts."""
 
 _WORD: Final = re.compile(r"[0-9A-Za-z\x80-\U0010ffff]+")
@@ -33,7 +33,7 @@ _MAX_WORDS_FOR_BYTE_SEARCH: Final = 16  # up to here, searching the raw bytes is
 _NOT_FROM_RECORDS: Final = frozenset({"kind", "topic", "reason", "stage", "contract_version", "flags", "state"})
 
 
-class Mention(NamedTuple):
+class IdMention(NamedTuple):
     """An ID in a row of another unit."""
 
     identifier: str
@@ -42,7 +42,7 @@ class Mention(NamedTuple):
     """The name of the attribute, or the unit ID that contains the ID."""
 
 
-class Mentions:
+class MentionEraser:
     """Finds a set of IDs in rows and texts, and replaces them with pseudonyms."""
 
     def __init__(self, ids: Collection[str], pseudonym: Callable[[str], str], metric_fields: Collection[str]) -> None:
@@ -50,7 +50,7 @@ class Mentions:
         self._ids = frozenset(ids)
         self._pseudonym = pseudonym
         self._metric_fields = {*metric_fields, "value"}
-        long_ids = [identifier for identifier in ids if len(identifier) >= SHORTEST]
+        long_ids = [identifier for identifier in ids if len(identifier) >= MIN_SEARCHED_ID_LENGTH]
         self._numbers = {float(long_id): long_id for long_id in long_ids if _is_long_number(long_id)}
 
         # Each spelling is looked up by its rarest word, so the time does not grow with the number of IDs.
@@ -71,27 +71,27 @@ class Mentions:
         for name in set(rows.column_names) - _NOT_FROM_RECORDS:
             may_mention |= self._search_array(rows[name].combine_chunks())
         if self._numbers and "values" in rows.column_names:
-            _, numbers, owners = entries(rows["values"])
+            _, numbers, owners = map_entries(rows["values"])
             may_mention[owners[np.isin(numbers.to_numpy(), [*self._numbers])]] = True
         return may_mention
 
-    def in_row(self, row: dict[str, Any]) -> set[Mention]:
+    def in_row(self, row: dict[str, Any]) -> set[IdMention]:
         """Return the mentions in a row. If its unit ID has any, return only those, since other columns repeat them."""
         unit = row.get("unit_id") or ""
         if in_unit := self.in_text(unit):
-            return {Mention(identifier, "unit_id", unit) for identifier in in_unit}
+            return {IdMention(identifier, "unit_id", unit) for identifier in in_unit}
 
         mentions = set()
         for name, value in row.get("attributes") or ():
             identifiers = self.in_text(name) | self.in_text(value) | (self._ids & {value})
-            mentions |= {Mention(identifier, "attributes", name) for identifier in identifiers}
+            mentions |= {IdMention(identifier, "attributes", name) for identifier in identifiers}
         for name, number in row.get("values") or ():
             if self._is_id(name, number):
-                mentions.add(Mention(self._numbers[number], "values"))
-        mentions |= {Mention(identifier, "key") for identifier in self._ids.intersection(_texts(row.get("key")))}
+                mentions.add(IdMention(self._numbers[number], "values"))
+        mentions |= {IdMention(identifier, "key") for identifier in self._ids.intersection(_texts(row.get("key")))}
         for column in row.keys() - _NOT_FROM_RECORDS - {"attributes"}:
             for text in _texts(row[column]):
-                mentions |= {Mention(identifier, column) for identifier in self.in_text(text)}
+                mentions |= {IdMention(identifier, column) for identifier in self.in_text(text)}
         return mentions
 
     def in_text(self, text: str) -> set[str]:
@@ -204,13 +204,13 @@ def possible_ids(text: str) -> set[str]:
         words = [*_WORD.finditer(value)]
         for index, first in enumerate(words):
             parts.update(value[first.start() : last.end()] for last in words[index : index + _MAX_ID_WORDS])
-    return {part for part in parts if len(part) >= SHORTEST}
+    return {part for part in parts if len(part) >= MIN_SEARCHED_ID_LENGTH}
 
 
 def _is_long_number(identifier: str) -> bool:
     """Return whether workers may have stored an ID as a number that is too long to be a coincidence."""
     match = _NUMBER.fullmatch(identifier)
-    return match is not None and len(match["digits"]) >= SHORTEST
+    return match is not None and len(match["digits"]) >= MIN_SEARCHED_ID_LENGTH
 
 
 def _texts(cell: object) -> Iterator[str]:

@@ -15,12 +15,12 @@ import pyarrow as pa
 from contracts.durations import DAY
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, Horizon, Manifest, ResidueRef, SegmentRef
-from sinks.formats.arrays import times
-from sinks.formats.parquet import Stamp
-from sinks.formats.positions import POSITION, Offsets, are_among, with_positions
-from sinks.formats.segments import write_again
+from sinks.formats.arrays import to_microseconds
+from sinks.formats.parquet import FileOrigin
+from sinks.formats.positions import POSITION_COLUMNS, OffsetsByLog, is_in_offsets, with_positions
+from sinks.formats.segments import rewrite_state_files
 from sinks.formats.tables import TABLES, day_of, read_table_file
-from sinks.maintenance.rewriting import NewFiles, Removed, Rewriter
+from sinks.maintenance.rewriting import NewFiles, PartitionRewriter, RemovedRows
 from sinks.storage import Storage
 
 _MAX_ROUND_ROWS: Final = 10_000_000
@@ -33,14 +33,14 @@ _END_OF_TIME: Final = 2**62
 
 
 @dataclass(frozen=True, slots=True)
-class Keep:
+class RetentionPolicy:
     """How long rows are kept, in µs; None keeps them forever."""
 
     events: int | None = None
     """Applies to all records, whatever their fate."""
     facts: int | None = None
 
-    def since(self, now: int) -> dict[str, int]:
+    def cutoffs(self, now: int) -> dict[str, int]:
         """Return each table's cutoff: the start of the first day (UTC) that is kept."""
         spans = {table: self.facts if table == "facts" else self.events for table in TABLES}
         return {table: ((now - span) // DAY + 1) * DAY for table, span in spans.items() if span is not None}
@@ -50,14 +50,14 @@ class Keep:
 class _ExpiredRows:
     """A summary of the deleted rows, for the next manifest."""
 
-    events: Removed = field(default_factory=Removed)
-    facts: Removed = field(default_factory=Removed)
+    events: RemovedRows = field(default_factory=RemovedRows)
+    facts: RemovedRows = field(default_factory=RemovedRows)
     flags_by_table: dict[str, set[str]] = field(default_factory=lambda: {"events": set(), "facts": set()})
     event_names: set[tuple[str, str]] = field(default_factory=set)
     """Kind and name of the deleted events without a flag."""
 
     def add_file(self, storage: Storage, file: FileRef) -> None:
-        columns = [*POSITION, "reason", "flag_key"]
+        columns = [*POSITION_COLUMNS, "reason", "flag_key"]
         if file.table == "unit_events":
             columns += _NAME_COLUMNS
         rows = pa.concat_tables(read_table_file(storage, file, columns))
@@ -72,13 +72,13 @@ class _ExpiredRows:
                 self.event_names.add((row["kind"], row["guardrail"] or row["event"]))
 
 
-class Retention:
+class RetentionEnforcer:
     """Deletes the expired rows of any partition. Use a partition from one thread at a time."""
 
     def __init__(
         self,
         storage: Storage,
-        keep: Keep,
+        policy: RetentionPolicy,
         *,
         clock: Callable[[], int],
         new_id: Callable[[], str],
@@ -86,16 +86,16 @@ class Retention:
     ) -> None:
         """`clock`, `new_id` and `on_step` are as for a `PartitionRewriter` named "expire"."""
         self._storage = storage
-        self._policy = keep
+        self._policy = policy
         self._clock = clock
-        self._rewriter = Rewriter(storage, "expire", clock, new_id, on_step)
+        self._rewriter = PartitionRewriter(storage, "expire", clock, new_id, on_step)
 
     def expire(self, base: Manifest) -> Manifest | None:
         """Delete the oldest expired days. Return the new manifest, or None if nothing has expired.
 
         `base` is the newest manifest, and must be published. Raises like `PartitionRewriter.rewrite`.
         """
-        cutoffs = self._policy.since(self._clock())
+        cutoffs = self._policy.cutoffs(self._clock())
         if not cutoffs:
             return None
         return self._rewriter.rewrite(base, partial(self._stage_deletion, base, cutoffs))
@@ -149,7 +149,9 @@ class Retention:
             },
         )
 
-    def _trim_segments(self, base: Manifest, origin: Stamp, cutoff: int, removed: Removed) -> tuple[SegmentRef, ...]:
+    def _trim_segments(
+        self, base: Manifest, origin: FileOrigin, cutoff: int, removed: RemovedRows
+    ) -> tuple[SegmentRef, ...]:
         """Drop the events that `removed` lists. Also drop open events before the cutoff, and add them to `removed`.
 
         A segment may still contain decided events. If only their table rows were deleted, they would be open again.
@@ -161,18 +163,18 @@ class Retention:
 
         def drop_expired_events(rows: pa.Table) -> pa.Table:
             records = with_positions(rows, base.generation, base.partition)
-            is_removed = are_among(records, decided_offsets)
-            is_expired = times(rows["event_time"]) < cutoff
+            is_removed = is_in_offsets(records, decided_offsets)
+            is_expired = to_microseconds(rows["event_time"]) < cutoff
             removed.add(records.filter(pa.array(is_expired & ~is_removed)))
             return rows.filter(pa.array(~(is_expired | is_removed)))
 
-        return write_again(self._storage, base.segments, origin, may_have_expired_events, drop_expired_events)
+        return rewrite_state_files(self._storage, base.segments, origin, may_have_expired_events, drop_expired_events)
 
-    def _trim_residue(self, base: Manifest, origin: Stamp, cutoff: int) -> tuple[ResidueRef, ...]:
+    def _trim_residue(self, base: Manifest, origin: FileOrigin, cutoff: int) -> tuple[ResidueRef, ...]:
         def drop_expired_windows(windows: pa.Table) -> pa.Table:
-            return windows.filter(pa.array(times(windows["window_start"]) >= cutoff))
+            return windows.filter(pa.array(to_microseconds(windows["window_start"]) >= cutoff))
 
-        return write_again(self._storage, base.residue, origin, lambda _: True, drop_expired_windows)
+        return rewrite_state_files(self._storage, base.residue, origin, lambda _: True, drop_expired_windows)
 
 
 def _limit_to_one_round(files: Sequence[FileRef]) -> tuple[list[FileRef], int]:
@@ -188,7 +190,7 @@ def _limit_to_one_round(files: Sequence[FileRef]) -> tuple[list[FileRef], int]:
     return chosen, _END_OF_TIME
 
 
-def _may_contain(base: Manifest, segment: SegmentRef, offsets: Offsets) -> bool:
+def _may_contain(base: Manifest, segment: SegmentRef, offsets: OffsetsByLog) -> bool:
     """Return whether a segment may contain any of the sorted offsets."""
     if segment.has_carried:  # the manifest lists no offsets for events of earlier generations
         return True

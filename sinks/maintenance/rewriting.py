@@ -18,41 +18,50 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from sinks.committing.archives import add_ranges, archived, table_files
-from sinks.committing.commit import COMMIT_STEPS, Committer, fencing, stage_marker, sweep
-from sinks.committing.manifest import FileRef, Log, Manifest, Range, Removal, ResidueRef, SegmentRef, merged
+from sinks.committing.archives import add_ranges, archive_long_lists, table_files
+from sinks.committing.commit import COMMIT_STEPS, ManifestCommitter, delete_orphan_files, detect_fencing, stage_marker
+from sinks.committing.manifest import (
+    FileRef,
+    Manifest,
+    PartitionLog,
+    Range,
+    Removal,
+    ResidueRef,
+    SegmentRef,
+    merge_ranges,
+)
 from sinks.formats.arrays import Integers
-from sinks.formats.parquet import Stamp
-from sinks.formats.positions import Offsets, as_ranges, offsets_by_log
+from sinks.formats.parquet import FileOrigin
+from sinks.formats.positions import OffsetsByLog, as_ranges, offsets_by_log
 from sinks.storage import Storage
 
 _FATES: Final = {"facts": "facts", "events": "joined", "unit_events": "by_unit"}
 """The fate of each table's rows. In the remaining tables, the fate is `<table>.<reason>`."""
 
 
-def steps(name: str) -> tuple[str, ...]:
+def rewrite_steps(name: str) -> tuple[str, ...]:
     """Return the steps that a `PartitionRewriter` of this name reports to `on_step`."""
     return tuple(f"{name} {step}" for step in ("stage", *COMMIT_STEPS))
 
 
 @dataclass(slots=True)
-class Removed:
+class RemovedRows:
     """Rows that are removed from a partition on purpose."""
 
     rows: Counter[str] = field(default_factory=Counter)
     """Their number by fate, as in `sinks.committing.manifest.Removal`."""
-    _offsets: dict[Log, list[Integers]] = field(default_factory=lambda: defaultdict(list))
+    _offsets: dict[PartitionLog, list[Integers]] = field(default_factory=lambda: defaultdict(list))
 
     def add(self, rows: pa.Table, table: str | None = None) -> None:
         """Add rows of a table, or open events with their positions."""
         if not len(rows):
             return
-        self.rows.update(fates_of(table, rows) if table else {"open": len(rows)})
+        self.rows.update(count_by_fate(table, rows) if table else {"open": len(rows)})
         if table != "facts":
             for log, offsets in offsets_by_log(rows).items():
                 self._offsets[log].append(offsets)
 
-    def offsets(self) -> Offsets:
+    def offsets(self) -> OffsetsByLog:
         """Return the offsets of the records, sorted."""
         return {log: np.unique(np.concatenate(parts)) for log, parts in self._offsets.items()}
 
@@ -61,18 +70,18 @@ class Removed:
 class NewFiles:
     """The files of a partition after a rewrite."""
 
-    origin: Stamp
+    origin: FileOrigin
     segments: tuple[SegmentRef, ...]
     residue: tuple[ResidueRef, ...]
     files: Sequence[FileRef] | None = None
     """All table files; None if they are unchanged."""
-    removed: Mapping[str, Removed] | None = None
+    removed: Mapping[str, RemovedRows] | None = None
     """The deleted rows by rule. Unless it is None, old segments are deleted at once, even under running queries."""
     fields: Mapping[str, object] = field(default_factory=dict)
     """Other changes of the manifest."""
 
 
-class Rewriter:
+class PartitionRewriter:
     """Replaces files of any partition. Use one partition from one thread at a time."""
 
     def __init__(
@@ -88,12 +97,12 @@ class Rewriter:
         self._clock = clock
         self._new_id = new_id
         self._stage = partial(on_step, f"{name} stage")
-        self._committer = Committer(storage, lambda step: on_step(f"{name} {step}"))
+        self._committer = ManifestCommitter(storage, lambda step: on_step(f"{name} {step}"))
 
-    def stage(self, base: Manifest) -> Stamp:
+    def stage(self, base: Manifest) -> FileOrigin:
         """Begin the staging step, and return the origin for the new files."""
         self._stage()
-        return Stamp(base.lake_id, base.partition, base.seq + 1, self._new_id(), base.pipeline_version, {})
+        return FileOrigin(base.lake_id, base.partition, base.seq + 1, self._new_id(), base.pipeline_version, {})
 
     def rewrite(self, base: Manifest, change: Callable[[Sequence[FileRef]], NewFiles | None]) -> Manifest | None:
         """Call `change` with all table files and commit its result. Return the new manifest; None if nothing changed.
@@ -101,29 +110,31 @@ class Rewriter:
         `base` is the newest manifest, published. Raises Fenced if another writer has committed first: then nothing has
         changed. Raises DamagedFile if a file is not as it was written. After StorageUnavailable, call it again.
         """
-        committed = self._committer.earlier(base)
+        committed = self._committer.finish_failed_commit(base)
         if committed is not None:
             return committed
 
-        with fencing(self._storage, base):
+        with detect_fencing(self._storage, base):
             files = [file.model_copy(update={"staged": None}) for file in table_files(self._storage, base)]
             new_files = change(files)
             if new_files is None:
                 return None
-            manifest = archived(self._storage, self._next_manifest(base, files, new_files), new_files.origin)
+            manifest = archive_long_lists(self._storage, self._next_manifest(base, files, new_files), new_files.origin)
         self._committer.commit(manifest)
         if new_files.removed is not None:
-            sweep(self._storage, manifest)  # the fenced worker may have staged files with the removed rows
+            delete_orphan_files(
+                self._storage, manifest
+            )  # the fenced worker may have staged files with the removed rows
         return manifest
 
     def _next_manifest(self, base: Manifest, files: Sequence[FileRef], change: NewFiles) -> Manifest:
         """Return the next manifest. If table files change, it lists all of them itself."""
         changes = {"segments": change.segments, "residue": change.residue, **change.fields}
-        retire = base.live() - {file.name for file in (*change.segments, *change.residue)}
+        retire = base.state_file_names() - {file.name for file in (*change.segments, *change.residue)}
         if change.files is not None:
             replaced = {file.name for file in files} - {file.name for file in change.files}
             if replaced:
-                stage_marker(self._storage, change.origin.staging)
+                stage_marker(self._storage, change.origin.staging_prefix)
             changes |= {"files": tuple(change.files), "replaced": tuple(sorted(replaced))}
             changes["archives"] = tuple(archive for archive in base.archives if archive.holds != "files")
             retire |= {archive.name for archive in base.archives if archive.holds == "files"}
@@ -139,8 +150,8 @@ class Rewriter:
         manifest = manifest.model_copy(update={"retired": tuple(retired)})
         return self._record_removals(manifest, change.removed, change.origin)
 
-    def _record_removals(self, manifest: Manifest, by_rule: Mapping[str, Removed], origin: Stamp) -> Manifest:
-        earlier = defaultdict[Log, list[Range]](list)
+    def _record_removals(self, manifest: Manifest, by_rule: Mapping[str, RemovedRows], origin: FileOrigin) -> Manifest:
+        earlier = defaultdict[PartitionLog, list[Range]](list)
         for rule, removed in by_rule.items():
             current: dict[str, list[Range]] = {}
             for log, offsets in removed.offsets().items():
@@ -149,11 +160,11 @@ class Rewriter:
                 else:
                     earlier[log] += as_ranges(offsets)
             if removed.rows:
-                manifest = after_removal(manifest, rule, removed.rows, current)
+                manifest = record_removal(manifest, rule, removed.rows, current)
         return add_ranges(self._storage, manifest, "removed", earlier, origin)
 
 
-def after_removal(
+def record_removal(
     manifest: Manifest, rule: str, rows: Mapping[str, int], offsets: Mapping[str, Iterable[Range]]
 ) -> Manifest:
     """Return an uncommitted manifest with a removal recorded in it.
@@ -161,12 +172,12 @@ def after_removal(
     `rows` counts the removed rows by fate: `facts`, the fates of `Manifest.totals`, and `open` for undecided events.
     `offsets` has this generation's removed offsets by topic. No segment may contain them, or they would be open again.
     """
-    ranges = {topic: merged(topic_ranges) for topic, topic_ranges in offsets.items()}
+    ranges = {topic: merge_ranges(topic_ranges) for topic, topic_ranges in offsets.items()}
     totals = Counter(manifest.totals)
     totals.subtract({fate: count for fate, count in rows.items() if fate != "open"})
     totals["removed"] += sum(count for fate, count in rows.items() if fate != "facts")
     topics = {
-        kind: topic.model_copy(update={"removed": merged([*topic.removed, *ranges.get(topic.name, ())])})
+        kind: topic.model_copy(update={"removed": merge_ranges([*topic.removed, *ranges.get(topic.name, ())])})
         for kind, topic in manifest.topics.items()
     }
     removal = Removal(at=manifest.committed_at, rule=rule, rows={fate: n for fate, n in sorted(rows.items()) if n})
@@ -178,7 +189,7 @@ def after_removal(
     return manifest.model_copy(update=changes)
 
 
-def fates_of(table: str, rows: pa.Table) -> dict[str, int]:
+def count_by_fate(table: str, rows: pa.Table) -> dict[str, int]:
     """Return the number of a table's rows by fate, as in `Manifest.totals`."""
     if table in _FATES:
         return {_FATES[table]: len(rows)}

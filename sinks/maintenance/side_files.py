@@ -6,16 +6,16 @@ from contextlib import suppress
 from typing import Final
 
 from sinks.committing.archives import table_files
-from sinks.committing.commit import MARKER
+from sinks.committing.commit import COMPACTION_MARKER
 from sinks.committing.lineage import newest_manifests
-from sinks.maintenance.mentions import Mentions
-from sinks.storage import Storage, parallel
+from sinks.maintenance.mentions import MentionEraser
+from sinks.storage import Storage, parallel_map
 
 _FREE_TEXT: Final = frozenset({"set", "segment", "summary", "scoped", "why", "findings", "where", "metrics"})
 """The fields of replays, signals and imports that may quote a record or a person."""
 
 
-def erase_in_histories(storage: Storage, mentions: Mentions, *, dry_run: bool) -> int:
+def erase_in_histories(storage: Storage, mentions: MentionEraser, *, dry_run: bool) -> int:
     """Replace the IDs in signals and the history of replays and imports; return the number of files that had one."""
 
     def erase_file(name: str) -> bool:
@@ -27,10 +27,10 @@ def erase_in_histories(storage: Storage, mentions: Mentions, *, dry_run: bool) -
             return bool(erased != content)
         return False
 
-    return sum(parallel(erase_file, storage.list("replays", "signals", "imports")))
+    return sum(parallel_map(erase_file, storage.list("replays", "signals", "imports")))
 
 
-def unreachable_files(storage: Storage, mentions: Mentions) -> Iterator[str]:
+def unreachable_files(storage: Storage, mentions: MentionEraser) -> Iterator[str]:
     """Yield a sentence about each file that may have one of the IDs, and that must not or cannot be changed."""
     for name in storage.list("contracts"):
         if ids := mentions.in_text(storage.read(name).decode(errors="replace")):
@@ -41,11 +41,16 @@ def unreachable_files(storage: Storage, mentions: Mentions) -> Iterator[str]:
     referenced = {file.name for manifest in manifests for file in table_files(storage, manifest)}
     referenced.update(*(manifest.replaced for manifest in manifests))
     for name in listed:
-        if name not in referenced and "/_delta_log/" not in name and MARKER not in name and storage.exists(name):
+        if (
+            name not in referenced
+            and "/_delta_log/" not in name
+            and COMPACTION_MARKER not in name
+            and storage.exists(name)
+        ):
             yield f"{name} was not searched, since no manifest names it; delete it"
 
 
-def _erase(node: object, mentions: Mentions, *, is_free_text: bool) -> object:
+def _erase(node: object, mentions: MentionEraser, *, is_free_text: bool) -> object:
     if isinstance(node, dict):
         return {
             key: _erase(value, mentions, is_free_text=is_free_text or key in _FREE_TEXT) for key, value in node.items()

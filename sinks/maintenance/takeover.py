@@ -15,12 +15,12 @@ from contextlib import suppress
 from functools import partial
 
 from contracts.errors import Fenced
-from sinks.committing.commit import recover
+from sinks.committing.commit import recover_partition
 from sinks.committing.manifest import SCHEMA_VERSION, Manifest
 from sinks.formats import version_1
-from sinks.formats.parquet import Stamp
-from sinks.formats.segments import write_again
-from sinks.maintenance.rewriting import NewFiles, Rewriter
+from sinks.formats.parquet import FileOrigin
+from sinks.formats.segments import rewrite_state_files
+from sinks.maintenance.rewriting import NewFiles, PartitionRewriter
 from sinks.storage import Storage, StoredFile
 
 
@@ -37,9 +37,9 @@ def take_over(  # noqa: PLR0913 - what the worker provides, one argument each
 
     `clock`, `new_id` and `on_step` are as for a `PartitionRewriter` named "upgrade". After any error, call it again.
     """
-    rewriter = Rewriter(storage, "upgrade", clock, new_id, on_step)
+    rewriter = PartitionRewriter(storage, "upgrade", clock, new_id, on_step)
     while True:
-        newest = recover(storage, partition)
+        newest = recover_partition(storage, partition)
         if newest is None:
             return None
         newest = newest.model_copy(update={"pipeline_version": version})
@@ -49,11 +49,11 @@ def take_over(  # noqa: PLR0913 - what the worker provides, one argument each
             return rewriter.rewrite(newest, partial(_upgrade_files, storage, newest, rewriter.stage(newest)))
 
 
-def _upgrade_files(storage: Storage, base: Manifest, origin: Stamp, _files: object) -> NewFiles:
+def _upgrade_files(storage: Storage, base: Manifest, origin: FileOrigin, _files: object) -> NewFiles:
     """Rewrite the segments and residue of format 1 in the current format."""
 
     def is_old(file: StoredFile) -> bool:
         return version_1.wrote(file.name)
 
-    segments = write_again(storage, base.segments, origin, is_old)
-    return NewFiles(origin, segments, write_again(storage, base.residue, origin, is_old))
+    segments = rewrite_state_files(storage, base.segments, origin, is_old)
+    return NewFiles(origin, segments, rewrite_state_files(storage, base.residue, origin, is_old))

@@ -16,17 +16,17 @@ from sinks.storage import Storage
 _DIRECTORY: Final = "forgotten"
 
 
-class Cutoff(NamedTuple):
+class TombstoneCutoff(NamedTuple):
     """A record of an ID is forgotten if its event time or its record time is at most this, in µs."""
 
     event_time: int = -1
     record_time: int = -1
 
-    def extended(self, other: "Cutoff") -> "Cutoff":
-        return Cutoff(max(self.event_time, other.event_time), max(self.record_time, other.record_time))
+    def union(self, other: "TombstoneCutoff") -> "TombstoneCutoff":
+        return TombstoneCutoff(max(self.event_time, other.event_time), max(self.record_time, other.record_time))
 
 
-NOT_FORGOTTEN: Final = Cutoff()
+NOT_FORGOTTEN: Final = TombstoneCutoff()
 
 
 def attribute_id(name: str, value: str) -> str:
@@ -34,7 +34,7 @@ def attribute_id(name: str, value: str) -> str:
     return f"{name}\0{value}"
 
 
-class Tombstones:
+class TombstoneStore:
     """The forgotten IDs of a lake, as of the last `refresh`."""
 
     def __init__(self, storage: Storage, lake_id: str) -> None:
@@ -43,12 +43,12 @@ class Tombstones:
         """The latest cutoff of any ID. No record after it is forgotten, so live traffic needs no lookups."""
         self._storage = storage
         self._salt = lake_id.encode()
-        self._cutoffs: dict[str, Cutoff] = {}
+        self._cutoffs: dict[str, TombstoneCutoff] = {}
         self._files: set[str] = set()
         self._lock = threading.Lock()
         self.refresh()
 
-    def cutoff(self, identifier: str) -> Cutoff:
+    def cutoff(self, identifier: str) -> TombstoneCutoff:
         """Return which records of an ID are forgotten."""
         return self._cutoffs.get(self._digest(identifier), NOT_FORGOTTEN)
 
@@ -57,14 +57,14 @@ class Tombstones:
         while unread := set(self._storage.list(_DIRECTORY)) - self._files:
             for name in unread:
                 try:
-                    self._merge(msgspec.json.decode(self._storage.read(name), type=dict[str, Cutoff]))
+                    self._merge(msgspec.json.decode(self._storage.read(name), type=dict[str, TombstoneCutoff]))
                 except FileNotFoundError:
                     pass  # it was merged into a file that the next listing has
                 except msgspec.DecodeError:
                     raise DamagedFile(f"{name} is damaged; restore it from a backup of the lake") from None
                 self._files.add(name)
 
-    def add(self, cutoffs: Mapping[str, Cutoff], new_id: Callable[[], str]) -> None:
+    def add(self, cutoffs: Mapping[str, TombstoneCutoff], new_id: Callable[[], str]) -> None:
         """Add IDs durably. Writes the whole list to one new file, and deletes the files that it was read from."""
         self.refresh()
         self._merge({self._digest(identifier): cutoff for identifier, cutoff in cutoffs.items()})
@@ -73,11 +73,11 @@ class Tombstones:
         self._storage.delete(*self._files - {name})
         self._files = {name}
 
-    def _merge(self, cutoffs: Mapping[str, Cutoff]) -> None:
+    def _merge(self, cutoffs: Mapping[str, TombstoneCutoff]) -> None:
         with self._lock:
             for digest, cutoff in cutoffs.items():
-                self._cutoffs[digest] = cutoff.extended(self._cutoffs.get(digest, NOT_FORGOTTEN))
-                self.latest = self.latest.extended(cutoff)
+                self._cutoffs[digest] = cutoff.union(self._cutoffs.get(digest, NOT_FORGOTTEN))
+                self.latest = self.latest.union(cutoff)
 
     def _digest(self, identifier: str) -> str:
         return blake2b(self._salt + identifier.encode(errors="replace"), digest_size=16).hexdigest()

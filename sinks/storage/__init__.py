@@ -11,22 +11,30 @@ A missing file is a `FileNotFoundError`, because only the caller knows whether i
 from pathlib import Path
 
 from contracts.errors import SettingsError
-from sinks.extras import remedy
+from sinks.extras import install_hint
 from sinks.storage.local import LocalStorage
-from sinks.storage.protocol import WAY_OUT, Sink, Storage, StoredFile, one_line, parallel, way_out
+from sinks.storage.protocol import (
+    DAMAGED_FILE_FIX,
+    ChecksummedWriter,
+    Storage,
+    StoredFile,
+    damaged_file_fix,
+    parallel_map,
+    summarize_store_error,
+)
 
 __all__ = [
-    "WAY_OUT",
+    "DAMAGED_FILE_FIX",
+    "ChecksummedWriter",
     "LocalStorage",
-    "Sink",
     "Storage",
     "StoredFile",
+    "damaged_file_fix",
     "is_bucket",
     "location_of",
-    "one_line",
     "open_storage",
-    "parallel",
-    "way_out",
+    "parallel_map",
+    "summarize_store_error",
 ]
 
 
@@ -50,5 +58,7 @@ def open_storage(lake: str) -> Storage:
     try:
         from sinks.storage.bucket import BucketStorage  # noqa: PLC0415 - an extra
     except ModuleNotFoundError:
-        raise SettingsError(f"EVIDENCE_LAKE={lake}: support for buckets is not installed; {remedy('cloud')}") from None
+        raise SettingsError(
+            f"EVIDENCE_LAKE={lake}: support for buckets is not installed; {install_hint('cloud')}"
+        ) from None
     return BucketStorage(lake)

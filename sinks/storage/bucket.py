@@ -18,9 +18,17 @@ from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import AzureStore, from_url
 
 from contracts.errors import SettingsError, StorageUnavailable
-from sinks.extras import remedy
+from sinks.extras import install_hint
 from sinks.storage.file_cache import cache_of
-from sinks.storage.protocol import Sink, StoredFile, check_content, checked, last_of_each_directory, one_line, parallel
+from sinks.storage.protocol import (
+    ChecksummedWriter,
+    StoredFile,
+    check_content,
+    last_of_each_directory,
+    parallel_map,
+    summarize_store_error,
+    validate_name,
+)
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
@@ -68,10 +76,10 @@ class BucketStorage:
 
     def create_once(self, name: str, data: bytes) -> bool:
         """See `Storage.create_once`. A retried request recognizes the object that it created by its content."""
-        with faults("write", f"{self.url}/{name}"):
+        with translate_store_errors("write", f"{self.url}/{name}"):
             for _ in range(_MAX_PUT_ATTEMPTS):
                 try:
-                    self._store.put(checked(name), data, mode="create")
+                    self._store.put(validate_name(name), data, mode="create")
                 except AlreadyExistsError:
                     self._conditional_writes_verified = True
                     with suppress(FileNotFoundError):  # S3 also refuses a put during another request for the name
@@ -83,21 +91,21 @@ class BucketStorage:
         raise StorageUnavailable(f"cannot write {self.url}/{name}: other requests for it conflict; try again")
 
     def replace(self, name: str, data: bytes) -> None:
-        with faults("write", f"{self.url}/{name}"):
-            self._store.put(checked(name), data)
+        with translate_store_errors("write", f"{self.url}/{name}"):
+            self._store.put(validate_name(name), data)
 
     @contextmanager
-    def write(self, name: str) -> Iterator[Sink]:
+    def write(self, name: str) -> Iterator[ChecksummedWriter]:
         """See `Storage.write`; the file is sent when it is complete."""
-        with self._cache.adding(checked(name)) as file:
-            yield Sink(file.write)
+        with self._cache.adding(validate_name(name)) as file:
+            yield ChecksummedWriter(file.write)
             file.flush()
-            with faults("write", f"{self.url}/{name}"):
+            with translate_store_errors("write", f"{self.url}/{name}"):
                 self._store.put(name, Path(file.name), chunk_size=_PART_BYTES)
 
     def read(self, name: str) -> bytes:
-        with faults("read", f"{self.url}/{name}"):
-            return bytes(self._store.get(checked(name)).bytes())
+        with translate_store_errors("read", f"{self.url}/{name}"):
+            return bytes(self._store.get(validate_name(name)).bytes())
 
     def read_newest(self, directory: str, pattern: re.Pattern[str]) -> dict[str, bytes]:
         """See `Storage.read_newest`; a file is downloaded only if the listing shows an unknown ETag."""
@@ -112,58 +120,58 @@ class BucketStorage:
             return content
 
         names = last_of_each_directory(filter(pattern.fullmatch, versions))
-        return dict(zip(names, parallel(read, names), strict=True))
+        return dict(zip(names, parallel_map(read, names), strict=True))
 
     def source(self, file: StoredFile) -> str:
         """See `Storage.source`: the path of a local copy."""
         path = self._cache.path(file.name)
         if path is not None:
             return str(path)
-        with faults("read", f"{self.url}/{file.name}"):
-            pieces = self._store.get(checked(file.name)).stream(min_chunk_size=_PIECE_BYTES)
-        with self._cache.adding(file.name) as copy, faults("read", f"{self.url}/{file.name}"):
-            sink = Sink(copy.write)
+        with translate_store_errors("read", f"{self.url}/{file.name}"):
+            pieces = self._store.get(validate_name(file.name)).stream(min_chunk_size=_PIECE_BYTES)
+        with self._cache.adding(file.name) as copy, translate_store_errors("read", f"{self.url}/{file.name}"):
+            sink = ChecksummedWriter(copy.write)
             for piece in pieces:
                 sink.write(piece)
             check_content(file, sink.size, sink.crc32)
         return self.source(file)
 
     def exists(self, name: str) -> bool:
-        with faults("read", f"{self.url}/{name}"), suppress(FileNotFoundError):
-            self._store.head(checked(name))
+        with translate_store_errors("read", f"{self.url}/{name}"), suppress(FileNotFoundError):
+            self._store.head(validate_name(name))
             return True
         return False
 
     def list(self, *directories: str) -> list[str]:
-        return sorted(entry["path"] for listing in parallel(self._listing, directories) for entry in listing)
+        return sorted(entry["path"] for listing in parallel_map(self._listing, directories) for entry in listing)
 
     def copy(self, sources: Mapping[str, str]) -> None:
         def copy(name: str) -> None:
-            source = checked(sources[name])
-            with faults("copy", f"{self.url}/{name}"):
+            source = validate_name(sources[name])
+            with translate_store_errors("copy", f"{self.url}/{name}"):
                 try:
-                    self._copy(source, checked(name))
+                    self._copy(source, validate_name(name))
                 except (BaseError, FileNotFoundError):
                     if self.exists(source):  # SeaweedFS calls a copy of a missing object a bad request
                         raise
 
-        parallel(copy, sources)
+        parallel_map(copy, sources)
 
     def delete(self, *names: str) -> None:
         if not names:
             return
-        with faults("delete", f"{self.url}/{names[0]}"):
+        with translate_store_errors("delete", f"{self.url}/{names[0]}"):
             try:
-                self._store.delete([checked(name) for name in names])
+                self._store.delete([validate_name(name) for name in names])
             except FileNotFoundError:  # some stores abort a bulk delete at the first missing object
                 for name in names:
                     with suppress(FileNotFoundError):
                         self._store.delete(name)
-        self._cache.forget(*names)
+        self._cache.evict(*names)
 
     def _listing(self, directory: str) -> Iterable["ObjectMeta"]:
-        with faults("list", f"{self.url}/{directory}"):
-            return [entry for page in self._store.list(f"{checked(directory)}/") for entry in page]
+        with translate_store_errors("list", f"{self.url}/{directory}"):
+            return [entry for page in self._store.list(f"{validate_name(directory)}/") for entry in page]
 
     def _copy(self, source: str, name: str) -> None:
         """Let the store copy the object; on Azure, send it again.
@@ -188,17 +196,17 @@ class BucketStorage:
 
 
 @contextmanager
-def faults(verb: str, url: str) -> Iterator[None]:
+def translate_store_errors(verb: str, url: str) -> Iterator[None]:
     """Turn errors of the store into `StorageUnavailable`, except for an object that does not exist."""
     try:
         yield
     except FileNotFoundError as error:
         if verb == "write":
             fix = "create the bucket, or correct the access key"
-            raise StorageUnavailable(f"cannot write {url}: {one_line(error)}; {fix}") from None
+            raise StorageUnavailable(f"cannot write {url}: {summarize_store_error(error)}; {fix}") from None
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), url) from None
     except BaseError as error:
-        cause = one_line(error)
+        cause = summarize_store_error(error)
         fix = "check the address, the credentials and their permissions"
         if any(host in cause for host in _METADATA_HOSTS):
             cause = "there are no credentials"
@@ -230,7 +238,7 @@ def _client(url: str, _environment: object) -> "ObjectStore":
     try:
         return from_url(url, **options)
     except (BaseError, ValueError) as error:
-        cause = one_line(error)
+        cause = summarize_store_error(error)
         fix = "write a directory, or s3://bucket/prefix, gs://… or az://…"
         if "Account must be specified" in cause:
             fix = "set AZURE_STORAGE_ACCOUNT_NAME"
@@ -243,7 +251,9 @@ def _profile_credentials(name: str) -> "S3CredentialProvider":
         from botocore.exceptions import BotoCoreError  # noqa: PLC0415 - only profiles need it
         from obstore.auth.boto3 import Boto3CredentialProvider  # noqa: PLC0415
     except ModuleNotFoundError:
-        raise SettingsError(f"AWS_PROFILE={name}: support for profiles is not installed; {remedy('aws')}") from None
+        raise SettingsError(
+            f"AWS_PROFILE={name}: support for profiles is not installed; {install_hint('aws')}"
+        ) from None
     try:
         return Boto3CredentialProvider()
     except (BotoCoreError, ValueError) as error:

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 from fsspec import AbstractFileSystem
 from fsspec.utils import glob_translate
 
-from sinks.storage.bucket import client_of, faults
+from sinks.storage.bucket import client_of, translate_store_errors
 from sinks.storage.file_cache import FileCache, cache_of
-from sinks.storage.protocol import StoredFile, parallel
+from sinks.storage.protocol import StoredFile, parallel_map
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
@@ -55,7 +55,7 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
             return [path]
         name = self.name(path)
         prefix = name.partition("*")[0].rpartition("/")[0]
-        with faults("list", path):
+        with translate_store_errors("list", path):
             listed = [entry for page in self.store.list(f"{prefix}/" if prefix else None) for entry in page]
         matches = re.compile(glob_translate(name)).match
         urls = {f"{self._url}/{entry['path']}": entry for entry in listed if matches(entry["path"])}
@@ -89,7 +89,9 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
                 self._read_blocks(path, range(1))
 
         small = [path for path, metadata in self._listed.items() if metadata["size"] <= BLOCK_BYTES]
-        parallel(fetch, [path for path in small if not self._cache.has_piece(self.name(path), self._label(path, 0))])
+        parallel_map(
+            fetch, [path for path in small if not self._cache.has_piece(self.name(path), self._label(path, 0))]
+        )
 
     def name(self, path: str) -> str:
         """Return a URL's file name in the lake. Raises PermissionError for a URL outside the lake."""
@@ -106,7 +108,7 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
 
         if missing := [start for start in starts if start not in blocks]:
             ends = [min(start + BLOCK_BYTES, metadata["size"]) for start in missing]
-            with faults("read", path):
+            with translate_store_errors("read", path):
                 fetched = self.store.get_ranges(name, starts=missing, ends=ends)
             for start, content in zip(missing, fetched, strict=True):
                 blocks[start] = bytes(content)
@@ -119,7 +121,7 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
 
     def _metadata(self, path: str) -> "ObjectMeta":
         if path not in self._listed:
-            with faults("read", path):
+            with translate_store_errors("read", path):
                 self._listed[path] = self.store.head(self.name(path))
         return self._listed[path]
 

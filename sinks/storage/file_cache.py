@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 from uuid import uuid4
 
-from sinks.storage.temporary import process_directory, temporary_faults
+from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 
-MOST_BYTES: Final = 4 << 30
+MAX_CACHE_BYTES: Final = 4 << 30
 """Beyond this, the least recently used copies are deleted."""
 
 IN_USE_S: Final = 600.0
@@ -42,13 +42,13 @@ class _Copy(NamedTuple):
 class FileCache:
     """Caches whole files, which readers open by their path, and small pieces of files, which they get as bytes."""
 
-    def __init__(self, key: str = "", most_bytes: int = MOST_BYTES, clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, key: str = "", max_bytes: int = MAX_CACHE_BYTES, clock: Callable[[], float] = time.time) -> None:
         """Share the files of all caches with this `key`. Without one, the files are deleted with this object."""
         self._key = key
         self._name = _digest(key) if key else uuid4().hex
-        self._max_bytes = most_bytes
+        self._max_bytes = max_bytes
         self._clock = clock
-        self._unchecked_bytes = most_bytes  # a child process may find the cache full
+        self._unchecked_bytes = max_bytes  # a child process may find the cache full
 
     def path(self, name: str) -> Path | None:
         """Return the path of the cached file; None if it is not cached."""
@@ -87,12 +87,12 @@ class FileCache:
         with self._writing(self._piece_path(name, label)) as file:
             file.write(content)
 
-    def forget(self, *names: str) -> None:
+    def evict(self, *names: str) -> None:
         """Delete the cached copies of these files, but not their pieces."""
         for name in names:
             self._file_path(name).unlink(missing_ok=True)
 
-    def forget_pieces(self) -> None:
+    def evict_pieces(self) -> None:
         """Delete all pieces. Unlike whole files, they were not checked against a checksum."""
         for path in self._directory().glob(f"*{_PIECE}"):
             path.unlink(missing_ok=True)
@@ -108,7 +108,7 @@ class FileCache:
 
     @contextmanager
     def _writing(self, path: Path) -> Iterator[IO[bytes]]:
-        with temporary_faults():
+        with translate_temporary_file_errors():
             with suppress(FileExistsError):
                 path.parent.mkdir()
                 if not self._key:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from zlib_ng import zlib_ng
 
 from contracts.errors import StorageUnavailable
-from sinks.storage.protocol import Sink, StoredFile, check_content, checked, last_of_each_directory
+from sinks.storage.protocol import ChecksummedWriter, StoredFile, check_content, last_of_each_directory, validate_name
 
 if TYPE_CHECKING:
     from io import FileIO
@@ -66,7 +66,7 @@ class LocalStorage:
 
     def replace(self, name: str, data: bytes) -> None:
         path = self._path(name)
-        with self._temporary(path, data) as temporary, _faults("write", path):
+        with self._temporary(path, data) as temporary, _translate_errors("write", path):
             temporary.replace(path)
 
     @contextmanager
@@ -75,10 +75,10 @@ class LocalStorage:
         self._make_directory(path.parent)
         temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
         try:
-            with _faults("write", temporary):
+            with _translate_errors("write", temporary):
                 file = temporary.open("xb", buffering=0)
             with file:
-                _put(file, temporary, memoryview(data))
+                _write_all(file, temporary, memoryview(data))
                 _fsync(file.fileno(), temporary)
             yield temporary
             self._sync(path.parent)
@@ -87,14 +87,14 @@ class LocalStorage:
                 temporary.unlink()
 
     @contextmanager
-    def write(self, name: str) -> Iterator[Sink]:
+    def write(self, name: str) -> Iterator[ChecksummedWriter]:
         path = self._path(name)
         self._make_directory(path.parent)
-        with _faults("write", path, FileExistsError):
+        with _translate_errors("write", path, FileExistsError):
             file = path.open("xb", buffering=0)
         try:
             with file:
-                yield Sink(lambda piece: _put(file, path, piece))
+                yield ChecksummedWriter(lambda piece: _write_all(file, path, piece))
                 _fsync(file.fileno(), path)
             self._sync(path.parent)
         except BaseException:
@@ -104,7 +104,7 @@ class LocalStorage:
 
     def read(self, name: str) -> bytes:
         path = self._path(name)
-        with _faults("read", path, FileNotFoundError):
+        with _translate_errors("read", path, FileNotFoundError):
             return path.read_bytes()
 
     def read_newest(self, directory: str, pattern: re.Pattern[str]) -> dict[str, bytes]:
@@ -114,14 +114,14 @@ class LocalStorage:
     def source(self, file: StoredFile) -> str:
         """See `Storage.source`. The checksum takes 20 ns per event, and is cached until the file is modified."""
         path = self._path(file.name)
-        with _faults("read", path, FileNotFoundError):
+        with _translate_errors("read", path, FileNotFoundError):
             stat = path.stat()
             check_content(file, stat.st_size, _checksum(path, stat.st_mtime_ns))
         return str(path)
 
     def exists(self, name: str) -> bool:
         path = self._path(name)
-        with _faults("read", path), suppress(FileNotFoundError):
+        with _translate_errors("read", path), suppress(FileNotFoundError):
             path.stat()
             return True
         return False
@@ -134,7 +134,7 @@ class LocalStorage:
                 raise error
 
         for top in map(self._path, directories):
-            with _faults("list", top):
+            with _translate_errors("list", top):
                 for directory, subdirectories, files in os.walk(top, onerror=raise_unless_missing):
                     subdirectories[:] = [name for name in subdirectories if not name.startswith(".")]
                     relative = Path(directory).relative_to(self.root)
@@ -154,18 +154,18 @@ class LocalStorage:
     def delete(self, *names: str) -> None:
         changed = set[Path]()
         for path in map(self._path, names):
-            with _faults("delete", path), suppress(FileNotFoundError):
+            with _translate_errors("delete", path), suppress(FileNotFoundError):
                 path.unlink()
                 changed.add(path.parent)
         for directory in changed:
             self._sync(directory)
 
     def _path(self, name: str) -> Path:
-        return self.root / checked(name)
+        return self.root / validate_name(name)
 
     def _make_directory(self, directory: Path) -> None:
         """Create the directory and its parents durably."""
-        with _faults("make", directory):
+        with _translate_errors("make", directory):
             if directory.is_dir():
                 return
             self._make_directory(directory.parent)
@@ -173,7 +173,7 @@ class LocalStorage:
         self._sync(directory.parent)
 
     def _sync(self, directory: Path) -> None:
-        with _faults("sync", directory):
+        with _translate_errors("sync", directory):
             handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
             _fsync(handle, directory)
@@ -182,7 +182,7 @@ class LocalStorage:
 
 
 @contextmanager
-def _faults(verb: str, path: Path, *passthrough: type[OSError]) -> Iterator[None]:
+def _translate_errors(verb: str, path: Path, *passthrough: type[OSError]) -> Iterator[None]:
     """Turn errors of the operating system into `StorageUnavailable`, except for the `passthrough` types."""
     try:
         yield
@@ -204,15 +204,15 @@ def _checksum(path: Path, _modified: int) -> int:
     return crc32
 
 
-def _put(file: "FileIO", path: Path, piece: memoryview) -> None:
+def _write_all(file: "FileIO", path: Path, piece: memoryview) -> None:
     """Write the whole piece; a single call on an unbuffered file may write a part."""
-    with _faults("write", path):
+    with _translate_errors("write", path):
         while piece:
             piece = piece[file.write(piece) :]
 
 
 def _fsync(handle: int, path: Path) -> None:
-    with _faults("sync", path):
+    with _translate_errors("sync", path):
         os.fsync(handle)
 
 
@@ -224,13 +224,13 @@ def _link(temporary: Path, path: Path) -> bool:
     try:
         os.link(temporary, path)
     except FileExistsError:
-        with _faults("read", temporary, FileNotFoundError):
+        with _translate_errors("read", temporary, FileNotFoundError):
             return temporary.stat().st_nlink > 1
     except OSError as error:
         if error.errno in _NO_HARD_LINKS:
             raise StorageUnavailable(
                 f"cannot link {path}: {error.strerror}; put the lake on a file system that has hard links"
             ) from error
-        with _faults("link", path, FileNotFoundError):
+        with _translate_errors("link", path, FileNotFoundError):
             raise
     return True

@@ -14,7 +14,7 @@ from contracts.errors import DamagedFile
 if TYPE_CHECKING:
     from typing_extensions import Buffer
 
-WAY_OUT: Final = "restore it from a backup of the lake, or start a new lake and replay the topics"
+DAMAGED_FILE_FIX: Final = "restore it from a backup of the lake, or start a new lake and replay the topics"
 """The fix that error messages give for a damaged file of the lake."""
 
 _THREADS: Final = 16  # each request to a bucket takes some 20 ms, however small it is
@@ -38,7 +38,7 @@ class StoredFile(BaseModel):
     crc32: NonNegativeInt
 
 
-class Sink:
+class ChecksummedWriter:
     """A file being written. Counts the bytes and computes their CRC-32, so that a reader can notice a change.
 
     It has the methods that pyarrow needs of a Python file. `write` raises `StorageUnavailable`.
@@ -93,7 +93,7 @@ class Storage(Protocol):
     def replace(self, name: str, data: bytes) -> None:
         """Overwrite a small file atomically. Only for erasing forgotten IDs from files that no manifest names."""
 
-    def write(self, name: str) -> AbstractContextManager[Sink]:
+    def write(self, name: str) -> AbstractContextManager[ChecksummedWriter]:
         """Open a file for writing under a name that was never used. It is complete when the block ends.
 
         Nothing remains of it when the block raises.
@@ -131,7 +131,7 @@ class Storage(Protocol):
         """Delete the files that exist."""
 
 
-def checked(name: str) -> str:
+def validate_name(name: str) -> str:
     """Return the name; raises ValueError if it leaves the lake or is hidden."""
     parts = name.split("/")
     if not all(parts) or any(part.startswith(".") for part in parts):
@@ -144,20 +144,20 @@ def last_of_each_directory(names: Iterable[str]) -> list[str]:
     return [*last.values()]
 
 
-def way_out(name: str) -> str:
+def damaged_file_fix(name: str) -> str:
     """Return what to do about a missing or damaged file of the lake."""
     if re.search(r"segments/p\d{5,}/", name):
         return "restore it from a backup of the lake, or record the loss and continue: evidence topics adopt"
-    return WAY_OUT
+    return DAMAGED_FILE_FIX
 
 
 def check_content(file: StoredFile, size: int, crc32: int) -> None:
     """Raise `DamagedFile` unless the file still has the size and the CRC-32 that it was written with."""
     if (size, crc32) != (file.size, file.crc32):
-        raise DamagedFile(f"{file.name} was changed after it was written; {way_out(file.name)}")
+        raise DamagedFile(f"{file.name} was changed after it was written; {damaged_file_fix(file.name)}")
 
 
-def parallel(function: Callable[[_A], _B], items: Iterable[_A]) -> list[_B]:
+def parallel_map(function: Callable[[_A], _B], items: Iterable[_A]) -> list[_B]:
     """Call the function for all items in a thread pool, and return the results in order."""
     arguments = [*items]
     if len(arguments) <= 1:
@@ -166,7 +166,7 @@ def parallel(function: Callable[[_A], _B], items: Iterable[_A]) -> list[_B]:
         return [*pool.map(function, arguments)]
 
 
-def one_line(error: Exception) -> str:
+def summarize_store_error(error: Exception) -> str:
     """Reduce an error to one line: the store's error code and message, or else the client's message.
 
     Clients quote whole documents, and add colour codes.

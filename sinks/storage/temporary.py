@@ -21,7 +21,7 @@ _directories: dict[tuple[int, str], Path] = {}  # by process ID and TMPDIR
 
 def process_directory() -> Path:
     """Return a private directory that is deleted at the exit. Raises StorageUnavailable."""
-    with _lock, temporary_faults():
+    with _lock, translate_temporary_file_errors():
         owner = os.getpid(), gettempdir()
         if owner not in _directories or not _directories[owner].is_dir():  # some systems clean TMPDIR
             _delete_leftovers()
@@ -30,7 +30,7 @@ def process_directory() -> Path:
 
 
 @contextmanager
-def temporary_faults() -> Iterator[None]:
+def translate_temporary_file_errors() -> Iterator[None]:
     """Turn errors of writing temporary files into StorageUnavailable."""
     try:
         yield

@@ -29,7 +29,7 @@ def test_every_timed_stage_exists(where: str, name: str) -> None:
     assert callable(getattr(pkgutil.resolve_name(where), name))
 
 
-def test_readings_of_a_kind_leave_out_a_truncated_line(tmp_path: Path) -> None:
+def test_reading_measurements_skips_a_truncated_line(tmp_path: Path) -> None:
     file = tmp_path / "readings"
     assert list(readings(file, "loop")) == []
     file.write_text('{"what": "loop", "longest": 1}\n{"what": "threads"}\n{"what": "loop", "longest": 2}\n{"what": "lo')
@@ -58,7 +58,7 @@ def test_samples_are_plotted(tmp_path: Path) -> None:
         pytest.param([10, 20], "too short to tell", id="too few"),
     ],
 )
-def test_flat_is_a_second_half_like_the_first(values: list[float], trend: str) -> None:
+def test_a_series_is_flat_if_its_second_half_resembles_its_first(values: list[float], trend: str) -> None:
     warm = [{"hour": float(hour), "x": 1_000.0} for hour in range(10)]
     samples = [*warm, *({"hour": 10.0 + place, "x": x} for place, x in enumerate(values))]
     assert judge(samples, Measure("x", "x", slack=1.0, since=10))[-1] == trend

@@ -41,7 +41,7 @@ def test_the_worker_and_the_batch_have_equal_facts(name: str, tmp_path: Path, mo
     assert len(batch.different(f"FROM '{facts}'", f"FROM '{facts}' LIMIT 0")) == 6
 
 
-def test_a_shape_has_its_share_of_one_unit_and_its_message_size() -> None:
+def test_a_traffic_shape_sets_the_hot_unit_share_and_message_size() -> None:
     stream = Stream(SHAPES["all"], EVENTS)
     messages = list(stream.messages(0))
     assert len(messages) == stream.count

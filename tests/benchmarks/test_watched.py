@@ -17,7 +17,7 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
     loop.close()
 
 
-def test_each_moment_of_a_block_counts_with_the_time_until_the_block_ends(loop: asyncio.AbstractEventLoop) -> None:
+def test_loop_delay_is_the_time_left_until_the_blocking_call_ends(loop: asyncio.AbstractEventLoop) -> None:
     now = [0.0]
     monitor = LoopMonitor(clock=lambda: now[0])
 

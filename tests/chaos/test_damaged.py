@@ -11,7 +11,7 @@ import pytest
 
 from contracts.errors import LakeError
 from operations.audit.audit import audit
-from sinks.committing.lineage import Lineage, open_lake, read_lake
+from sinks.committing.lineage import Lineage, open_lake, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
@@ -53,14 +53,14 @@ class Lake:
         return {
             "lake.json",
             Lineage(LocalStorage(self.root), 0).name(manifest.seq),
-            *manifest.live(),
+            *manifest.state_file_names(),
             *(f"contracts/{version}.yaml" for version in manifest.contracts),
         }
 
     def finish(self, root: Path) -> list[dict[str, Any]]:
         """Continue a copy of the lake under a later contract, close all windows, and return the facts."""
         storage = LocalStorage(root)
-        read_lake(storage)
+        read_lake_id(storage)
         lab = Lab(logs=self.lab.logs, contracts=(contract(f"{FLAG}# later\n"),))
         writer = lab.writer(storage)
         lab.read_all(writer)
@@ -82,7 +82,7 @@ def damages(data: bytes, rng: random.Random) -> Iterator[bytes]:
         yield data[:place] + bytes([data[place] ^ 1 << rng.randrange(8)]) + data[place + 1 :]
 
 
-def test_whoever_needs_a_damaged_file_names_it(lake: Lake, tmp_path: Path) -> None:
+def test_reading_a_damaged_file_raises_an_error_that_names_it(lake: Lake, tmp_path: Path) -> None:
     """Damage in manifests, segments, residue, contracts or lake.json is an error, unless the file is not needed."""
     rng = random.Random(SEED)  # noqa: S311
     shutil.copytree(lake.root, tmp_path / "sound")

@@ -17,7 +17,7 @@ from tests.support.commands import environment, running
 from tests.support.deployment.deployment import Deployment
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.lake.searching import files_with
-from unit_metrics.views import reading
+from unit_metrics.views import read_with_retries
 
 SEED = 1
 ROUNDS = 4
@@ -25,7 +25,9 @@ ROUNDS = 4
 
 @long_form
 @pytest.mark.timeout(1_200)
-def test_forgotten_units_stay_away_and_others_stay(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_forgotten_units_do_not_return_and_other_units_are_kept(
+    apache: ApacheKafka, deploy: Callable[..., Deployment]
+) -> None:
     deployment = deploy(apache.bootstrap, compact_interval="1s")
     rng, forgotten = random.Random(SEED), set[str]()  # noqa: S311
     with fleet_of(deployment) as fleet:
@@ -64,5 +66,7 @@ def test_forgotten_units_stay_away_and_others_stay(apache: ApacheKafka, deploy: 
 def _read(deployment: Deployment, forgotten: set[str]) -> None:
     """Assert that a reader finds no forgotten unit, and all records accounted for."""
     query = "SELECT count(*) FROM all_events WHERE unit_id IN ?"
-    with reading(deployment.settings.lake, lambda lake: lake.execute(query, [[*forgotten]]).fetchall()) as found:
+    with read_with_retries(
+        deployment.settings.lake, lambda lake: lake.execute(query, [[*forgotten]]).fetchall()
+    ) as found:
         assert found == [(0,)]

@@ -21,7 +21,7 @@ HANGING = ("before commit", "after commit")
 
 
 @long_form
-def test_whoever_wakes_behind_the_chain_is_fenced(
+def test_a_worker_that_resumes_with_an_outdated_manifest_is_fenced(
     apache: ApacheKafka,
     deploy: Callable[..., Deployment],
     s3: str,

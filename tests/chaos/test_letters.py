@@ -6,7 +6,7 @@ import uuid
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
+from pipeline.runtime.kafka.producer import OutgoingRecord, RetryingProducer
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.waiting import until
 
@@ -20,14 +20,14 @@ def test_a_flush_does_not_wait_for_letters_sent_after_it_began(apache: ApacheKaf
     kafka = {"bootstrap.servers": apache.bootstrap}
     admin = AdminClient(kafka)
     admin.create_topics([NewTopic(topic, 3, 1)])[topic].result()
-    outbox, stop = Outbox(kafka), threading.Event()
+    outbox, stop = RetryingProducer(kafka), threading.Event()
     sent: list[int] = []
 
     def send() -> None:
         while not stop.wait(0.005):
             now = time.time_ns() // 1_000_000
             sent.append(now)
-            outbox.send(OutgoingRecord(topic, len(sent) % 3, b"key", b"{", [], now + DAY_MS, other_timestamp=now))
+            outbox.send(OutgoingRecord(topic, len(sent) % 3, b"key", b"{", [], now + DAY_MS, fallback_timestamp=now))
 
     sender = threading.Thread(target=send)
     sender.start()

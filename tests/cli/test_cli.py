@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from cli.console import Exit
+from cli.console import ExitCode
 from cli.main import COMMANDS, main
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
@@ -51,30 +51,30 @@ def evidence(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
 def test_an_unknown_setting_is_a_usage_error(evidence: Run, monkeypatch: pytest.MonkeyPatch, command: str) -> None:
     monkeypatch.setenv("EVIDENCE_GRUOP", "a")
     ended = evidence(*command.split())
-    assert ended.code == Exit.USAGE
+    assert ended.code == ExitCode.USAGE
     assert complaint(ended) == "evidence: EVIDENCE_GRUOP is not a setting; did you mean EVIDENCE_GROUP?"
 
 
 @pytest.mark.parametrize(
     ("command", "code", "expected"),
     [
-        ("nonsense", Exit.USAGE, "No such command 'nonsense'; see: evidence --help"),
-        ("worker --fast", Exit.USAGE, "No such option: --fast; see: evidence worker --help"),
-        ("query", Exit.USAGE, "Missing argument 'sql'; see: evidence query --help"),
-        ("dlq ls --since", Exit.USAGE, "Option '--since' requires an argument; see: evidence --help"),
-        ("status --watch", Exit.USAGE, "--watch needs a terminal"),
-        ("worker --close-windows", Exit.USAGE, "--close-windows needs --stop-at-end"),
+        ("nonsense", ExitCode.USAGE, "No such command 'nonsense'; see: evidence --help"),
+        ("worker --fast", ExitCode.USAGE, "No such option: --fast; see: evidence worker --help"),
+        ("query", ExitCode.USAGE, "Missing argument 'sql'; see: evidence query --help"),
+        ("dlq ls --since", ExitCode.USAGE, "Option '--since' requires an argument; see: evidence --help"),
+        ("status --watch", ExitCode.USAGE, "--watch needs a terminal"),
+        ("worker --close-windows", ExitCode.USAGE, "--close-windows needs --stop-at-end"),
         *(
-            (f"verify --from {start}", Exit.USAGE, f"--from {start}: give topic:partition:offset")
+            (f"verify --from {start}", ExitCode.USAGE, f"--from {start}: give topic:partition:offset")
             for start in ("exposures", "exposures:0", "exposures:0:x", "elsewhere:0:1")
         ),
-        ("status", Exit.WRONG, "no lake here"),
-        ("query FROM", Exit.WRONG, "EVIDENCE_LAKE"),
-        ("topics check", Exit.UNREACHABLE, "correct EVIDENCE_BOOTSTRAP_SERVERS"),
-        ("traffic", Exit.UNREACHABLE, "correct EVIDENCE_BOOTSTRAP_SERVERS"),
+        ("status", ExitCode.WRONG, "no lake here"),
+        ("query FROM", ExitCode.WRONG, "EVIDENCE_LAKE"),
+        ("topics check", ExitCode.UNREACHABLE, "correct EVIDENCE_BOOTSTRAP_SERVERS"),
+        ("traffic", ExitCode.UNREACHABLE, "correct EVIDENCE_BOOTSTRAP_SERVERS"),
     ],
 )
-def test_an_error_is_one_line_that_says_what_to_do(evidence: Run, command: str, code: Exit, expected: str) -> None:
+def test_an_error_is_one_line_that_says_what_to_do(evidence: Run, command: str, code: ExitCode, expected: str) -> None:
     ended = evidence(*command.split())
     assert (ended.code, expected in complaint(ended)) == (code, True)
 
@@ -82,7 +82,7 @@ def test_an_error_is_one_line_that_says_what_to_do(evidence: Run, command: str, 
 def test_a_broken_flag_file_is_named_by_line(evidence: Run, home: Path) -> None:
     (home / "flags" / "route.yaml").write_text(FLAG.replace("24h", "soon"))
     ended = evidence("topics", "check")
-    assert ended.code == Exit.USAGE
+    assert ended.code == ExitCode.USAGE
     assert "route.yaml:12: experiment.metrics.resolved.window" in complaint(ended)
 
 
@@ -92,7 +92,7 @@ def test_the_status_needs_no_broker(evidence: Run, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr("operations.status.TIMEOUT_S", 0.2)
     ended = evidence("status", "--json")
     output = json.loads(ended.out)
-    assert ended.code == Exit.UNREACHABLE
+    assert ended.code == ExitCode.UNREACHABLE
     assert (output["lake_id"], output["partitions"], output["reachable"]) == ("lake", [], False)
     assert output["problems"][0]["text"].startswith("No Kafka broker answers at 127.0.0.1:1")
 
@@ -107,13 +107,13 @@ def test_traffic_for_a_test_that_is_over_comes_with_a_warning(
     monkeypatch.setenv("EVIDENCE_EXPOSURES_TOPIC", "missing")
     ended = evidence("traffic")
     warning, error = ended.err.splitlines()
-    assert ended.code == Exit.WRONG
+    assert ended.code == ExitCode.WRONG
     assert "route.yaml: its A/B test does not run today" in warning
     assert "the topic missing does not exist" in error
 
 
 def test_the_version_is_that_of_the_package(evidence: Run) -> None:
-    assert evidence("--version") == (Exit.FINE, f"evidence {version('evidence-pipeline')}\n", "")
+    assert evidence("--version") == (ExitCode.FINE, f"evidence {version('evidence-pipeline')}\n", "")
 
 
 def test_the_help_the_package_and_the_readme_have_one_tagline(evidence: Run) -> None:
@@ -124,7 +124,7 @@ def test_the_help_the_package_and_the_readme_have_one_tagline(evidence: Run) -> 
 
 def test_help_names_every_command(evidence: Run) -> None:
     ended = evidence("--help")
-    assert ended.code == Exit.FINE
+    assert ended.code == ExitCode.FINE
     assert all(f" {command} " in ended.out for command in COMMANDS)
     assert "<bool>" not in ended.out
 
@@ -132,25 +132,25 @@ def test_help_names_every_command(evidence: Run) -> None:
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_command_has_help(evidence: Run, command: str) -> None:
     ended = evidence(command, "--help")
-    assert (ended.code, f"Usage: evidence {command} " in ended.out) == (Exit.FINE, True)
+    assert (ended.code, f"Usage: evidence {command} " in ended.out) == (ExitCode.FINE, True)
     assert "<bool>" not in ended.out
 
 
-def test_a_group_of_commands_without_one_shows_its_help(evidence: Run) -> None:
+def test_a_command_group_without_a_subcommand_shows_its_help(evidence: Run) -> None:
     ended = evidence("topics")
-    assert (ended.code, "create" in ended.out) == (Exit.USAGE, True)
+    assert (ended.code, "create" in ended.out) == (ExitCode.USAGE, True)
 
 
 @pytest.mark.usefixtures("lake")
 def test_an_empty_lake_can_be_queried(evidence: Run) -> None:
     ended = evidence("query", "--json", "SELECT count(*) AS facts FROM facts")
-    assert (ended.code, json.loads(ended.out)) == (Exit.FINE, {"facts": 0})
+    assert (ended.code, json.loads(ended.out)) == (ExitCode.FINE, {"facts": 0})
 
 
 @pytest.mark.usefixtures("lake")
-def test_wrong_sql_is_one_line(evidence: Run) -> None:
+def test_invalid_sql_is_reported_in_one_line(evidence: Run) -> None:
     ended = evidence("query", "SELEC 1")
-    assert ended.code in {Exit.WRONG, Exit.USAGE}
+    assert ended.code in {ExitCode.WRONG, ExitCode.USAGE}
     assert complaint(ended)
 
 
@@ -161,12 +161,12 @@ HOSTILE: Final = "chr(27) || '[31mred' || chr(8238)"
 @pytest.mark.parametrize(
     ("columns", "code"),
     [
-        pytest.param(f"{HOSTILE} AS hostile", Exit.FINE, id="table"),
-        pytest.param(f"repeat('x', 300) AS a, repeat('y', 300) AS b, {HOSTILE} AS hostile", Exit.FINE, id="lines"),
-        pytest.param(f"CAST({HOSTILE} AS INTEGER)", Exit.WRONG, id="error"),  # DuckDB quotes the value
+        pytest.param(f"{HOSTILE} AS hostile", ExitCode.FINE, id="table"),
+        pytest.param(f"repeat('x', 300) AS a, repeat('y', 300) AS b, {HOSTILE} AS hostile", ExitCode.FINE, id="lines"),
+        pytest.param(f"CAST({HOSTILE} AS INTEGER)", ExitCode.WRONG, id="error"),  # DuckDB quotes the value
     ],
 )
-def test_no_value_can_control_the_terminal(evidence: Run, columns: str, code: Exit) -> None:
+def test_no_value_can_control_the_terminal(evidence: Run, columns: str, code: ExitCode) -> None:
     ended = evidence("query", f"SELECT {columns}")
     assert ended.code == code
     assert r"\x1b[31mred\u202e" in ended.out + ended.err

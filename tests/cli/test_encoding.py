@@ -7,7 +7,7 @@ from io import BytesIO, TextIOWrapper
 
 import pytest
 
-from cli.console import print_any_character, print_data_exactly, typed
+from cli.console import decode_argument, enable_encoding_fallback, enable_lossless_output
 
 TEXT = 'Résolu ━●━ −2…  "→ \U0001f600"'
 
@@ -19,7 +19,7 @@ def output(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], BytesIO]:
     def replaced(encoding: str) -> BytesIO:
         printed = BytesIO()
         monkeypatch.setattr(sys, "stdout", TextIOWrapper(printed, encoding=encoding, write_through=True))
-        print_any_character()
+        enable_encoding_fallback()
         return printed
 
     return replaced
@@ -34,7 +34,7 @@ def output(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], BytesIO]:
         ("cp1252", 'Résolu =o= -2…  "> \\ud83d\\ude00"'),
     ],
 )
-def test_similar_characters_replace_those_that_are_missing(
+def test_unencodable_characters_are_replaced_by_similar_characters(
     output: Callable[[str], BytesIO], encoding: str, shown: str
 ) -> None:
     printed = output(encoding)
@@ -45,7 +45,7 @@ def test_similar_characters_replace_those_that_are_missing(
 @pytest.mark.parametrize("encoding", ["utf-8", "ascii", "latin-1", "cp1252"])
 def test_json_is_exact_in_every_encoding(output: Callable[[str], BytesIO], encoding: str) -> None:
     printed = output(encoding)
-    print_data_exactly("ascii")
+    enable_lossless_output("ascii")
     sys.stdout.write(json.dumps(TEXT, ensure_ascii=False))
     assert json.loads(printed.getvalue().decode("utf-8")) == TEXT
 
@@ -57,6 +57,6 @@ def test_names_of_files_that_are_not_unicode_are_printed(output: Callable[[str],
 
 
 def test_arguments_are_read_as_utf_8_where_the_locale_has_only_ascii() -> None:
-    assert typed("é") == "é"
-    assert typed("é".encode().decode("ascii", "surrogateescape")) == "é"
-    assert typed("\udcff") == "\\xff"
+    assert decode_argument("é") == "é"
+    assert decode_argument("é".encode().decode("ascii", "surrogateescape")) == "é"
+    assert decode_argument("\udcff") == "\\xff"

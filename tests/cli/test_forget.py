@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from contracts.records import TopicOffsets
-from operations.erasure_subjects import units_with
+from operations.erasure_subjects import units_with_attributes
 from operations.forgetting import unread_partitions
 from sinks.storage import LocalStorage
 from tests.support.lake.compacting import copy_lake
@@ -11,7 +11,7 @@ from tests.support.lake.rows import manifest, topic
 from tests.support.pipeline.lab import Lab, exposure
 
 
-def test_an_attribute_names_units_of_facts_open_events_and_late_records(tmp_path: Path) -> None:
+def test_units_are_found_by_attribute_in_facts_open_events_and_late_records(tmp_path: Path) -> None:
     lab = Lab()
     writer = lab.writer()
     for hour, unit in ((0, "closed"), (70, "open"), (1, "late")):
@@ -23,7 +23,11 @@ def test_an_attribute_names_units_of_facts_open_events_and_late_records(tmp_path
     lab.checkpoint(writer, close=False)
     copy_lake(lab.storage, LocalStorage(tmp_path))
     assert {row["unit_id"] for row in lab.rows("unjoined")} == {"late", "late-2"}
-    assert units_with(str(tmp_path), {("customer", "c1")}) == {("closed", "c1"), ("open", "c1"), ("late", "c1")}
+    assert units_with_attributes(str(tmp_path), {("customer", "c1")}) == {
+        ("closed", "c1"),
+        ("open", "c1"),
+        ("late", "c1"),
+    }
 
 
 def test_a_partition_is_unread_until_its_manifest_reaches_the_end_of_each_topic() -> None:

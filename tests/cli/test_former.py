@@ -8,7 +8,7 @@ import pytest
 from cli.former import COMMANDS, OPTIONS, SETTINGS
 from cli.main import load_command, main
 from contracts.errors import SettingsError
-from pipeline.runtime.settings import describe
+from pipeline.runtime.settings import describe_settings
 
 
 def parsed(line: str) -> dict:
@@ -38,7 +38,7 @@ def exit_code(monkeypatch: pytest.MonkeyPatch, line: str) -> int:
         ("traffic --seed 1 --rate 5 --units 100", "traffic --rate 5"),
     ],
 )
-def test_options_become_those_of_today(former: str, current: str) -> None:
+def test_deprecated_options_are_translated_to_current_options(former: str, current: str) -> None:
     assert parsed(former) == parsed(current)
 
 
@@ -51,7 +51,7 @@ def test_an_option_that_nothing_replaces_is_an_error() -> None:
 
 
 @pytest.mark.parametrize("command", [name for name, each in COMMANDS.items() if each.json])
-def test_a_former_command_does_nothing_and_says_why(
+def test_a_removed_command_does_nothing_and_says_why(
     capsys: pytest.CaptureFixture[str], command: str, monkeypatch
 ) -> None:
     assert exit_code(monkeypatch, f"{command} --any option --json") == 0
@@ -61,7 +61,7 @@ def test_a_former_command_does_nothing_and_says_why(
     )
 
 
-def test_a_former_setting_is_removed_with_a_line(
+def test_a_removed_setting_is_ignored_with_a_warning(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("EVIDENCE_BREAKER_SHARE", "0.5")
@@ -70,8 +70,8 @@ def test_a_former_setting_is_removed_with_a_line(
     assert capsys.readouterr().err.startswith("evidence: EVIDENCE_BREAKER_SHARE is gone; ")
 
 
-def test_nothing_of_today_is_called_former() -> None:
-    assert SETTINGS.keys().isdisjoint(row.name for row in describe())
+def test_current_options_are_not_deprecated() -> None:
+    assert SETTINGS.keys().isdisjoint(row.name for row in describe_settings())
     for name, options in OPTIONS.items():
         first, *rest = name.split()
         command = load_command(first)

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from cli.progress import slow_progress
+from cli.progress import delayed_progress
 from tests.support.waiting import until
 
 
@@ -19,7 +19,7 @@ class Terminal(io.StringIO):
 def test_a_slow_command_shows_its_step_and_how_far_it_is(monkeypatch):
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setattr(sys, "stderr", terminal := Terminal())
-    with slow_progress(after=0) as show:
+    with delayed_progress(after=0) as show:
         show("Reading outcomes", 0.4)
         until(lambda: "Reading outcomes" in terminal.getvalue() and "40%" in terminal.getvalue())
 
@@ -27,6 +27,6 @@ def test_a_slow_command_shows_its_step_and_how_far_it_is(monkeypatch):
 @pytest.mark.parametrize(("stream", "after"), [(Terminal, 60), (io.StringIO, 0)], ids=["quick", "no terminal"])
 def test_other_commands_show_nothing(monkeypatch, stream, after):
     monkeypatch.setattr(sys, "stderr", written := stream())
-    with slow_progress(after) as show:
+    with delayed_progress(after) as show:
         show("Reading outcomes", 0.4)
     assert written.getvalue() == ""

@@ -9,18 +9,18 @@ from typing import Any, Final
 import pytest
 from rich.console import Console
 
-from cli.status import screen, watched
+from cli.status import render_status, watch_status
 from contracts.errors import ContractError, TopicsUnfit
 from contracts.records import TopicOffsets
 from operations.status import (
-    Blocker,
     PartitionStatus,
+    PipelineBlocker,
+    PipelineStatus,
     RefusedCount,
-    Status,
     blockers,
     disk_blockers,
-    look,
     partition_states,
+    read_status,
 )
 from pipeline.read.continuity import check_continuity
 from pipeline.runtime.settings import Settings
@@ -111,7 +111,7 @@ def test_topics_of_the_same_names_on_another_cluster_are_a_problem(manifest: Man
 
 def test_a_missing_topic_is_a_problem() -> None:
     assert list(blockers([], [*TOPICS, "outcomes.dlq"], READ, [], [], NOON)) == [
-        Blocker("The topic outcomes.dlq does not exist.", "evidence topics create")
+        PipelineBlocker("The topic outcomes.dlq does not exist.", "evidence topics create")
     ]
 
 
@@ -130,14 +130,14 @@ def test_refused_records_are_named_by_flag_owner_and_reason(tmp_path: Path) -> N
     lab.checkpoint(writer, close=False)
     (tmp_path / "route.yaml").write_text(FLAG)
     settings = Settings(bootstrap_servers="127.0.0.1:1", lake=tmp_path / "lake", flags=tmp_path)
-    assert look(settings, NOON + MINUTE).refused == [
+    assert read_status(settings, NOON + MINUTE).refused == [
         RefusedCount("route", "ai_platform", "schema_violation", 2),
         RefusedCount("other", None, "unknown_flag", 1),
         RefusedCount(None, None, "not_json", 1),
     ]
 
 
-def status(*partitions: PartitionStatus, **changes: Any) -> Status:  # any of its fields
+def status(*partitions: PartitionStatus, **changes: Any) -> PipelineStatus:  # any of its fields
     fields: dict[str, Any] = {
         "now": NOON + MINUTE,
         "lake": "lake",
@@ -149,12 +149,12 @@ def status(*partitions: PartitionStatus, **changes: Any) -> Status:  # any of it
         "problems": [],
         "totals": {},
     }
-    return Status(**(fields | changes))
+    return PipelineStatus(**(fields | changes))
 
 
-def shown(one: Status) -> list[str]:
+def shown(one: PipelineStatus) -> list[str]:
     console = Console(width=100, file=io.StringIO())
-    console.print(screen(one))
+    console.print(render_status(one))
     assert isinstance(console.file, io.StringIO)
     return [line.rstrip() for line in console.file.getvalue().splitlines()]
 
@@ -172,7 +172,7 @@ def test_the_status_of_a_healthy_pipeline_is_a_few_lines(manifest: Manifest) -> 
     ]
 
 
-def test_before_the_first_checkpoint_a_worker_may_run_or_not() -> None:
+def test_status_before_the_first_checkpoint_does_not_assume_a_running_worker() -> None:
     assert shown(status(state(None, topics(exposures=5))))[:4] == [
         "○ No checkpoint yet; workers save records within EVIDENCE_CHECKPOINT_INTERVAL",
         "  → evidence worker, if none runs",
@@ -182,7 +182,9 @@ def test_before_the_first_checkpoint_a_worker_may_run_or_not() -> None:
 
 
 def test_a_problem_comes_first_with_the_command_that_fixes_it(manifest: Manifest) -> None:
-    one = status(state(manifest), problems=[Blocker("The topic x.dlq does not exist.", "evidence topics create")])
+    one = status(
+        state(manifest), problems=[PipelineBlocker("The topic x.dlq does not exist.", "evidence topics create")]
+    )
     assert not one.fine
     assert shown(one)[:4] == [
         "✗ Needs attention",
@@ -202,7 +204,7 @@ def test_harm_comes_first_and_keeps_the_status_from_being_green(manifest: Manife
     store.end(ended.model_copy(update={"ended": NOON - MINUTE}))
     for each in (missing, {}):
         store.add(SIGNAL.model_copy(update={"time": NOON, **each}))
-    found = look(Settings(bootstrap_servers="127.0.0.1:1", lake=tmp_path, flags=tmp_path), NOON + MINUTE)
+    found = read_status(Settings(bootstrap_servers="127.0.0.1:1", lake=tmp_path, flags=tmp_path), NOON + MINUTE)
     one = status(state(manifest), harm=found.harm)
     assert not one.fine
     assert status(state(manifest), harm=found.harm[1:]).fine, "nobody knows of any harm"
@@ -240,7 +242,7 @@ def test_a_long_flag_wraps(manifest: Manifest) -> None:
 
 def test_the_status_fits_on_one_screen(manifest: Manifest) -> None:
     refused = [RefusedCount(f"flag-{number}", None, "not_json", 1) for number in range(100)]
-    problems = [Blocker("Something is wrong.", "fix it")] * 3
+    problems = [PipelineBlocker("Something is wrong.", "fix it")] * 3
     assert len(shown(status(*[state(manifest)] * 100, refused=refused, problems=problems))) < 30
 
 
@@ -257,7 +259,7 @@ def test_watching_refreshes_until_it_is_stopped(tmp_path: Path, monkeypatch: pyt
         return next(looks)
 
     console = Console(file=io.StringIO(), force_terminal=True, width=160, height=40)
-    found = watched(Settings(bootstrap_servers="127.0.0.1:1", lake=tmp_path), console, 0, keep_watching)
+    found = watch_status(Settings(bootstrap_servers="127.0.0.1:1", lake=tmp_path), console, 0, keep_watching)
     assert not found.reachable
     assert [partition.state for partition in found.partitions] == ["moves"]
     assert isinstance(console.file, io.StringIO)
@@ -268,7 +270,7 @@ def test_the_screen_names_flags_whose_rules_are_behind() -> None:
     rules = [RuleProgress("a", "window", NOON - MINUTE), RuleProgress("b", "window", NOON - HOUR)]
     rules += [RuleProgress("a", "segment", NOON - HOUR), RuleProgress("b", "segment", None)]
     console = Console(file=io.StringIO(), width=200)
-    console.print(screen(Status(NOON, "lake", "id", "group", "brokers", [], [], [], {}, rules=rules)))
+    console.print(render_status(PipelineStatus(NOON, "lake", "id", "group", "brokers", [], [], [], {}, rules=rules)))
     text = " ".join(console.file.getvalue().split())
     assert "Rollback rules are behind b →" in text
     assert "window rules evaluated up to 1 hour ago: b evaluated up to 1 minute ago: a" in text

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from evidence_client import Evidence, Kind, Loss, MemoryPublisher, Run
 from evidence_client.events import MAX_VALUE_BYTES
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from tests.support.client.assignments import RAN, assigned
 from tests.support.pipeline.records import BOOK, NOON, a_record
 
@@ -136,7 +136,7 @@ def calls(draw: st.DrawFn) -> Evidential:
 
 def refusals(published: MemoryPublisher) -> list[tuple[str, str, bytes]]:
     """Return reason, message and value of each event that the pipeline's decoder refuses."""
-    decoder = Decoder(BOOK, max_value_bytes=1 << 20, max_future_us=600_000_000)
+    decoder = BatchDecoder(BOOK, max_value_bytes=1 << 20, max_future_us=600_000_000)
     found: list[tuple[str, str, bytes]] = []
     for kind in KINDS:
         records = [
@@ -155,7 +155,7 @@ def refusals(published: MemoryPublisher) -> list[tuple[str, str, bytes]]:
 
 
 @given(st.lists(calls(), min_size=CALLS, max_size=CALLS))
-def test_whatever_is_passed_nothing_raises_and_nothing_is_refused(drawn: list[Evidential]) -> None:
+def test_arbitrary_arguments_never_raise_or_produce_invalid_events(drawn: list[Evidential]) -> None:
     """Except for unknown flags and variations: the client has no flag files."""
     published = MemoryPublisher()
     evidence = Evidence(published, clock=lambda: NOON / 1e6)
@@ -241,7 +241,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("changes", "why"), WRONG)
-def test_an_invalid_assignment_is_a_loss_that_names_the_field(changes: dict[str, Any], why: str) -> None:
+def test_an_invalid_assignment_is_dropped_and_the_field_is_named(changes: dict[str, Any], why: str) -> None:
     losses: list[Loss] = []
     evidence = Evidence(MemoryPublisher(losses.append))
     evidence.outcome(assigned(**changes), "answered", {})
@@ -256,7 +256,7 @@ def test_an_invalid_assignment_is_a_loss_that_names_the_field(changes: dict[str,
         pytest.param(3, "metrics should map names to booleans and numbers, not be a int", id="no metrics"),
     ],
 )
-def test_an_invalid_metric_is_a_loss_that_names_it(metrics: Any, why: str) -> None:  # anything
+def test_an_invalid_metric_is_dropped_and_named(metrics: Any, why: str) -> None:  # anything
     losses: list[Loss] = []
     evidence = Evidence(MemoryPublisher(losses.append))
     evidence.outcome(assigned(), "answered", metrics)
@@ -272,7 +272,7 @@ def test_an_invalid_metric_is_a_loss_that_names_it(metrics: Any, why: str) -> No
         pytest.param(datetime(2126, 6, 7, tzinfo=UTC), "s ahead of the clock", id="future"),
     ],
 )
-def test_an_invalid_time_is_a_loss(at: Any, why: str) -> None:  # anything
+def test_an_event_with_an_invalid_time_is_dropped(at: Any, why: str) -> None:  # anything
     losses: list[Loss] = []
     evidence = Evidence(MemoryPublisher(losses.append))
     evidence.outcome(assigned(), "answered", {}, at=at)
@@ -281,7 +281,7 @@ def test_an_invalid_time_is_a_loss(at: Any, why: str) -> None:  # anything
     assert why in loss.why
 
 
-def test_values_that_raise_on_any_use_are_losses() -> None:
+def test_values_that_raise_on_any_use_are_reported_as_dropped() -> None:
     hostile: Any = Hostile()
     evidence = Evidence(MemoryPublisher())
     for assignment in (hostile, *(assigned(**{name: hostile}) for name in ("unit_id", "variation", "segments"))):
@@ -296,7 +296,7 @@ def test_values_that_raise_on_any_use_are_losses() -> None:
     assert sum(evidence.counts().dropped.values()) == evidence.counts().recorded == 12
 
 
-def test_calls_with_the_wrong_arguments_are_losses() -> None:
+def test_calls_with_wrong_arguments_are_reported_as_dropped() -> None:
     losses: list[Loss] = []
     evidence = Evidence(MemoryPublisher(losses.append))
     wrong: Any = evidence
@@ -346,7 +346,7 @@ def test_one_odd_value_does_not_drop_its_outcome(value, cost, is_odd, caplog) ->
     assert "s3cret" not in caplog.text
 
 
-def test_losses_do_not_contain_values() -> None:
+def test_loss_reports_do_not_contain_event_values() -> None:
     """Losses are logged, and values may be personal data."""
     losses: list[Loss] = []
     evidence = Evidence(MemoryPublisher(losses.append))

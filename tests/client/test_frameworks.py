@@ -71,7 +71,7 @@ def test_gemini(provider, gemini, recorder, way):
         (gemini_chunks()[:2], "failed"),
     ],
 )
-def test_the_endings_of_gemini(provider, gemini, recorder, chunks, mark):
+def test_gemini_finish_reasons_are_mapped(provider, gemini, recorder, chunks, mark):
     provider.answers_with(chunks)
     with recorder.run() as run:
         list(run.answered(gemini.models.generate_content_stream(**GEMINI)))
@@ -171,7 +171,7 @@ def test_ollama_has_no_list_price(provider, recorder, way):
 
 
 @pytest.mark.parametrize(("options", "mark"), [({"part": slice(2)}, "failed"), ({"reason": "length"}, "truncated")])
-def test_the_endings_of_ollama(provider, recorder, options, mark):
+def test_ollama_finish_reasons_are_mapped(provider, recorder, options, mark):
     send_ollama(provider, **options)
     with import_module("ollama").Client(provider.url) as client, recorder.run() as run:
         list(run.answered(client.chat("m", stream=True)))
@@ -229,7 +229,7 @@ def test_langchain_with_the_responses_api(provider, chat_model, recorder):
         ("anthropic", messages("claude-haiku-4-5")[1][:3], {"failed"}),
     ],
 )
-def test_the_endings_of_langchain(provider, chat_model, recorder, vendor, events, marks):
+def test_langchain_finish_reasons_are_mapped(provider, chat_model, recorder, vendor, events, marks):
     provider.answers_with(events)
     with recorder.run() as run:
         list(run.answered(chat_model(vendor).stream("Hello")))

@@ -54,7 +54,7 @@ def client_for(views: Views, opened: list[GrowthBook], *rules: dict[str, Any], *
     return client
 
 
-def test_a_view_becomes_an_assignment_and_no_evidence(views: Views, opened: list[GrowthBook]) -> None:
+def test_an_experiment_view_creates_an_assignment_but_publishes_nothing(views: Views, opened: list[GrowthBook]) -> None:
     client = client_for(views, opened, split())
     assert client.get_feature_value(FLAG, None) == ROUTES[1]
     found = views.assignments.of(FLAG, "conv_1")

@@ -219,7 +219,7 @@ def test_a_topic_that_is_missing_is_named(apache: ApacheKafka) -> None:
     assert "no-such-topic" in losses[0].why
 
 
-def test_a_producer_that_fails_for_good_is_replaced(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_producer_is_replaced_after_a_fatal_error(caplog: pytest.LogCaptureFixture) -> None:
     """A producer of librdkafka fails for good if it cannot keep the order of events; those in flight are lost."""
     names: Any = dict.fromkeys(("exposure", "outcome", "guardrail"), "t")
     with mock_brokers(["t"], [KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER], 0) as address:
@@ -276,7 +276,7 @@ def test_if_no_thread_can_start_events_wait_and_are_counted(monkeypatch: pytest.
     assert {loss.reason for loss in losses} == {"invalid", "unsent"}
 
 
-def test_the_callback_may_close() -> None:
+def test_the_callback_may_close_the_publisher() -> None:
     closed: list[int] = []
     publisher = KafkaPublisher({"bootstrap.servers": NO_BROKER}, on_loss=lambda _: closed.append(publisher.close(0)))
     publisher.drop("invalid", "")

@@ -81,7 +81,7 @@ def context_of(
     return EvaluationContext(unit, {"resolve": resolve, "plan": "pro", "email": "a@example.org", **more})
 
 
-def test_an_evaluation_alone_is_no_evidence(client: OpenFeatureClient, published: MemoryPublisher) -> None:
+def test_a_flag_evaluation_alone_publishes_nothing(client: OpenFeatureClient, published: MemoryPublisher) -> None:
     client.get_object_value(FLAG, {}, context_of())
     assert published.messages == []
 

@@ -78,7 +78,7 @@ def test_an_embedding_has_no_output():
         {"model": "gpt-4.1", "usage": {"input_tokens": 100, "output_tokens": 20, "gpu_seconds": 3}},
     ],
 )
-def test_without_a_rate_for_all_of_it_there_is_no_cost(body):
+def test_cost_is_unknown_if_any_part_of_the_usage_has_no_price(body):
     assert cost_of(body) is None
 
 

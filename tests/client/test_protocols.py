@@ -41,7 +41,7 @@ def claude(provider):
         ("error", {}, {"failed"}),
     ],
 )
-def test_the_ending_of_a_completion(provider, gpt, recorder, stream, reason, message, marks):
+def test_completion_finish_reasons_are_mapped(provider, gpt, recorder, stream, reason, message, marks):
     provider.answers_with(ending_with(reason, **message)[stream])
     with recorder.run() as run:
         list(run.answered(gpt.chat.completions.create(**GPT, stream=stream)))

@@ -213,6 +213,6 @@ def test_only_one_of_many_threads_publishes_an_exposure() -> None:
     assert evidence.counts().skipped == {"repeated": 7}
 
 
-def test_both_are_publishers() -> None:
+def test_both_implementations_satisfy_the_publisher_protocol() -> None:
     publishers: list[Publisher] = [MemoryPublisher(), KafkaPublisher({"bootstrap.servers": "127.0.0.1:1"})]
     assert [publisher.close(0) for publisher in publishers] == [0, 0]

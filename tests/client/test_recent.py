@@ -3,7 +3,7 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from evidence_client.recent import Recent
+from evidence_client.recent import ExpiringCache
 
 KEYS = st.integers(0, 5)
 MOST, TTL = 3, 10
@@ -15,7 +15,7 @@ class RecentMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.now = 0.0
-        self.recent: Recent[int, str] = Recent(MOST, TTL, clock=lambda: self.now)
+        self.recent: ExpiringCache[int, str] = ExpiringCache(MOST, TTL, clock=lambda: self.now)
         self.model: list[tuple[float, int, str]] = []
 
     def find(self, key: int) -> tuple[float, int, str] | None:

@@ -111,7 +111,7 @@ def test_settings_are_spelt_as_flag_files_spell_them_and_odd_ones_lose_no_exposu
     assert published.counts().skipped == {"odd_value": 2}
 
 
-def test_the_retry_of_a_failed_attempt_is_no_repetition(published):
+def test_the_retry_of_a_failed_attempt_is_not_deduplicated(published):
     evidence = Evidence(published)
     for trace, fails in [("a", False), ("b", True), ("b", False), ("c", False), ("d", True)]:
         with suppress(ConnectionError), evidence.run(ASSIGNMENT, trace_id=trace) as run:

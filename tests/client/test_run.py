@@ -163,7 +163,7 @@ def test_the_route_in_a_flag_value(value: object, promised: Route) -> None:
     assert Route.promised_by(value) == promised
 
 
-def test_a_promised_route_is_no_evidence(evidence: Evidence, published: MemoryPublisher) -> None:
+def test_an_assigned_route_is_not_reported_as_having_run(evidence: Evidence, published: MemoryPublisher) -> None:
     with evidence.run(assigned(promised=Route.promised_by({"modelRoute": "support_model_b"}))) as run:
         assert run.promised == Route(model_route="support_model_b")
     assert published.messages == []
@@ -185,7 +185,7 @@ def test_a_run_without_an_assignment_records_nothing(evidence: Evidence, publish
     assert evidence.counts().skipped == {"no_assignment": 3}
 
 
-def test_calls_outside_of_the_block_are_no_evidence(evidence: Evidence, published: MemoryPublisher) -> None:
+def test_calls_outside_the_with_block_publish_nothing(evidence: Evidence, published: MemoryPublisher) -> None:
     run = evidence.run(assigned())
     run.executed(**RAN)
     with run:

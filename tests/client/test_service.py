@@ -15,7 +15,7 @@ from openfeature.track import TrackingEventDetails
 from evidence_client import Assignment, Assignments, Evidence, Kind
 from evidence_client.growthbook import Views
 from evidence_client.openfeature import EvidenceProvider
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.settings import Settings
 from tests.support.client.topics import Topics
 from tests.support.pipeline.records import BOOK, a_record
@@ -162,7 +162,7 @@ def test_a_service_publishes_valid_events(topics: Topics, serve: Callable[[Servi
 
 def decoded(topics: Topics, count: int) -> dict[Kind, list[dict[str, Any]]]:
     """Return the rows that the pipeline decodes from the topics; it must refuse none."""
-    decoder = Decoder(BOOK, max_value_bytes=1 << 20, max_future_us=600_000_000)
+    decoder = BatchDecoder(BOOK, max_value_bytes=1 << 20, max_future_us=600_000_000)
     values: dict[Kind, list[bytes]] = {"exposure": [], "outcome": [], "guardrail": []}
     for _, _, body in topics.read(count):
         kind: Kind = "exposure" if "modelRoute" in body else "guardrail" if "guardrail" in body else "outcome"

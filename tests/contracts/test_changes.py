@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.changes import Change, changes, effect_of, epoch_key
+from contracts.changes import ContractChange, changes, effect_of, epoch_key
 from contracts.flags import ContractBook, load_contract
 from tests.support.pipeline.records import EXAMPLE
 
@@ -30,7 +30,7 @@ def at(day: str) -> int:
     return int(datetime.fromisoformat(day).replace(tzinfo=UTC).timestamp()) * 1_000_000
 
 
-def diff(old: str, new: str, day: str = LIVE) -> list[Change]:
+def diff(old: str, new: str, day: str = LIVE) -> list[ContractChange]:
     return changes(book(old, "old.yaml"), book(new, "new.yaml"), at(day))
 
 
@@ -48,7 +48,7 @@ def diff(old: str, new: str, day: str = LIVE) -> list[Change]:
         pytest.param([("candidate: 0.5}", "candidate: 0.5, fallback: 0}")], id="a share of 0"),
     ],
 )
-def test_another_spelling_of_the_same_meaning_is_no_change(edits: list[tuple[str, str]]) -> None:
+def test_an_equivalent_spelling_is_not_a_change(edits: list[tuple[str, str]]) -> None:
     assert diff(EXAMPLE, edited(*edits)) == []
 
 
@@ -87,7 +87,7 @@ def test_a_change_shows_both_values_as_they_are_written() -> None:
     assert change.what == '"1h" became "PT2H"'
 
 
-def test_metrics_come_and_go_within_an_epoch() -> None:
+def test_adding_or_removing_a_metric_keeps_the_epoch() -> None:
     start, end = EXAMPLE.index("    cost:\n"), EXAMPLE.index("    reopened:")
     without = (EXAMPLE[:start] + EXAMPLE[end:]).replace(" cost,", "")
     for old, new in ((without, EXAMPLE), (EXAMPLE, without)):

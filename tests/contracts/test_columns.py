@@ -2,13 +2,13 @@
 
 import pyarrow as pa
 
-from contracts.columns import EVENT, KINDS, NUMBERS, utf8
+from contracts.columns import EVENT, KINDS, NUMBERS, plain_schema
 from contracts.events import MODELS
 
 
-def test_files_have_the_same_columns_with_strings_for_codes() -> None:
+def test_file_schemas_store_dictionary_columns_as_strings() -> None:
     text = {pa.dictionary(pa.int32(), pa.string()): pa.string(), NUMBERS: pa.map_(pa.string(), pa.float64())}
-    for coded, plain in zip(EVENT, utf8(EVENT), strict=True):
+    for coded, plain in zip(EVENT, plain_schema(EVENT), strict=True):
         assert plain == coded.with_type(text.get(coded.type, coded.type))
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from contracts.conditions import Condition
 from contracts.flags import Metric
-from sinks.formats.arrays import meet
-from unit_metrics.query.conditions import is_among, meets
+from sinks.formats.arrays import meet_conditions
+from unit_metrics.query.conditions import cell_matches_sql, conditions_sql
 
 VALUES = [None, "", "a", "A", "1", "1.1", "1.10", "yes", "t", 0, 1, 1.1, True]
 
@@ -35,15 +35,19 @@ def test_python_arrow_and_sql_agree(wanted, matching, is_negated):
     numbers = [{"f": float(value)} if isinstance(value, int | float) else {} for value in VALUES]
     schema = {"attributes": pa.map_(pa.string(), pa.string()), "values": pa.map_(pa.string(), pa.float64())}
     events = pa.table([texts, numbers], pa.schema(schema))
-    assert meet([condition], events).tolist() == expected
+    assert meet_conditions([condition], events).tolist() == expected
 
     metric = Metric("m", "done", None, "mean", "count", 1, "increase", where=(condition,))
-    assert [bool(is_met) for (is_met,) in duckdb.from_arrow(events).select(meets(metric)).fetchall()] == expected
+    assert [
+        bool(is_met) for (is_met,) in duckdb.from_arrow(events).select(conditions_sql(metric)).fetchall()
+    ] == expected
     assert [in_table(value, condition) for value in VALUES] == expected
 
 
 def in_table(value, condition):
-    return bool(duckdb.from_arrow(pa.table({"cell": [value]})).select(is_among("cell", condition)).fetchall()[0][0])
+    return bool(
+        duckdb.from_arrow(pa.table({"cell": [value]})).select(cell_matches_sql("cell", condition)).fetchall()[0][0]
+    )
 
 
 @pytest.mark.parametrize("spell", [int, str])

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.dead_letters import REASONS, DeadLetter, replay_count, without_ours
+from contracts.dead_letters import REASONS, DeadLetter, replay_count, strip_dlq_headers
 
 LETTER = DeadLetter(
     topic="outcomes",
@@ -54,7 +54,7 @@ def test_added_headers_name_the_error_and_the_origin() -> None:
 
 @pytest.mark.parametrize(
     "letter",
-    [LETTER, replace(LETTER, flag=None, variation="b", replay_count=2), LETTER.truncated(5)],
+    [LETTER, replace(LETTER, flag=None, variation="b", replay_count=2), LETTER.truncate(5)],
     ids=["whole", "of no flag", "truncated"],
 )
 def test_a_letter_is_read_as_it_was_written(letter: DeadLetter) -> None:
@@ -85,11 +85,11 @@ def test_headers_of_an_earlier_dead_letter_are_replaced() -> None:
 
 def test_the_original_headers_can_be_restored() -> None:
     marks = (*LETTER.original_headers, ("evidence.timestamp", b"2026-06-07T12:00:00Z"))
-    assert without_ours(replace(LETTER, original_headers=marks).headers()) == list(marks)
+    assert strip_dlq_headers(replace(LETTER, original_headers=marks).headers()) == list(marks)
 
 
 def test_a_truncated_letter_has_size_and_hash_of_the_whole_value() -> None:
-    cut = LETTER.truncated(5)
+    cut = LETTER.truncate(5)
     added = dict(cut.headers())
     assert cut.value == b'{"lat'
     assert added["evidence.dlq.truncated"] == b"true"
@@ -98,22 +98,22 @@ def test_a_truncated_letter_has_size_and_hash_of_the_whole_value() -> None:
 
 
 def test_a_letter_truncated_twice_keeps_size_and_hash_of_the_whole_value() -> None:
-    assert LETTER.truncated(15).truncated(5) == LETTER.truncated(5)
+    assert LETTER.truncate(15).truncate(5) == LETTER.truncate(5)
 
 
 def test_a_truncated_letter_keeps_key_and_headers_if_they_are_short() -> None:
-    cut = LETTER.truncated(100)
+    cut = LETTER.truncate(100)
     assert (cut.key, cut.value, cut.headers()[:3]) == (LETTER.key, LETTER.value, LETTER.headers()[:3])
 
 
 def test_a_truncated_letter_cuts_a_long_key_and_drops_long_headers() -> None:
-    cut = replace(LETTER, key=b"k" * 50, original_headers=(("big", b"x" * 50),)).truncated(20)
+    cut = replace(LETTER, key=b"k" * 50, original_headers=(("big", b"x" * 50),)).truncate(20)
     assert cut.key == b"k" * 20
     assert cut.headers()[0][0] == "__dlq.errors.topic"
 
 
 def test_a_letter_without_value_can_be_truncated() -> None:
-    cut = replace(LETTER, key=None, value=None).truncated(5)
+    cut = replace(LETTER, key=None, value=None).truncate(5)
     assert (cut.key, cut.value) == (None, None)
 
 

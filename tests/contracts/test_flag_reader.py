@@ -256,7 +256,7 @@ def test_sentences_may_have_quotes() -> None:
     assert errors(edited(("owner: ai_platform", "description: “Large” models are what we call “better”"))) == []
 
 
-def test_a_lake_may_hold_a_name_that_was_once_accepted() -> None:
+def test_stored_contracts_may_use_names_that_are_no_longer_valid() -> None:
     text = edited(("support_model_b", "“support_model_b”"))
     assert load_contract(text, "f.yaml").variations["candidate"].model_route == "“support_model_b”"
     with pytest.raises(ContractError, match="typographic quote"):
@@ -339,7 +339,7 @@ _YAML = st.text(st.sampled_from(list("ab:-[]{},&*!|>%@`'\"\\#?~ \n\t01.<=x\u0085
 @example("<<")
 @example("flag: {key: <<, type: json, variations: {a: {name: =}}}")
 @example("flag: {key: f, type: json, variations: {a: {}}}\nexperiment: {key: 1e999}")
-def test_any_text_is_read_or_has_errors_of_one_line(text: str) -> None:
+def test_any_text_loads_or_gives_one_line_errors(text: str) -> None:
     assert all("\n" not in error for error in errors(text))
 
 

@@ -8,7 +8,7 @@ import pytest
 from contracts.durations import HOUR
 from contracts.errors import ContractError
 from contracts.flag_files import SegmentRule
-from contracts.flags import DEFAULT_WINDOW, ContractBook, Metric, Ratio, Route, load_contract, read_contracts
+from contracts.flags import DEFAULT_WINDOW, ContractBook, Metric, RatioMetric, Route, load_contract, read_contracts
 from contracts.margins import Margin
 from tests.support import ROOT
 from tests.support.pipeline.records import CONTRACT, EXAMPLE
@@ -224,7 +224,7 @@ def test_a_ratio_and_a_guardrail_are_compared_but_are_not_in_facts() -> None:
     *_, unsafe, each = contract.all_metrics
     assert isinstance(unsafe, Metric)
     assert (unsafe.event, unsafe.field, unsafe.reads, unsafe.missing) == ("unsafe_answer", "value", "guardrail", 0)
-    assert isinstance(each, Ratio)
+    assert isinstance(each, RatioMetric)
     assert (each.numerator, each.denominator, each.margin) == (
         contract.fact_metrics[3],
         contract.fact_metrics[0],

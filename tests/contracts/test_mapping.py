@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from contracts.mapping import SourceMapping
-from contracts.record_paths import expander, finder, list_paths
+from contracts.record_paths import list_paths, make_expander, make_finder
 from contracts.schemas import source_file_schema
 from contracts.source_files import check_sources, read_source_file
 from tests.support.pages import ROOT
@@ -58,15 +58,15 @@ def value_of(origin, value):
     ],
 )
 def test_paths(path, record, value):
-    assert finder([path])(record) == value
+    assert make_finder([path])(record) == value
 
 
 def test_listed_paths_are_found():
     record = {"a.b": {"c": 1}, "list": [{"x": True}], "text": '{"y": "z"}', "tags": ["a"], "none": None}
     listed = dict(list_paths(record))
     assert listed == {"a.b.c": "number", "list.*.x": "boolean", "text.y": "text", "tags": "list"}
-    [element] = expander(["list.*"])(record)
-    assert all(finder([path])(element) for path in listed)
+    [element] = make_expander(["list.*"])(record)
+    assert all(make_finder([path])(element) for path in listed)
 
 
 @pytest.mark.parametrize(
@@ -155,7 +155,7 @@ def test_two_outcomes_of_one_record_are_no_duplicates():
     assert [event.fields["eventId"] for event in apply(mapping, id="a").events] == ["a", "a#2"]
 
 
-def test_an_incomplete_event_keeps_no_other_from_being_given():
+def test_an_incomplete_event_does_not_block_other_events_of_its_record():
     mapping = mapping_of(entry("variation: {from: v, map: {0: control}}", constants="flagKey: f"), entry())
     events, problem, _ = apply(mapping, v="secret")
     assert [event.fields["eventId"] for event in events] == ["t/0/7"]
@@ -192,7 +192,7 @@ def test_errors_name_the_line_and_the_fix(text, error):
     assert error in str(errors[0])
 
 
-def test_a_topic_has_one_file_and_is_none_of_ours():
+def test_a_source_topic_has_one_source_file_and_is_not_a_pipeline_topic():
     text = text_of(entry())
     assert [error.problem for error in check_sources({"a": text, "b": text}, [])[1]] == [
         "t is in a too; put all its events into one file"

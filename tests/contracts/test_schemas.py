@@ -16,7 +16,7 @@ from contracts.errors import ContractError
 from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
 from contracts.schemas import event_schema, flag_file_schema
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from tests.support.pipeline.records import BOOK, CONTRACT, EXAMPLE, NOON, VALID, a_record
 
 OTHER: Final = load_contract("flag: {key: other, type: string, variations: {a: m, control: n}}", "other.yaml")
@@ -28,7 +28,7 @@ VALIDATORS: Final = {
     for name, book in BOOKS.items()
     for kind in MODELS
 }
-DECODERS: Final = {name: Decoder(book, 1 << 20, 10**15) for name, book in BOOKS.items()}
+DECODERS: Final = {name: BatchDecoder(book, 1 << 20, 10**15) for name, book in BOOKS.items()}
 
 
 @pytest.mark.parametrize("book", [None, BOOK, BOTH], ids=["any", "one", "two"])

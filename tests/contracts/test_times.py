@@ -7,7 +7,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from contracts.times import EARLIEST, LATEST, format_time, parse_time, parse_times, to_datetime
+from contracts.times import MAX_TIME, MIN_TIME, format_time, parse_time, parse_times, to_datetime
 
 NOON = 1_780_833_600_000_000
 
@@ -37,8 +37,8 @@ NOON = 1_780_833_600_000_000
         pytest.param("2026-06-07 12:00:00.5 UTC", NOON + 500_000, id="zone in letters"),
         pytest.param("2026-06-07T14:00+02:00[Europe/Berlin]", NOON, id="zone with its name"),
         pytest.param("1969-12-31T23:59:59.999999Z", -1, id="before the epoch"),
-        pytest.param("9999-12-31T23:59:59.999999Z", LATEST, id="latest"),
-        pytest.param("2000-01-01T00:00:00Z", EARLIEST, id="earliest"),
+        pytest.param("9999-12-31T23:59:59.999999Z", MAX_TIME, id="latest"),
+        pytest.param("2000-01-01T00:00:00Z", MIN_TIME, id="earliest"),
     ],
 )
 def test_a_time_is_read_as_microseconds(text: str, time: int) -> None:
@@ -92,7 +92,7 @@ _NEARLY = st.from_regex(
 @given(st.lists(st.one_of(_TEXTS, _NEARLY, st.text(max_size=30)), max_size=8))
 @example(["2026-06-07T12:00:00.1234567Z", "2026-02-30T12:00:00Z"])
 @example(["0000-06-07T12:00:00Z"])
-def test_a_column_is_read_like_its_single_texts(texts: list[str]) -> None:
+def test_parsing_a_column_equals_parsing_each_text(texts: list[str]) -> None:
     for column in (pa.array(texts, pa.string()), pa.array(["x", *texts, "y"], pa.string()).slice(1, len(texts))):
         times, accepted = parse_times(column)
         found = [time if ok else None for time, ok in zip(times.tolist(), accepted.tolist(), strict=True)]

@@ -111,7 +111,9 @@ def test_an_empty_value_is_absent(kind: Kind, changes: dict[str, Any]) -> None:
         pytest.param("exposure", {"fallbackUsed": ...}, ["fallbackUsed"], id="false is left out"),
     ],
 )
-def test_what_cannot_be_read_costs_only_itself(kind: Kind, changes: dict[str, Any], odd: list[str]) -> None:
+def test_an_unreadable_optional_field_is_dropped_and_the_event_is_kept(
+    kind: Kind, changes: dict[str, Any], odd: list[str]
+) -> None:
     fields, found = read(kind, **changes)
     assert found == odd
     assert {name: value for name, value in fields.items() if name not in {"attributes", "segments"}} == read(kind)[0]
@@ -131,7 +133,7 @@ def test_what_cannot_be_read_costs_only_itself(kind: Kind, changes: dict[str, An
         pytest.param("guardrail", {"severity": 2}, "severity", id="number of an enum"),
     ],
 )
-def test_what_counts_is_refused_if_it_is_unclear(kind: Kind, changes: dict[str, Any], name: str) -> None:
+def test_an_event_is_refused_if_an_essential_field_is_ambiguous(kind: Kind, changes: dict[str, Any], name: str) -> None:
     with pytest.raises(ValidationError) as invalid:
         read(kind, **changes)
     assert [error["loc"] for error in invalid.value.errors()] == [(name,)]
@@ -145,7 +147,7 @@ def test_an_event_among_outcomes_is_refused_unless_it_has_metrics_of_its_own(kin
     assert read_event("outcome", value_of(kind, resolved=True))[0].metrics["resolved"] is True  # type: ignore[union-attr]
 
 
-def test_an_odd_field_says_why() -> None:
+def test_an_ignored_field_is_reported_with_the_reason() -> None:
     assert read_event("exposure", value_of("exposure", fallbackUsed=...))[1] == (
         OddField("fallbackUsed", "left out, read as false"),
     )

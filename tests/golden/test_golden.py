@@ -9,10 +9,10 @@ import pytest
 from contracts.flags import load_contract, read_contracts
 from contracts.records import Record
 from contracts.times import parse_time
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.join.open_events import CloseInput
 from sinks.committing.manifest import Horizon
-from sinks.formats.segments import hashed, in_memory
+from sinks.formats.segments import in_memory_segment, with_unit_hashes
 from tests.support.join.chain import Chain, close_whole, published
 from tests.support.join.comparing import differences
 from tests.support.join.events import HOUR
@@ -37,7 +37,7 @@ def test_the_oracle_publishes_the_expected_rows(case: str) -> None:
 def test_a_close_reads_the_batches_of_the_decoder() -> None:
     lines = [json.loads(line) for line in (GOLDEN / "cases/conversation/input.ndjson").read_text().splitlines()]
     contract = load_contract((GOLDEN.parent.parent / "examples" / EXAMPLE).read_text(), EXAMPLE)
-    decoder = Decoder(read_contracts({EXAMPLE: contract.text}), 1 << 20, HOUR)
+    decoder = BatchDecoder(read_contracts({EXAMPLE: contract.text}), 1 << 20, HOUR)
     batches = []
     for line in lines[:2]:
         sent = parse_time(line["timestamp"]) // 1000
@@ -52,7 +52,7 @@ def test_a_close_reads_the_batches_of_the_decoder() -> None:
         horizons={contract.flag_key: Horizon(longest_window=contract.window_us)},
         contracts={contract.version: contract},
         old=[],
-        new=[in_memory(hashed(pa.Table.from_batches([batch]))) for batch in batches],
+        new=[in_memory_segment(with_unit_hashes(pa.Table.from_batches([batch]))) for batch in batches],
         residue=[],
     )
     assert not differences(expected("conversation"), published(close_whole(given)), _TABLES)

@@ -36,5 +36,5 @@ def on_apache(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> Deploym
 
 @pytest.fixture
 def relayed(on_apache, monkeypatch):
-    monkeypatch.setattr(relay_module, "COMMIT_S", 0.3)
+    monkeypatch.setattr(relay_module, "COMMIT_INTERVAL_S", 0.3)
     return Relayed(on_apache)

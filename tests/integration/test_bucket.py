@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from sinks.maintenance.compaction import FEWEST
+from sinks.maintenance.compaction import MIN_FILES_TO_MERGE
 from tests.support.deployment.deployment import Deployment, exposure, pair
 
 
@@ -11,11 +11,11 @@ def test_workers_and_commands_share_a_lake_in_a_bucket(
 ) -> None:
     deployment = deploy(embedded, partitions=1, lake=bucket_lake, compact_interval="300ms", allowed_lateness="1h")
     with deployment.worker() as worker:
-        for hour in range(FEWEST):
+        for hour in range(MIN_FILES_TO_MERGE):
             deployment.publish([*pair(f"u{hour}", hour), exposure(f"v{hour}", hour + 25.1)])
             worker.until(lambda: len(deployment.rows("facts")) > hour, "a fact")  # noqa: B023
         deployment.publish([exposure("w", 24 + 25.1)])
-        worker.wait_for(f"{2 * FEWEST} files became 2")
+        worker.wait_for(f"{2 * MIN_FILES_TO_MERGE} files became 2")
         worker.process.terminate()
         assert worker.wait() == 0
     assert deployment.places_with_fate() == sorted(set(deployment.places_with_fate()))

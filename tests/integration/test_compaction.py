@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from sinks.maintenance.compaction import FEWEST
+from sinks.maintenance.compaction import MIN_FILES_TO_MERGE
 from tests.support.deployment.deployment import Deployment, exposure, pair
 
 
@@ -18,16 +18,16 @@ def test_a_worker_merges_the_files_of_a_past_day(
     deployment = deploy(embedded, partitions=1, compact_interval="300ms", allowed_lateness="1h", keep_events="3650d")
     day = Path(deployment.settings.lake) / "tables" / "facts" / "dt=2026-06-07"
     with deployment.worker() as worker:
-        for hour in range(FEWEST):  # each a file: one fact becomes due
+        for hour in range(MIN_FILES_TO_MERGE):  # each a file: one fact becomes due
             deployment.publish([*pair(f"u{hour}", hour), exposure(f"v{hour}", hour + 25.1)])
             worker.until(lambda: len(deployment.rows("facts")) > hour, "a fact")  # noqa: B023
         before = deployment.facts()
         deployment.publish([exposure("w", 24 + 25.1)])  # after this, no window of the day can be open
-        worker.wait_for(f"{2 * FEWEST} files became 2")
+        worker.wait_for(f"{2 * MIN_FILES_TO_MERGE} files became 2")
         assert len([*day.iterdir()]) == 1
-        assert deployment.facts()[:FEWEST] == before
+        assert deployment.facts()[:MIN_FILES_TO_MERGE] == before
         deployment.publish([exposure("x", 80), exposure("old", 0, timestamp="2001-06-07T00:00:00Z")])
-        worker.until(lambda: len(deployment.rows("facts")) == 2 * FEWEST + 1, "the facts of the next day")
+        worker.until(lambda: len(deployment.rows("facts")) == 2 * MIN_FILES_TO_MERGE + 1, "the facts of the next day")
         worker.wait_for("rows that were too old are deleted")
         assert [file for file in scratch.rglob("*") if file.is_file()] == [], "a killed worker would leave these"
         worker.process.terminate()

@@ -23,7 +23,7 @@ def read(on_apache: Deployment) -> Deployment:
     return on_apache
 
 
-def test_topics_that_do_not_go_on_where_the_lake_ends(read: Deployment) -> None:
+def test_topics_that_do_not_continue_at_the_lakes_offsets_are_refused(read: Deployment) -> None:
     """A worker finds each change at start, and leaves the lake unchanged."""
     admin = AdminClient(read.settings.librdkafka())
     facts, manifests = read.facts(), read.manifests()

@@ -9,9 +9,9 @@ from typing import Final
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from operations.demo.traffic import Message, encode
+from operations.demo.traffic import SyntheticMessage, encode
 from operations.doctor.diagnosis import diagnose
-from operations.doctor.findings import Diagnosis
+from operations.doctor.findings import DoctorReport
 from tests.support.deployment.deployment import Deployment, pair
 from tests.support.doctor_traffic import CONTRACT, healthy
 from tests.support.kafka.brokers import PASSWORD, USERNAME, ApacheKafka
@@ -26,23 +26,23 @@ def filled(bootstrap: str, deploy: Callable[..., Deployment]) -> Deployment:
     return deploy(bootstrap, partitions=PARTITIONS, flag=CONTRACT.text)
 
 
-def messages(units: int = 150) -> list[Message]:
+def messages(units: int = 150) -> list[SyntheticMessage]:
     """Return healthy traffic with current record times: topics delete records that are older than a week."""
     now = time.time_ns() // 1_000_000
-    return [Message(sent.kind, sent.unit.encode(), encode(sent.body), now) for sent in healthy(units=units)]
+    return [SyntheticMessage(sent.kind, sent.unit.encode(), encode(sent.body), now) for sent in healthy(units=units)]
 
 
-def look(deployment: Deployment, records: int | None = None, since: str | None = None) -> Diagnosis:
+def look(deployment: Deployment, records: int | None = None, since: str | None = None) -> DoctorReport:
     """Run the doctor."""
     return diagnose(deployment.settings, records, since, 30.0)
 
 
-def found(report: Diagnosis) -> list[str]:
+def found(report: DoctorReport) -> list[str]:
     """Return the IDs of the findings."""
     return [finding.id for finding in report.findings]
 
 
-def read(report: Diagnosis) -> int:
+def read(report: DoctorReport) -> int:
     """Return how many records the doctor read."""
     return sum(topic.records for topic in report.sample.topics)
 
@@ -71,7 +71,9 @@ def test_the_command_prints_text_or_json(embedded: str, deploy: Callable[..., De
     deployment = deploy(embedded, partitions=PARTITIONS, flag=CONTRACT.text)
     sent = messages()
     tickets = [{"event": "ticket_reopened", "unitId": each.key.decode()} for each in sent[:10]]
-    reopened = [Message("outcome", each["unitId"].encode(), encode(each), sent[0].timestamp_ms) for each in tickets]
+    reopened = [
+        SyntheticMessage("outcome", each["unitId"].encode(), encode(each), sent[0].timestamp_ms) for each in tickets
+    ]
     deployment.produce(deployment.producer(**SINGLE), [*sent, *reopened])
     fine = deployment.evidence("doctor")
     assert (fine.returncode, fine.stderr) == (0, "")

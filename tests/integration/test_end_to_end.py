@@ -10,7 +10,7 @@ from typing import Any
 from contracts.dead_letters import REASONS
 from contracts.flags import load_contract
 from operations.demo.demo import EXAMPLE, contract_for
-from operations.demo.planted import generate
+from operations.demo.planted import generate_traffic
 from tests.support.deployment.deployment import Deployment, exposure, outcome
 
 EVENTS, PARTITIONS = 2_000, 3
@@ -21,7 +21,7 @@ def test_every_record_has_its_fate(bootstrap: str, deploy: Callable[..., Deploym
     now = time.time_ns() // 1_000_000 * 1_000
     text = contract_for(EXAMPLE.read_text(), datetime.fromtimestamp(now // 1_000_000, UTC).date())
     contract = load_contract(text, "route.yaml")
-    traffic = generate(random.Random(3), now, contract, events=EVENTS, partitions=PARTITIONS)  # noqa: S311
+    traffic = generate_traffic(random.Random(3), now, contract, events=EVENTS, partitions=PARTITIONS)  # noqa: S311
     planted = traffic.planted
     deployed = deploy(bootstrap, flag=text, partitions=PARTITIONS)
 

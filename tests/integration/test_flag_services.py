@@ -10,10 +10,10 @@ import pytest
 from contracts.durations import MINUTE
 from evidence_client import Evidence, KafkaPublisher
 from operations.respond.notifications import Notifier
-from operations.respond.responder import Policy, Responder
-from operations.respond.rollback import Rollback, RollbackRefused
+from operations.respond.responder import Responder, ResponsePolicy
+from operations.respond.rollback import RollbackRefused, RollbackRequest
 from operations.respond.services import flag_service
-from operations.respond.services.api import Api
+from operations.respond.services.api import ApiClient
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from tests.support.flag_services import sdks
@@ -48,7 +48,7 @@ def roll_back(apache, deploy, monkeypatch):
         deployment.read_to_end()
 
         access = {"url": stand_in.url, "token": stand_in.token, "project": stand_in.project}
-        policy = Policy(flag_service(name, **access, environment="production"), True, 2_000_000, MINUTE, "")  # noqa: FBT003
+        policy = ResponsePolicy(flag_service(name, **access, environment="production"), True, 2_000_000, MINUTE, "")  # noqa: FBT003
         responder = Responder(settings, policy, KafkaReader(settings), Notifier([]), statuses.append)
 
         def is_decided():
@@ -74,17 +74,19 @@ def test_a_rollback_is_verified(name, roll_back, tmp_path):
 @pytest.mark.skipif("TEST_UNLEASH_URL" not in os.environ, reason="needs a real Unleash; see CONTRIBUTING.md")
 def test_a_rollback_in_a_real_unleash_is_verified(roll_back):
     url, token, key = os.environ["TEST_UNLEASH_URL"], os.environ["TEST_UNLEASH_TOKEN"], f"flag-{uuid4().hex}"
-    admin, flags = Api(url, {"Authorization": token}), "/api/admin/projects/default/features"
+    admin, flags = ApiClient(url, {"Authorization": token}), "/api/admin/projects/default/features"
     admin.send("POST", flags, {"name": key})
     admin.send("POST", f"{flags}/{key}/environments/production/strategies", sdks.UNLEASH_STRATEGY)
     admin.send("POST", f"{flags}/{key}/environments/production/on")
     request = {"type": "backend", "tokenName": key, "environment": "production", "projects": ["default"]}
-    sdk = Api(url, {"Authorization": json.loads(admin.send("POST", "/api/admin/api-tokens", request))["secret"]})
+    sdk = ApiClient(url, {"Authorization": json.loads(admin.send("POST", "/api/admin/api-tokens", request))["secret"]})
 
     def assign(user):
         return sdks.assign_by_unleash({"version": 2, "features": [sdk.get(f"/api/client/features/{key}")]}, key, user)
 
-    dry_run = Rollback(SIGNAL.model_copy(update={"flag_key": key, "time": Clock().now()}), "control", apply=False)
+    dry_run = RollbackRequest(
+        SIGNAL.model_copy(update={"flag_key": key, "time": Clock().now()}), "control", apply=False
+    )
     for project, environment, problem in ("default", "prod", "no environment"), ("other", "production", "HTTP 404"):
         with pytest.raises(RollbackRefused, match=problem):
             flag_service("unleash", url=url, token=token, project=project, environment=environment).roll_back(dry_run)

@@ -59,7 +59,7 @@ def test_every_record_has_its_fate(hostile: Deployment) -> None:
     assert hostile.fates() == Counter(joined=2 * 4 + 1 + LARGE, not_json=2, too_large=1)
 
 
-def test_the_audit_confirms_it(hostile: Deployment) -> None:
+def test_the_audit_confirms_the_fates_of_hostile_records(hostile: Deployment) -> None:
     audit = hostile.evidence("verify")
     assert audit.returncode == 0, audit.stdout + audit.stderr
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from contracts.dead_letters import DLQ_SUFFIX
 from operations.demo.broker import free_port
-from operations.status import look
+from operations.status import read_status
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
 from tests.support.chaos.fleet import Member, fleet_of
 from tests.support.deployment.dashboard import queries
@@ -189,7 +189,7 @@ def _expected_metrics(deployment: Deployment) -> dict[str, float]:
     for (flag, mark), count in Counter(facts).items():
         name = f'marked_facts_total{{flag_key="{flag}",mark="{mark}"}}' if mark else f'facts_total{{flag_key="{flag}"}}'
         expected[f"evidence_{name}"] += count
-    status = look(deployment.settings, time.time_ns() // 1000)
+    status = read_status(deployment.settings, time.time_ns() // 1000)
     assert status.fine
     for partition in status.partitions:
         labels = f'{{partition="{partition.number}"}}'

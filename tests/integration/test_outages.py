@@ -35,7 +35,7 @@ def test_a_worker_outlives_an_outage_of_the_broker(own_apache: ApacheKafka, depl
     assert [letter.reason for letter in deployment.letters()] == ["schema_violation"]
 
 
-def test_nothing_passes_a_missing_dead_letter_topic(on_apache: Deployment) -> None:
+def test_a_missing_dead_letter_topic_blocks_checkpoints(on_apache: Deployment) -> None:
     """The topic is missing from the start, and is later deleted and recreated while the worker runs."""
     admin = AdminClient(on_apache.settings.librdkafka())
     letters = on_apache.topic("exposure") + DLQ_SUFFIX

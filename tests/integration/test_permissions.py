@@ -131,7 +131,7 @@ def test_a_worker_that_cannot_see_the_relay_warns_once(company, lacking, caplog)
     assert caplog.text.count("windows cannot follow its progress") == 1
 
 
-def test_status_says_what_it_may_not_see(company):
+def test_status_reports_missing_permissions(company):
     ended = company.permitted([*RIGHTS["status"][:RELAY_GROUPS], ""]).evidence("status", "--json")
     assert ended.returncode in {0, 1}
     assert "give this user Describe on the group" in json.loads(ended.stdout)["relay_unknown"]

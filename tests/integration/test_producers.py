@@ -14,7 +14,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER
 from contracts.placement import crc32_partition, murmur2_partition
 from contracts.times import format_time
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, Letter, exposure, guardrail, outcome, pair
 from tests.support.kafka.brokers import ApacheKafka
 from unit_metrics.views import connect
@@ -192,7 +192,7 @@ def test_a_dead_letter_too_large_for_its_topic_is_truncated(read: Read) -> None:
     assert letter.headers["evidence.dlq.size"] == str(len(whole))
 
 
-def _largest(kind: str) -> Message:
+def _largest(kind: str) -> SyntheticMessage:
     """Return the largest record that the topics accept; it cannot be compressed."""
     message = {"exposure": exposure, "guardrail": guardrail}[kind](f"large-{kind}", 0)
     return replace(message, value=Random(1).randbytes(LARGEST))  # noqa: S311

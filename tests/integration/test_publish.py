@@ -15,7 +15,7 @@ from contracts.errors import KafkaUnavailable
 from contracts.flags import load_contract
 from contracts.placement import murmur2_partition
 from operations.demo.demo import EXAMPLE
-from operations.demo.planted import Traffic, generate
+from operations.demo.planted import PlantedTraffic, generate_traffic
 from operations.demo.publish import publish, run_traffic
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import Settings
@@ -32,10 +32,10 @@ def settings(bootstrap: str, settings_for: Callable[..., Settings]) -> Settings:
     return made
 
 
-def planted(events: int) -> Traffic:
+def planted(events: int) -> PlantedTraffic:
     """Return traffic of the last days: the broker deletes older records."""
     rng, now = random.Random(1), time.time_ns() // 1_000  # noqa: S311  # made-up traffic
-    return generate(rng, now, CONTRACT, events=events, partitions=PARTITIONS)
+    return generate_traffic(rng, now, CONTRACT, events=events, partitions=PARTITIONS)
 
 
 def read(settings: Settings, count: int) -> list[Message]:

@@ -14,10 +14,10 @@ from contracts.times import format_time, parse_time
 from operations.relay import relay as relay_module
 from operations.relay.metrics import PORT, RELAY_METRICS, serving_metrics
 from operations.relay.relay import Relay
-from operations.relay.retry import Retry, retire
-from operations.status import look
+from operations.relay.retry import RelayRetry, retire_relay
+from operations.status import read_status
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.producer import RELIABLE
+from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters, relay_dead_letter_topic
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of
 from tests.support.commands import environment, running
@@ -36,7 +36,7 @@ def test_a_record_counts_once_after_a_kill(relayed):
     with running(environment(relayed.settings), "relay", log=relayed.deployment.home / "relay.log"):
         until(relayed.units)
     relayed.relay_to_end()
-    Retry(relayed.settings).since(0)  # wherever the kill came, each record is now published at least twice
+    RelayRetry(relayed.settings).since(0)  # wherever the kill came, each record is now published at least twice
 
     outcomes = relayed.read(relayed.settings.outcomes_topic)
     assert len(outcomes) >= 800
@@ -50,7 +50,7 @@ def test_a_record_counts_once_after_a_kill(relayed):
     assert relayed.relay_to_end()[topic].records == 0
 
 
-def test_a_partition_without_events_holds_no_windows_after_it_was_relayed_to_its_end(relayed):
+def test_a_fully_relayed_partition_without_events_does_not_delay_windows(relayed):
     topic = relayed.source("calls", CALLS, partitions=1)
     relayed.publish(topic, [{"type": "view"}])
     began = Clock().now()
@@ -82,7 +82,7 @@ def test_unreadable_records_block_nothing_and_are_relayed_after_a_fix(relayed, c
 
     (relayed.settings.sources / "calls.yaml").unlink()
     relayed.source("other", CALLS)
-    Retry(relayed.settings).dead_letters()
+    RelayRetry(relayed.settings).dead_letters()
     assert count_relay_dead_letters(relayed.admin, relayed.settings) == 1  # kept for a relay that has the file
 
     written = [*relayed.settings.topics, relay_dead_letter_topic(relayed.settings)]
@@ -154,7 +154,7 @@ def test_windows_wait_for_a_relay_that_is_behind(relayed, monkeypatch):
     expose_now(deployment)
     deployment.read_to_end()
     assert deployment.facts() == []
-    status = look(relayed.settings, Clock().now())
+    status = read_status(relayed.settings, Clock().now())
     assert status.problems[0].text.startswith(f"The relay is 10 days behind in {topic}: 1 records wait")
 
     relayed.relay_to_end()
@@ -162,7 +162,7 @@ def test_windows_wait_for_a_relay_that_is_behind(relayed, monkeypatch):
     deployment.read_to_end()
     assert [(fact["unit_id"], fact["outcomes"]) for fact in deployment.facts()] == [("u0", 1)]
 
-    retire(relayed.settings)
+    retire_relay(relayed.settings)
     assert relayed.progress() is None
 
 
@@ -175,7 +175,7 @@ def test_the_guide_leads_from_a_topic_to_a_readout(apache, settings_for, tmp_pat
 
     admin = await_brokers(settings.librdkafka())
     admin.create_topics([NewTopic("tracking", 1, 1)])["tracking"].result()
-    producer = Producer({**settings.librdkafka(), **RELIABLE})
+    producer = Producer({**settings.librdkafka(), **RELIABLE_PRODUCER_OPTIONS})
     for number in range(2_000):
         viewed = {"experiment": "answer_model", "variant": ("control", "candidate")[number % 2]}
         closed = {

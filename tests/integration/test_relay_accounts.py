@@ -12,9 +12,9 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import TopicPartition
 
-from operations.erasure import Erasure
+from operations.erasure import ErasureRequest
 from operations.relay import relay as relay_module
-from operations.relay.retry import Retry
+from operations.relay.retry import RelayRetry
 from operations.relay.trial import try_sources
 from pipeline.relay_account import read_letters, waiting_offsets
 from pipeline.runtime.clock import Clock
@@ -111,7 +111,7 @@ def test_losses_count_until_a_retry_corrects_each_event_once(shop, first_run):
 
     fixed = ORDERS.replace("wrong", "b").replace("small: 1", "small: 2, large: 9")
     shop.source("orders", fixed.replace("timestamp: at", "timestamp: {from: at, zone: UTC}"))
-    Retry(shop.settings).since(0)
+    RelayRetry(shop.settings).since(0)
     shop.deployment.read_to_end("--close-windows")
     assert totals(shop, "paid") == [2, 2, 0, 9, 2, 2]
     assert totals(shop, "cost") == [2, 2, 2, 9, 2, 2]
@@ -128,7 +128,7 @@ def test_the_last_version_of_a_row_from_debezium_counts(shop):
     producer.flush(30)
 
     assert not shop.relay_to_end()[topic].dead_letters
-    Retry(shop.settings).since(0)
+    RelayRetry(shop.settings).since(0)
     shop.deployment.read_to_end("--close-windows")
     assert totals(shop, "paid") == [0, 15.25, 20, 0, 0, 0]  # changed, paid later, deleted, refunded
 
@@ -156,7 +156,7 @@ def test_records_that_expire_unread_stay_a_loss(relayed, is_running, monkeypatch
 
     with relayed.relaying():
         until(lambda: relayed.units() == {"u3", "u4"})
-    Retry(relayed.settings).dead_letters()
+    RelayRetry(relayed.settings).dead_letters()
     [letter] = read_letters(relayed.settings, *waiting_offsets(relayed.settings))
     assert (letter.records, {event.flag for event in letter.lost}) == (3, {"route"})
 
@@ -218,9 +218,9 @@ def test_no_byte_of_a_forgotten_person_stays_or_returns(shop, tmp_path_factory):
 
     forgotten = run(*EVIDENCE, "forget", person, "--json", EVIDENCE_SOURCES="elsewhere")
     assert (forgotten.returncode, topic in forgotten.stdout) == (0, True)
-    Erasure(imported["EVIDENCE_LAKE"], [person], clock=Clock().now, new_id=lambda: uuid4().hex[:12]).run(str)
+    ErasureRequest(imported["EVIDENCE_LAKE"], [person], clock=Clock().now, new_id=lambda: uuid4().hex[:12]).run(str)
 
     shop.source("assigned", ASSIGNED.replace("timestamp: at", "timestamp: {from: at, zone: UTC}"))
-    Retry(shop.settings).since(0)
+    RelayRetry(shop.settings).since(0)
     shop.deployment.read_to_end("--close-windows")
     assert files_with(home, person) == []

@@ -14,7 +14,7 @@ from benchmarks.releases.scenario import Scenario, microseconds_of
 from benchmarks.releases.services import Event
 from contracts.durations import MINUTE
 from contracts.flags import Contract
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
 from tests.support.deployment.deployment import Deployment, RunningWorker
@@ -48,7 +48,7 @@ class KafkaWorker:
 
     def read(self, events: Sequence[Event], day: int) -> None:
         now_ms = time_ns() // 1_000_000  # brokers delete old records
-        messages = (Message(event.kind, event.unit_id.encode(), event.value, now_ms) for event in events)
+        messages = (SyntheticMessage(event.kind, event.unit_id.encode(), event.value, now_ms) for event in events)
         self._deployment.produce(self._producer, messages)
         self._published += len(events)
         watermark = microseconds_of(events[-1].arrival) - 2 * MINUTE
@@ -61,7 +61,7 @@ class KafkaWorker:
         self._process.until(is_in_the_lake, f"the events of day {day}")
 
 
-def test_releases_end_as_their_truth_demands(apache: ApacheKafka, tmp_path: Path) -> None:
+def test_simulated_releases_end_with_the_correct_decision(apache: ApacheKafka, tmp_path: Path) -> None:
     """They run at the same time, because each mostly waits for its worker to reload the flag file."""
     releases = {
         "better": scenario(truth="better", first_share=0.2, drift=0.2),

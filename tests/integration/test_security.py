@@ -94,7 +94,7 @@ def _by_token(broker: ApacheKafka, life_s: int = 600) -> dict[str, Any]:
     }
 
 
-def test_a_worker_outlives_its_token(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_a_worker_keeps_running_after_its_token_expires(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
     """The broker ends a connection when its token expires."""
     life_s = 16  # a token is used until a quarter of this is left, and a busy machine needs seconds to log in
     deployment = deploy(apache.secure, **_by_token(apache, life_s))
@@ -139,7 +139,7 @@ def revoke(broker: ApacheKafka, kind: ResourceType, name: str) -> None:
 
 
 @pytest.mark.parametrize("revoked", ["topic", "group"])
-def test_a_revoked_right_ends_the_worker_in_one_line(
+def test_a_revoked_permission_stops_the_worker_with_a_one_line_error(
     apache: ApacheKafka, deploy: Callable[..., Deployment], revoked: str
 ) -> None:
     deployment = deploy(apache.bootstrap)

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 
 from contracts.flags import ContractBook
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.clock import Clock
 from pipeline.signal_publisher import SignalPublisher
 from signals.store import SignalStore
@@ -35,16 +35,16 @@ def test_a_severe_issue_is_published_before_its_checkpoint(embedded: str, deploy
     book = ContractBook([contract(FLAG + RULES)])
     storage = MemoryStorage()
     publisher = SignalPublisher(deployment.settings, SignalStore(storage), Clock())
-    publisher.use(book)
+    publisher.set_contracts(book)
     report = arrived(0, guardrail("a", 12.1).value)
-    events = Decoder(book, 2**20, 10**15).decode("guardrail", "guardrails", [report], Clock().now()).events
+    events = BatchDecoder(book, 2**20, 10**15).decode("guardrail", "guardrails", [report], Clock().now()).events
 
-    assert publisher.notice(events, 3)
+    assert publisher.detect_severe_issues(events, 3)
     asyncio.run(publisher.finish())
     [signal] = deployment.signals()
     assert (signal.rule, signal.evidence.offsets[0].partition) == ("toxic", 3)
 
-    publisher.report([events], 3)
+    publisher.record_severe_issues([events], 3)
     asyncio.run(publisher.finish())
     assert deployment.signals() == SignalStore(storage).all() == [signal]
 
@@ -58,7 +58,7 @@ def test_a_signal_whose_writer_died_is_published_by_another(embedded: str, deplo
     SignalStore(storage).add(signal)
     alerts: list[object] = []
     publisher = SignalPublisher(deployment.settings, SignalStore(storage), Clock(), alerts.append)
-    publisher.use(ContractBook([contract(FLAG + RULES)]))
+    publisher.set_contracts(ContractBook([contract(FLAG + RULES)]))
     for expected in ([], [signal], [signal]):
         asyncio.run(publisher.finish())
         assert deployment.signals() == expected

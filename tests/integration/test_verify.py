@@ -15,7 +15,7 @@ from confluent_kafka import TopicPartition
 
 from contracts.flags import load_contract
 from operations.demo.demo import EXAMPLE, contract_for
-from operations.demo.planted import generate
+from operations.demo.planted import generate_traffic
 from pipeline.runtime.kafka.topics import await_brokers
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
 from tests.support.kafka.brokers import ApacheKafka
@@ -35,7 +35,7 @@ def test_the_lake_of_the_planted_traffic_is_clean(apache: ApacheKafka, deploy: C
     now = time.time_ns() // 1_000_000 * 1_000
     text = contract_for(EXAMPLE.read_text(), datetime.fromtimestamp(now // 1_000_000, UTC).date())
     contract = load_contract(text, "route.yaml")
-    traffic = generate(random.Random(3), now, contract, events=EVENTS, partitions=PARTITIONS)  # noqa: S311
+    traffic = generate_traffic(random.Random(3), now, contract, events=EVENTS, partitions=PARTITIONS)  # noqa: S311
     deployed = deploy(apache.bootstrap, flag=text, partitions=PARTITIONS)
 
     deployed.publish(traffic.first)

@@ -10,7 +10,7 @@ from typing import Any, Final
 import pytest
 
 from contracts.placement import murmur2_partition
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, exposure, outcome
 from tests.support.pipeline.envelope_forms import CE_TIME, FORMS, METRIC, insight
 
@@ -22,7 +22,7 @@ MEASURED: Final = METRIC | {"eventName": "done", "timestamp": 1_780_833_600_000}
 PROPERTIES: Final = {"modelRoute": "a", "promptVersion": "p", "retrievalProfile": "r", "fallbackUsed": "false"}
 
 
-def wrapped(form: str, message: Message, **changes: Any) -> Message:
+def wrapped(form: str, message: SyntheticMessage, **changes: Any) -> SyntheticMessage:
     """Return the message with its event in an envelope; `changes` replace fields, or remove them with `...`."""
     fields = {name: value for name, value in (json.loads(message.value or b"") | changes).items() if value is not ...}
     value, headers = FORMS[form](json.dumps(fields).encode())
@@ -34,13 +34,13 @@ def timeless(form: str) -> dict[str, Any]:
     return {"timestamp": ...} if form in CLOUDS else {}
 
 
-def misplaced(message: Message) -> Message:
+def misplaced(message: SyntheticMessage) -> SyntheticMessage:
     """Return the message in the other partition, with its key framed as for a schema registry."""
     right = int(murmur2_partition([message.key.decode()], PARTITIONS)[0])
     return replace(message, partition=1 - right, key=b"\0\0\0\0\7" + json.dumps(message.key.decode()).encode())
 
 
-def featbit(unit: str, **lists: Any) -> Message:
+def featbit(unit: str, **lists: Any) -> SyntheticMessage:
     kind = "outcome" if lists else "exposure"
     properties = {"flagKey": "route", "variation": "control"} if lists else PROPERTIES
     user = {"keyId": unit, "customizedProperties": [{"name": name, "value": text} for name, text in properties.items()]}
@@ -54,7 +54,7 @@ def featbit(unit: str, **lists: Any) -> Message:
             }
         ]
     }
-    return Message(kind, unit.encode(), json.dumps(insight(user=user, **lists)).encode(), 1_780_830_000_000)
+    return SyntheticMessage(kind, unit.encode(), json.dumps(insight(user=user, **lists)).encode(), 1_780_830_000_000)
 
 
 @pytest.mark.embedded

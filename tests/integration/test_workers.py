@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, RunningWorker, pair
 from tests.support.kafka.brokers import ApacheKafka
 
@@ -65,7 +65,7 @@ def _traffic(deployment: Deployment) -> Iterator[list[str]]:
     units: list[str] = []
     stop = threading.Event()
 
-    def messages() -> Iterator[Message]:
+    def messages() -> Iterator[SyntheticMessage]:
         for number in itertools.count():
             if stop.wait(PAUSE_S):
                 return

@@ -52,7 +52,7 @@ def test_each_alert_has_a_case_in_which_it_fires_and_one_in_which_it_keeps_quiet
     assert seen == {True: RULES.keys(), False: RULES.keys()}
 
 
-def test_each_alert_has_a_chapter_that_says_what_it_means_and_what_to_type() -> None:
+def test_each_alert_has_a_runbook_with_its_meaning_and_commands() -> None:
     chapters = dict(re.findall(r"^## (Evidence\w+)\n\n(.*?)(?=^##|\Z)", PAGE, re.MULTILINE | re.DOTALL))
     assert list(chapters) == list(RULES)
     for alert, rule in RULES.items():
@@ -63,7 +63,7 @@ def test_each_alert_has_a_chapter_that_says_what_it_means_and_what_to_type() -> 
         assert re.search(r"^\d\. .*`(evidence|curl|df|du) ", steps, re.MULTILINE), alert
 
 
-def test_links_of_alerts_that_were_deployed_earlier_lead_to_them() -> None:
+def test_runbook_links_of_earlier_releases_still_work() -> None:
     page = docs("operating")
     assert [alert for alert in RULES if f'<a id="{alert.lower()}"></a>[{alert}](alerts.md#' not in page] == []
 

@@ -9,11 +9,11 @@ from typing import Final
 
 import pytest
 
-from cli.console import Exit
+from cli.console import ExitCode
 from cli.main import COMMANDS, load_command, main
 from contracts.dead_letters import REASONS, DeadLetter
 from operations.respond.metrics import RESPONDER_METRICS
-from pipeline.runtime.settings import describe
+from pipeline.runtime.settings import describe_settings
 from pipeline.telemetry.metrics import METRICS
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
@@ -101,7 +101,7 @@ def test_the_named_version_of_kafka_is_tested() -> None:
 
 
 def test_every_setting_is_in_the_table() -> None:
-    cells = [[f"`{row.name}`", f"`{row.default}`" if row.default else "", row.meaning] for row in describe()]
+    cells = [[f"`{row.name}`", f"`{row.default}`" if row.default else "", row.meaning] for row in describe_settings()]
     assert table("| setting |") == cells
 
 
@@ -112,7 +112,7 @@ def test_every_metric_is_in_the_table(header, metrics) -> None:
 
 
 def test_every_exit_code_is_in_the_table() -> None:
-    assert [code for code, _ in table("| exit code |")] == [str(code.value) for code in Exit]
+    assert [code for code, _ in table("| exit code |")] == [str(code.value) for code in ExitCode]
 
 
 def test_every_reason_is_in_the_table() -> None:
@@ -121,4 +121,4 @@ def test_every_reason_is_in_the_table() -> None:
 
 def test_every_header_of_a_dead_letter_is_named() -> None:
     letter = DeadLetter("t", 0, 0, "not_json", "decode", "", "", "", 0, 0, "", 0, None, b"x", flag="f", variation="v")
-    assert [name for name, _ in letter.truncated(0).headers() if f"`{name}`" not in PAGE] == []
+    assert [name for name, _ in letter.truncate(0).headers() if f"`{name}`" not in PAGE] == []

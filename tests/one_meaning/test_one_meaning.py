@@ -14,11 +14,11 @@ from contracts.aggregates import AGGREGATES
 from contracts.flag_files import MetricDefinition, RatioDefinition
 from contracts.times import to_microseconds
 from operations.results.api import open_lake
-from readout.unit.path import path_of
+from readout.unit.path import read_unit_path
 from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
-from signals.rules.detector import WAITED, TimeRange
-from signals.rules.episodes import episodes
+from signals.rules.detector import WAITED_MINUTES, TimeRange
+from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import KINDS, detectors_of
 from sinks.committing.lineage import newest_manifests
 from tests.support.metrics import model
@@ -49,7 +49,7 @@ def drawn(request, tmp_path_factory):
         yield drawn
 
 
-def test_the_model_and_the_draws_know_the_whole_grammar(drawn):
+def test_the_model_and_generators_cover_every_metric_option(drawn):
     without_effect_on_values = {"goal", "margin", "measured_in"}
     assert {*MetricDefinition.model_fields, *RatioDefinition.model_fields} - without_effect_on_values == model.FIELDS
     metrics = [metric for seed in range(5) for metric in draw_metrics(random.Random(seed)).values()]  # noqa: S311
@@ -106,7 +106,7 @@ def test_the_readout(drawn):
 def test_evidence_unit(drawn):
     counts = Model(drawn, "events", model.READOUT).values()
     unit, variation = max(counts, key=counts.get)
-    [under] = path_of(drawn.play.root, unit).flags
+    [under] = read_unit_path(drawn.play.root, unit).flags
     assert under.counts_as == variation
     for metric in (metric for metric in under.metrics if not metric.unit):
         values = Model(drawn, metric.name, model.READOUT).values().get((unit, variation))
@@ -138,7 +138,7 @@ def seen_by_query(drawn, signal):
 
 def seconds(signal):
     """Return when a signal's span begins, and how long its units have waited."""
-    return (signal.evidence.since - START) / SECOND, signal.evidence.numbers.get(WAITED, 0) * 60
+    return (signal.evidence.since - START) / SECOND, signal.evidence.numbers.get(WAITED_MINUTES, 0) * 60
 
 
 @pytest.mark.parametrize(("kind", "plan"), [("worse", None), ("segment", "team")])
@@ -209,7 +209,9 @@ def test_severe_issues_and_missing_telemetry_see_all_events_with_a_flag(drawn):
         if each.fields["severity"] == "severe" and abs(each.fields["v"]) >= 0.5
     }
     severe = drawn.detectors["severe"]
-    signals = episodes(severe, drawn.history.seen["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {})
+    signals = find_signal_changes(
+        severe, drawn.history.seen["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {}
+    )
     first = next((signal for signal in signals if signal.variation == "candidate"), None)
     rows = ask(drawn, severe.query(first)) if first else []
     assert {(each["unit_id"], (each["event_time"] - BEGIN).total_seconds()) for each in rows} == reports

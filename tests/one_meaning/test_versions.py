@@ -2,7 +2,7 @@
 
 from contracts.durations import DAY, HOUR
 from contracts.times import to_microseconds
-from contracts.versions import DELETED, SEQUENCE, UNREADABLE, VERSION
+from contracts.versions import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from signals.backtest import read_history
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
@@ -10,13 +10,13 @@ from tests.support.readout.releases import BEGIN, MINUTE, Play, metric
 
 OUTCOMES = [
     ("updated", None, "a", {"v": 1_000}),
-    ("updated", None, "a", {"v": 1, VERSION: 5, SEQUENCE: 2}),
-    ("updated", None, "a", {"v": 2_000, VERSION: 5, SEQUENCE: 1}),
-    ("deleted", None, "b", {"v": 4_000, VERSION: 5, SEQUENCE: 3}),
-    (DELETED, None, "b", {DELETED: 1, VERSION: 6, SEQUENCE: 4}),
+    ("updated", None, "a", {"v": 1, VERSION_MARKER: 5, SEQUENCE_MARKER: 2}),
+    ("updated", None, "a", {"v": 2_000, VERSION_MARKER: 5, SEQUENCE_MARKER: 1}),
+    ("deleted", None, "b", {"v": 4_000, VERSION_MARKER: 5, SEQUENCE_MARKER: 3}),
+    (DELETED_MARKER, None, "b", {DELETED_MARKER: 1, VERSION_MARKER: 6, SEQUENCE_MARKER: 4}),
     ("retried", "candidate", "c", {"v": 8_000}),
-    ("retried", "candidate", "c", {"v": 8, VERSION: 7}),
-    ("unreadable", None, "d", {f"{UNREADABLE}v": 1}),
+    ("retried", "candidate", "c", {"v": 8, VERSION_MARKER: 7}),
+    ("unreadable", None, "d", {f"{UNREADABLE_PREFIX}v": 1}),
 ]
 
 
@@ -40,7 +40,7 @@ def test_rules_their_queries_and_the_readout_count_the_last_versions(tmp_path):
     start, detectors = to_microseconds(BEGIN), detectors_of(play.contract())
     history = read_history(tmp_path, detectors, play.contract().version, 0, start + DAY)
     for detector in detectors:
-        watches = detector.watch(history.seen[detector.name], TimeRange(start, start + 2 * HOUR))
+        watches = detector.watch(history.observations[detector.name], TimeRange(start, start + 2 * HOUR))
         signal = next(watch for watch in watches if watch.variation == "candidate").signal(-1)
         assert signal.evidence.numbers["mean" if detector.kind == "metric" else "value"] == 3
         assert play.ask(detector.query(signal))[0] == ("candidate", 3, 3)

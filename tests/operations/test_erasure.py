@@ -12,7 +12,7 @@ from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
 from operations.dead_letters.replay import ReplayLedger
-from operations.erasure import Erased, Erasure
+from operations.erasure import ErasureRequest, ErasureResult
 from tests.support.kafka.memory_cluster import Killed, World
 from tests.support.pipeline.lab import FLAG, contract, exposure, outcome, unit_event
 
@@ -23,8 +23,8 @@ def _no_concurrent_readers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sinks.storage.local.LocalStorage.listing_s", 0)
 
 
-def forget(world: World, *ids: str, wait=lambda: "", **options) -> Erased:
-    return Erasure(world.lake, ids, clock=world.clock, new_id=world.new_id, **options).run(wait)
+def forget(world: World, *ids: str, wait=lambda: "", **options) -> ErasureResult:
+    return ErasureRequest(world.lake, ids, clock=world.clock, new_id=world.new_id, **options).run(wait)
 
 
 def files_naming(world: World, identifier: str) -> list[str]:
@@ -104,7 +104,7 @@ def test_an_id_is_in_no_file_afterwards_and_other_units_stay(
     world.assert_sound()
 
 
-def test_what_is_not_found_or_cannot_be_removed_is_named(tmp_path: Path) -> None:
+def test_ids_that_are_not_found_or_cannot_be_removed_are_reported(tmp_path: Path) -> None:
     world = World(tmp_path, 1)
     world.contract = contract(FLAG + "# asked for by cust_0042\n")
     world.publish(
@@ -148,7 +148,7 @@ def test_a_request_that_was_killed_still_knows_its_units(tmp_path: Path) -> None
     assert files_naming(world, "chat_1") == []
 
 
-def test_an_old_event_does_not_return_but_a_later_one_is_new(tmp_path: Path) -> None:
+def test_old_events_of_a_forgotten_unit_are_dropped_and_new_events_accepted(tmp_path: Path) -> None:
     world = World(tmp_path, 1)
     world.publish(exposure("chat_1", 0))
     world.work()

@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 from contracts.errors import ContractError, SettingsError
-from pipeline.flag_directory import Sources, flag_files
+from pipeline.flag_directory import FlagOrigins, read_flag_files
 from tests.support.pipeline.lab import FLAG
 
 OTHER: Final = FLAG.replace("key: route\n", "key: other\n").replace("key: route_test", "key: other_test")
@@ -25,7 +25,7 @@ def test_all_yaml_files_are_read(flags: Path) -> None:
     (flags / "other.yml").write_text(OTHER)
     (flags / "notes.txt").write_text("not a flag")
     (flags / ".route.yaml.swp").write_text("an editor's")
-    assert flag_files(flags).contracts.flags.keys() == {"route", "other"}
+    assert read_flag_files(flags).contracts.flags.keys() == {"route", "other"}
 
 
 @pytest.mark.parametrize("make", [True, False], ids=["empty", "missing"])
@@ -34,7 +34,7 @@ def test_a_directory_without_flags_is_an_error_that_names_the_setting(tmp_path: 
     if make:
         directory.mkdir()
     with pytest.raises(SettingsError, match=f"EVIDENCE_FLAGS={directory}: .*(add one|create it)"):
-        flag_files(directory)
+        read_flag_files(directory)
 
 
 @pytest.mark.timeout(10)
@@ -52,19 +52,19 @@ def test_a_directory_without_flags_is_an_error_that_names_the_setting(tmp_path: 
         pytest.param(lambda path: path.write_bytes(b" " * 300_000), "has more than 256 KiB", id="a huge file"),
     ],
 )
-def test_a_wrong_file_is_named_and_keeps_no_other_from_being_used(
+def test_an_invalid_file_is_reported_and_other_files_are_used(
     flags: Path, caplog: pytest.LogCaptureFixture, make: Callable[[Path], object], expected: str
 ) -> None:
     make(flags / "a.yaml")
-    files = flag_files(flags)
-    [error] = files.wrong
+    files = read_flag_files(flags)
+    [error] = files.errors
     assert str(error).startswith(f"{flags / 'a.yaml'}:")
     assert expected in str(error)
-    assert [contract.flag_key for contract in files.usable()] == ["route"]
+    assert [contract.flag_key for contract in files.usable_contracts()] == ["route"]
     assert caplog.messages == [f"{error}; this file is left out"]
     (flags / "route.yaml").unlink()
     with pytest.raises(ContractError, match=re.escape(expected)):
-        flag_files(flags).usable()
+        read_flag_files(flags).usable_contracts()
 
 
 @pytest.mark.parametrize(
@@ -82,29 +82,31 @@ def test_a_wrong_file_is_named_and_keeps_no_other_from_being_used(
         ),
     ],
 )
-def test_of_two_files_with_one_key_one_is_used(flags: Path, key: str, sources: Sources, used: str) -> None:
+def test_only_one_of_two_files_with_the_same_key_is_used(
+    flags: Path, key: str, sources: FlagOrigins, used: str
+) -> None:
     text = FLAG.replace("key: route", "key: copy").replace("key: copy_test" if "_" in key else "key: copy\n", key)
     (flags / "copy.yaml").write_text(text)
-    files = flag_files(flags, sources)
+    files = read_flag_files(flags, sources)
     assert [Path(contract.file).name for contract in files.contracts] == [used]
-    [error] = files.wrong
+    [error] = files.errors
     assert error.problem.endswith(f"is also the key in {flags / used}; remove one of the files")
 
 
 def test_a_changed_file_gives_a_new_version(flags: Path) -> None:
-    before = flag_files(flags)
+    before = read_flag_files(flags)
     (flags / "route.yaml").touch()
-    assert flag_files(flags) == before, "the same text"
+    assert read_flag_files(flags) == before, "the same text"
     (flags / "route.yaml").write_text(FLAG.replace("24h", "12h"))
-    assert flag_files(flags).contracts != before.contracts
+    assert read_flag_files(flags).contracts != before.contracts
 
 
 def test_a_wrong_file_is_parsed_again_only_once_it_changes(flags: Path) -> None:
     """Workers look every few seconds, and a long file takes seconds to parse."""
     (flags / "wrong.yaml").write_text("flag: 1")
-    [error] = flag_files(flags).wrong
-    [again] = flag_files(flags).wrong
+    [error] = read_flag_files(flags).errors
+    [again] = read_flag_files(flags).errors
     assert again is error
     (flags / "wrong.yaml").write_text("flag: 2\nflag: 2")
-    [other] = flag_files(flags).wrong
+    [other] = read_flag_files(flags).errors
     assert str(other) != str(error)

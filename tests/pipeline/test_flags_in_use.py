@@ -52,7 +52,9 @@ def windows(book: ContractBook | None) -> dict[str, int]:
     return {flag: contract.window_us // 3_600_000_000 for flag, contract in book.flags.items()}
 
 
-def test_a_flag_that_one_worker_has_is_known_to_all(workers: Workers, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_flag_loaded_by_one_worker_is_known_to_all_workers(
+    workers: Workers, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level("INFO")
     workers.write("a", FLAG)
     workers.write("b", FLAG)
@@ -60,8 +62,8 @@ def test_a_flag_that_one_worker_has_is_known_to_all(workers: Workers, caplog: py
     a, book = workers.start("a")
     assert windows(book) == {"route": 24}
     assert windows(workers.start("b")[1]) == {"other": 24, "route": 24}
-    assert windows(a.changed()) == {"other": 24, "route": 24}
-    assert a.changed() is None
+    assert windows(a.reload()) == {"other": 24, "route": 24}
+    assert a.reload() is None
     [line] = caplog.messages
     assert line.startswith("flag other: there is no file for it here; using ")
     assert line.endswith("/b/other.yaml")
@@ -75,16 +77,16 @@ def test_all_workers_use_a_new_version_as_soon_as_one_has_it(
     workers.write("b", FLAG)
     (a, _), (b, _) = workers.start("a"), workers.start("b")
     workers.write("b", TWELVE)
-    assert windows(b.changed()) == windows(a.changed()) == {"route": 12}
-    assert (a.outdated, b.outdated) == (1, 0)
+    assert windows(b.reload()) == windows(a.reload()) == {"route": 12}
+    assert (a.outdated_count, b.outdated_count) == (1, 0)
     [line] = [record.message for record in caplog.records if record.levelname == "WARNING"]
     assert f"{workers.home / 'a' / 'route.yaml'} is not used" in line
     assert f"{workers.home / 'b' / 'route.yaml'} was changed later" in line
     a, book = workers.start("a")
     assert windows(book) == {"route": 12}
     workers.write("a", TWELVE)
-    assert a.changed() is None, "the same text"
-    assert a.outdated == 0
+    assert a.reload() is None, "the same text"
+    assert a.outdated_count == 0
 
 
 def test_a_new_text_is_used_whatever_the_modification_time_of_its_file(workers: Workers) -> None:
@@ -99,9 +101,9 @@ def test_a_file_that_is_changed_back_is_used_again(workers: Workers) -> None:
     workers.write("a", FLAG)
     a, _ = workers.start("a")
     workers.write("a", TWELVE)
-    assert windows(a.changed()) == {"route": 12}
+    assert windows(a.reload()) == {"route": 12}
     workers.write("a", FLAG)
-    assert windows(a.changed()) == {"route": 24}
+    assert windows(a.reload()) == {"route": 24}
     assert windows(workers.start("a")[1]) == {"route": 24}
 
 
@@ -110,12 +112,14 @@ def test_a_flag_with_a_deleted_file_is_kept_until_another_flag_has_its_experimen
     workers.write("a", OTHER, "other.yaml")
     a, _ = workers.start("a")
     (workers.home / "a" / "other.yaml").unlink()
-    assert a.changed() is None
+    assert a.reload() is None
     workers.write("a", OTHER.replace("key: other\n", "key: successor\n"), "successor.yaml")
-    assert windows(a.changed()) == {"route": 24, "successor": 24}
+    assert windows(a.reload()) == {"route": 24, "successor": 24}
 
 
-def test_a_change_waits_for_the_lake(workers: Workers, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_changed_flag_file_takes_effect_only_once_stored_in_the_lake(
+    workers: Workers, caplog: pytest.LogCaptureFixture
+) -> None:
     """A worker with a read-only disk must not stop because of a flag file."""
     workers.write("a", FLAG)
     a, _ = workers.start("a")
@@ -126,12 +130,12 @@ def test_a_change_waits_for_the_lake(workers: Workers, caplog: pytest.LogCapture
             raise StorageUnavailable(f"cannot write {name}: Read-only file system")
 
     workers.storage.on_call = fail
-    assert a.changed() is None
-    assert a.changed() is None
+    assert a.reload() is None
+    assert a.reload() is None
     [line] = caplog.messages
     assert line.endswith("Read-only file system")
     workers.storage.on_call = lambda _operation, _name: None
-    assert windows(a.changed()) == {"route": 12}
+    assert windows(a.reload()) == {"route": 12}
 
 
 def test_two_workers_with_different_files_agree(workers: Workers) -> None:
@@ -147,7 +151,7 @@ def test_two_workers_with_different_files_agree(workers: Workers) -> None:
 
     workers.storage.on_call = overtake
     _, book = workers.start("a")
-    changed = b.changed()
+    changed = b.reload()
     assert windows(book) == windows(changed) == {"route": 24}, "it came last"
 
 
@@ -158,17 +162,17 @@ def test_a_wrong_file_keeps_its_last_version_and_all_others_take_effect(
     a, _ = workers.start("a")
     workers.write("a", FLAG.replace("24h", "soon"))
     workers.write("a", OTHER, "other.yaml")
-    assert windows(a.changed()) == {"other": 24, "route": 24}
-    assert a.changed() is None
+    assert windows(a.reload()) == {"other": 24, "route": 24}
+    assert a.reload() is None
     file = workers.home / "a" / "route.yaml"
-    assert (a.wrong, a.outdated) == ([str(file)], 0)
+    assert (a.invalid_files, a.outdated_count) == ([str(file)], 0)
     [line] = caplog.messages
     assert line.startswith(f"{file}:12: experiment.metrics.resolved.window: ")
     assert line.endswith("; route: the last valid version stays in use")
     assert windows(workers.start("a")[1]) == {"other": 24, "route": 24}, "at a start, too"
     workers.write("a", TWELVE)
-    assert windows(a.changed()) == {"other": 24, "route": 12}
-    assert a.wrong == []
+    assert windows(a.reload()) == {"other": 24, "route": 12}
+    assert a.invalid_files == []
 
 
 def test_a_worker_starts_without_a_file_that_never_was_valid(
@@ -188,10 +192,10 @@ def test_a_copy_does_not_take_the_flag_of_another_file(workers: Workers) -> None
     workers.write("a", FLAG)
     a, _ = workers.start("a")
     workers.write("a", FLAG.replace("24h", "1h"), "copy.yaml")
-    assert a.changed() is None
+    assert a.reload() is None
     workers.write("a", TWELVE)
-    assert windows(a.changed()) == windows(workers.start("a")[1]) == {"route": 12}
-    assert a.wrong == [str(workers.home / "a" / "copy.yaml")]
+    assert windows(a.reload()) == windows(workers.start("a")[1]) == {"route": 12}
+    assert a.invalid_files == [str(workers.home / "a" / "copy.yaml")]
 
 
 def test_a_file_that_takes_the_experiment_key_of_another_keeps_its_last_version(workers: Workers) -> None:
@@ -199,8 +203,8 @@ def test_a_file_that_takes_the_experiment_key_of_another_keeps_its_last_version(
     workers.write("a", OTHER, "first_by_name.yaml")
     a, _ = workers.start("a")
     workers.write("a", OTHER.replace("other_test", "route_test").replace("24h", "1h"), "first_by_name.yaml")
-    assert a.changed() is None
-    assert a.wrong == [str(workers.home / "a" / "first_by_name.yaml")]
+    assert a.reload() is None
+    assert a.invalid_files == [str(workers.home / "a" / "first_by_name.yaml")]
 
 
 def test_a_missing_directory_changes_nothing_after_the_start(
@@ -210,8 +214,8 @@ def test_a_missing_directory_changes_nothing_after_the_start(
     workers.write("a", FLAG)
     a, _ = workers.start("a")
     (workers.home / "a").rename(workers.home / "unmounted")
-    assert a.changed() is None
-    assert a.changed() is None
+    assert a.reload() is None
+    assert a.reload() is None
     [line] = caplog.messages
     assert line.endswith("the contracts read before stay in force")
 
@@ -235,4 +239,4 @@ def test_commands_know_the_flags_that_workers_know(workers: Workers) -> None:
     workers.write("b", FLAG.replace("24h", "soon"), "wrong.yaml")
     files = known_flags(workers.home / "b", workers.storage)
     assert files.contracts.flags.keys() == {"route", "other"}
-    assert [Path(error.file).name for error in files.wrong] == ["wrong.yaml"]
+    assert [Path(error.file).name for error in files.errors] == ["wrong.yaml"]

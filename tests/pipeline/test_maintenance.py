@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 
 from contracts.errors import Fenced
-from pipeline.maintenance import tolerated
-from pipeline.telemetry.metrics import Metrics
+from pipeline.maintenance import tolerate_failure
+from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.write import staging
 from sinks.committing import archives
 from sinks.committing.lineage import open_lake
@@ -26,17 +26,17 @@ def fail(*_) -> None:
 
 
 @pytest.mark.parametrize(
-    ("step", "module", "function"), [("merge", staging, "needed"), ("archive", archives, "_moved")]
+    ("step", "module", "function"), [("merge", staging, "read_needed_rows"), ("archive", archives, "_move_to_archive")]
 )
 def test_checkpoints_continue_while_a_step_fails_and_catch_up_later(
     step, module, function, monkeypatch, caplog
 ) -> None:
-    monkeypatch.setitem(archives.LISTED, "closes", 10)
+    monkeypatch.setitem(archives.MAX_INLINE_ENTRIES, "closes", 10)
     lab = Lab()
     open_lake(lab.storage, lambda: "lake")
-    metrics = Metrics(tuple(TOPICS), worker)
+    metrics = WorkerMetrics(tuple(TOPICS), worker)
     writer = lab.writer()
-    writer.checkpointer.tolerated = partial(tolerated, metrics)
+    writer.checkpointer.tolerated = partial(tolerate_failure, metrics)
 
     def close(number) -> int:
         lab.publish("exposures", exposure(f"u{number}", number))
@@ -55,7 +55,7 @@ def test_checkpoints_continue_while_a_step_fails_and_catch_up_later(
 
 
 def test_losing_the_partition_is_no_failure_of_a_step() -> None:
-    metrics = Metrics(tuple(TOPICS), worker)
-    with pytest.raises(Fenced), tolerated(metrics, "compaction", 0):
+    metrics = WorkerMetrics(tuple(TOPICS), worker)
+    with pytest.raises(Fenced), tolerate_failure(metrics, "compaction", 0):
         raise Fenced("another writer")
     assert failures(metrics, "compaction") == 0

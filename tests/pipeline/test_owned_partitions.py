@@ -9,12 +9,12 @@ from faust.types import TP
 from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
 from pipeline import owned_partitions
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.owned_partitions import OwnedPartitions
 from pipeline.partition import PartitionOptions
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
-from pipeline.write.dead_letters import DeadLetters
+from pipeline.write.dead_letters import DeadLetterFactory
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import TOPICS
 
@@ -31,8 +31,8 @@ async def test_the_event_loop_never_waits_for_the_lake(monkeypatch: pytest.Monke
         unused,
         MemoryStorage(lambda _operation, _name: callers.add(threading.current_thread())),
         "lake",
-        PartitionOptions(DeadLetters("evidence", "1"), 2, reroute=True, out_of_orderness=0, idle_timeout=1),
-        Decoder(ContractBook(), 1, 1),
+        PartitionOptions(DeadLetterFactory("evidence", "1"), 2, reroute=True, out_of_orderness=0, idle_timeout=1),
+        BatchDecoder(ContractBook(), 1, 1),
         unused,
         Clock(),
         lambda: "1",

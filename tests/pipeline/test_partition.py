@@ -8,11 +8,11 @@ from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER
 from contracts.flags import ContractBook
 from contracts.placement import crc32_partition, murmur2_partition
 from contracts.records import Record
-from pipeline.decode.decoder import Decoder
-from pipeline.partition import Partition, PartitionOptions
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.partition import PartitionOptions, PartitionReader
 from pipeline.runtime.kafka.fetch import FetchPart
 from pipeline.runtime.kafka.producer import OutgoingRecord
-from pipeline.write.dead_letters import DeadLetters
+from pipeline.write.dead_letters import DeadLetterFactory
 from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, arrived, contract, exposure, new_partition, outcome
 
 PARTITIONS: Final = 4
@@ -37,10 +37,12 @@ class Bench:
 
     def __init__(self, *, reroute: bool = True, decode_bytes: int = 0) -> None:
         self.sent: list[OutgoingRecord] = []
-        self.partition = Partition(
+        self.partition = PartitionReader(
             new_partition(HERE, PARTITIONS),
-            PartitionOptions(DeadLetters("group", "1"), PARTITIONS, reroute, 0, 10 * HOUR, decode_bytes=decode_bytes),
-            Decoder(ContractBook([contract()]), 1 << 20, HOUR),
+            PartitionOptions(
+                DeadLetterFactory("group", "1"), PARTITIONS, reroute, 0, 10 * HOUR, decode_bytes=decode_bytes
+            ),
+            BatchDecoder(ContractBook([contract()]), 1 << 20, HOUR),
             self.sent.append,
         )
 
@@ -71,7 +73,7 @@ def test_a_freeze_has_the_number_of_unread_offsets() -> None:
     assert bench.partition.freeze(0).unread == 69 + 6
 
 
-def test_few_records_wait_for_more_but_guardrails_do_not() -> None:
+def test_small_batches_are_buffered_but_guardrails_are_decoded_at_once() -> None:
     bench = Bench(decode_bytes=1_000)
     bench.read("exposures", arrived(0, b"{"))
     bench.read("guardrails", arrived(0, b"{"))
@@ -83,7 +85,7 @@ def test_few_records_wait_for_more_but_guardrails_do_not() -> None:
     assert (bench.partition.undecoded_since, bench.partition.unsaved.rows, bench.partition.unsaved.size) == (None, 0, 0)
 
 
-def test_a_freeze_has_the_records_that_waited() -> None:
+def test_a_freeze_includes_records_awaiting_decoding() -> None:
     bench = Bench(decode_bytes=10_000)
     bench.read("exposures", arrived(0, exposure(MINE, 0)))
     bench.read("exposures", arrived(1, b"{"), arrived(2, exposure(MINE, 1)))
@@ -98,7 +100,7 @@ def test_the_watermark_does_not_pass_records_that_wait() -> None:
     bench.read("exposures", arrived(0, exposure(MINE, 5)))
     bench.partition.decode()
     bench.read("outcomes", arrived(0, outcome(MINE, 1)))
-    bench.partition.end(bench.partition.next_offsets, 5)
+    bench.partition.mark_end(bench.partition.next_offsets, 5)
     assert bench.partition.advance(5) is None
     assert bench.partition.freeze(5).watermark == NOON - 11 * HOUR
 
@@ -152,7 +154,7 @@ def test_a_freeze_has_the_offsets_that_each_contract_version_validated() -> None
     bench = Bench()
     bench.read("exposures", arrived(0, b"{"), arrived(1, exposure(MINE, 0)), arrived(2, exposure(MINE, 0)))
     changed = contract(FLAG.replace("24h", "12h"))
-    bench.partition.decoder = Decoder(ContractBook([changed]), 1 << 20, HOUR)
+    bench.partition.decoder = BatchDecoder(ContractBook([changed]), 1 << 20, HOUR)
     bench.read("exposures", arrived(3, exposure(MINE, 0)))
     bench.read("outcomes", arrived(0, outcome(MINE, 0)))
     assert bench.partition.freeze(0).versions == {

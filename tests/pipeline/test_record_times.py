@@ -4,7 +4,7 @@ from typing import Final
 
 import pytest
 
-from contracts.times import LATEST, record_time
+from contracts.times import MAX_TIME, record_time
 from pipeline.runtime.kafka.fetch import FetchPart
 from tests.support.pipeline.lab import NOON, Lab, arrived, exposure, outcome
 
@@ -36,9 +36,9 @@ def test_a_record_of_any_time_has_one_fate_and_does_not_disturb_others(timestamp
         ("exposures", 3): ["tombstone"],
         ("outcomes", 0): ["events"],
     }
-    assert [letter.other_timestamp for letter in lab.sent] == [record_time(timestamp) // 1000] * 3
+    assert [letter.fallback_timestamp for letter in lab.sent] == [record_time(timestamp) // 1000] * 3
 
 
 def test_record_times_are_clipped_to_the_valid_range() -> None:
-    assert list(map(record_time, TIMES)) == [0, 0, 0] + [LATEST // 1000 * 1000] * 3
+    assert list(map(record_time, TIMES)) == [0, 0, 0] + [MAX_TIME // 1000 * 1000] * 3
     assert record_time(NOON // 1000) == NOON

@@ -8,8 +8,8 @@ import pytest
 from contracts.durations import MINUTE
 from contracts.errors import StorageUnavailable
 from contracts.flags import ContractBook, load_contract
-from pipeline.decode.decoder import Decoder
-from pipeline.guardrail_watch import STALLED, GuardrailWatch
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.guardrail_watch import STALL_TIMEOUT, GuardrailWatch
 from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.signal import Signal
@@ -34,7 +34,7 @@ class Fleet:
         self.published = []
         self.workers = [SignalPublisher(Settings(), SignalStore(self.storage), self) for _ in range(2)]
         for worker in self.workers:
-            worker.use(BOOK)
+            worker.set_contracts(BOOK)
 
     def now(self):
         return self.time
@@ -87,7 +87,7 @@ def report(minute):
 
 
 def reported(minute):
-    return Decoder(BOOK, 2**20, 10**15).decode("guardrail", "guardrails", [report(minute)], NOON).events
+    return BatchDecoder(BOOK, 2**20, 10**15).decode("guardrail", "guardrails", [report(minute)], NOON).events
 
 
 def test_an_issue_is_published_once_during_an_outage_and_recorded_afterwards(fleet, recover):
@@ -101,7 +101,7 @@ def test_an_issue_is_published_once_during_an_outage_and_recorded_afterwards(fle
     assert len(fleet.published) == 1
 
 
-def test_of_two_signals_about_one_harm_the_one_that_the_lake_refuses_ends(fleet, recover):
+def test_a_duplicate_signal_that_the_lake_refuses_is_ended(fleet, recover):
     for minute, worker in enumerate(fleet.workers):
         worker.notice(reported(minute), minute)
     fleet.run_until(lambda: len(fleet.published) == 2)
@@ -127,6 +127,6 @@ def test_threads_that_report_the_same_harm_raise_one_signal(fleet):
 def test_a_worker_that_cannot_read_still_finds_an_issue(fleet, recover):
     topics = MemoryReader({"guardrails": {7: [report(0)]}})
     watch = GuardrailWatch(Settings(), lambda: topics, fleet.workers[0].notice, fleet)
-    watch.start_due(BOOK, read_at=fleet.time - STALLED)
+    watch.start_due(BOOK, read_at=fleet.time - STALL_TIMEOUT)
     fleet.run_until(lambda: fleet.published)
     assert fleet.published[0].evidence.offsets[0].partition == 7

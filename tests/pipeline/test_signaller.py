@@ -8,9 +8,9 @@ import pytest
 from contracts.flags import ContractBook, load_contract
 from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
-from pipeline.signaller import Signaller
+from pipeline.signaller import RuleScheduler
 from signals.rule_progress import read_progress
-from signals.rules.segment_harm import SegmentHarm
+from signals.rules.segment_harm import SegmentHarmDetector
 from signals.store import SignalStore
 from tests.support.signals.lakes import PARTITIONS, Lake
 from tests.support.signals.rules import FALLBACKS, during
@@ -30,8 +30,8 @@ class Worker:
         monkeypatch.setattr("pipeline.signaller.topic_offsets", lambda _: self.lake.topics(self.time))
         monkeypatch.setattr("pipeline.signal_publisher.deliver", self._deliver)
         self.publisher = SignalPublisher(Settings(), SignalStore(self.lake.storage), self)
-        self.signaller = Signaller(Settings(), self.lake.storage, self, self.publisher)
-        self.signaller.use(ContractBook([CONTRACT, IDLE]))
+        self.signaller = RuleScheduler(Settings(), self.lake.storage, self, self.publisher)
+        self.signaller.set_contracts(ContractBook([CONTRACT, IDLE]))
 
     def now(self) -> int:
         return self.time
@@ -46,7 +46,7 @@ class Worker:
     async def run_until(self, is_done) -> None:
         async with asyncio.timeout(60):
             while not is_done():
-                self.signaller.start_due(judges=True)
+                self.signaller.start_due(is_evaluator=True)
                 self.publisher.start_due()
                 await asyncio.sleep(0.01)
 
@@ -64,7 +64,7 @@ async def test_harm_is_published_while_a_segment_rule_hangs(monkeypatch: pytest.
         released.wait(120)
         return ()
 
-    monkeypatch.setattr(SegmentHarm, "watch", hang)
+    monkeypatch.setattr(SegmentHarmDetector, "watch", hang)
     worker = Worker(monkeypatch)
     worker.read_until(10)
     await worker.run_until(started.is_set)
@@ -72,7 +72,7 @@ async def test_harm_is_published_while_a_segment_rule_hangs(monkeypatch: pytest.
     await worker.run_until(lambda: worker.published and worker.signaller.lags()[FLAG, "window"] < MINUTE)
     assert worker.signaller.lags()[FLAG, "segment"] == 20 * MINUTE
     released.set()
-    await worker.signaller.finish(judges=False)
+    await worker.signaller.finish(is_evaluator=False)
 
 
 @pytest.mark.asyncio
@@ -82,10 +82,10 @@ async def test_progress_shows_the_rule_that_fails_and_an_idle_flag_is_not_read(m
             raise ZeroDivisionError
         return ()
 
-    monkeypatch.setattr(SegmentHarm, "watch", fail)
+    monkeypatch.setattr(SegmentHarmDetector, "watch", fail)
     worker = Worker(monkeypatch)
     worker.read_until(10)
-    await worker.signaller.finish(judges=True)
+    await worker.signaller.finish(is_evaluator=True)
     progress = {(each.flag, each.rules): each.evaluated_through for each in read_progress(worker.lake.storage)}
     assert progress[FLAG, "window"] > START + 9 * MINUTE
     assert progress[FLAG, "segment"] is None

@@ -114,7 +114,7 @@ def test_the_close_equals_the_oracle_with_many_units(seed: int) -> None:
 
 @SOME
 @given(drawn(punctual_stream))
-def test_many_closes_publish_what_one_does(steps: list[Step]) -> None:
+def test_many_closes_publish_the_same_rows_as_one_close(steps: list[Step]) -> None:
     """Without late events, the result does not depend on when closes ran."""
     arrivals = [step for step in steps if isinstance(step, Arrive)]
     assert not differences(chain_rows(with_last_close(arrivals)), chain_rows(steps))

@@ -83,7 +83,7 @@ def test_late_events_change_no_fact(steps: list[Step]) -> None:
 
 @OFTEN
 @given(drawn(any_stream))
-def test_the_audit_skips_closes_without_a_difference(steps: list[Step]) -> None:
+def test_skipping_closes_in_the_audit_does_not_change_its_result(steps: list[Step]) -> None:
     """For each unit, the audit runs only the closes at which events arrive or windows end."""
     oracle, rows, closes = new_oracle(), Rows(), 0
     units: dict[tuple[str, str], dict[int, list[Any]]] = {}

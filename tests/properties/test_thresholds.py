@@ -12,8 +12,8 @@ from collections import Counter
 import pytest
 
 from sinks.committing.lineage import open_lake
-from sinks.maintenance.forgetting import Forgetter
-from sinks.maintenance.retention import Keep, Retention
+from sinks.maintenance.forgetting import UnitRemover
+from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.storage import LocalStorage
 from tests.support.join.thresholds import shrink
 from tests.support.lake.auditing import audited
@@ -107,11 +107,13 @@ def play(seed, lake, *, is_small) -> Lab:
     lab.compact(writer)
 
     if rng.random() < 0.3:
-        retention = Retention(lab.storage, Keep(4 * 24 * HOUR, 4 * 24 * HOUR), clock=lab.clock, new_id=lab.new_id)
+        retention = RetentionEnforcer(
+            lab.storage, RetentionPolicy(4 * 24 * HOUR, 4 * 24 * HOUR), clock=lab.clock, new_id=lab.new_id
+        )
         while (manifest := retention.expire(writer.base)) is not None:
             writer.base = manifest
     if rng.random() < 0.3:
-        Forgetter(lab.storage, ["unit-1"], clock=lab.clock, new_id=lab.new_id).forget(0)
+        UnitRemover(lab.storage, ["unit-1"], clock=lab.clock, new_id=lab.new_id).forget(0)
     return lab
 
 

@@ -16,18 +16,18 @@ import pytest
 import evidence_client
 import evidence_pipeline
 from cli import former
-from cli.console import Exit
+from cli.console import ExitCode
 from cli.main import COMMANDS, load_command
 from contracts.events import json_schema
 from contracts.schemas import flag_file_schema
 from evidence_client import growthbook, openfeature, optimizely, statsig
 from operations.relay.metrics import RELAY_METRICS
 from operations.respond.metrics import RESPONDER_METRICS
-from operations.results.export import Destination, export_flag
-from pipeline.runtime.settings import describe
+from operations.results.export import ExportDestination, export_flag
+from pipeline.runtime.settings import describe_settings
 from pipeline.telemetry.metrics import METRICS
 from signals.backtest import backtest, read_history
-from signals.explanation import explanation
+from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from sinks.formats.tables import TABLES
@@ -68,11 +68,11 @@ def parameters(command: Any) -> Iterator[str]:
 
 
 def test_exit_codes_stay() -> None:
-    assert_kept({"exit-codes": [f"{code.value} {code.name}" for code in Exit]})
+    assert_kept({"exit-codes": [f"{code.value} {code.name}" for code in ExitCode]})
 
 
 def test_settings_stay() -> None:
-    assert_kept({"settings": {row.name for row in describe()} | former.SETTINGS.keys()})
+    assert_kept({"settings": {row.name for row in describe_settings()} | former.SETTINGS.keys()})
 
 
 def test_metrics_stay() -> None:
@@ -168,7 +168,7 @@ def test_backtests_and_signals_keep_their_fields(lake: Path) -> None:
     found = backtest(detectors, read_history(lake, detectors, CONTRACT.version, BEGIN, BEGIN + 60 * MINUTE))
     assert_fields_kept("backtest", [found])
     [signal] = [signal for rule in found["rules"] for signal in rule["fired"]]
-    assert_fields_kept("signals ID", [explanation(lake, Signal.model_validate(signal))])
+    assert_fields_kept("signals ID", [explain_signal(lake, Signal.model_validate(signal))])
 
 
 def test_the_client_keeps_its_names() -> None:
@@ -191,7 +191,7 @@ def test_the_python_api_keeps_its_names_and_columns(lake: Path) -> None:
 
 
 def test_exported_results_keep_their_columns(lake: Path, tmp_path: Path) -> None:
-    exported = export_flag(str(lake), CONTRACT.flag_key, Destination(str(tmp_path), str(lake)), datetime.now(UTC))
+    exported = export_flag(str(lake), CONTRACT.flag_key, ExportDestination(str(tmp_path), str(lake)), datetime.now(UTC))
     schemas = {table: pq.read_schema(f"{exported.directory}/{table}.parquet") for table in exported.rows}
     assert_kept(
         {f"results {name}": [f"{each.name} {each.type}" for each in schema] for name, schema in schemas.items()}

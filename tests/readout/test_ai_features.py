@@ -66,7 +66,7 @@ def test_units_that_were_only_assigned_hide_no_fallbacks(start):
     assert "used a fallback" in calls(play.read())
 
 
-def test_an_agent_owes_no_rating_for_each_call(start):
+def test_an_agent_needs_no_rating_for_each_call(start):
     play = start(metrics={"solved": SOLVED | {"kind": "mean", "aggregate": "mean"}, "cost": COST})
     for day, unit, variation, is_candidate, rate in better(play):
         for turn in (day, day + 5 * MINUTE):
@@ -77,7 +77,7 @@ def test_an_agent_owes_no_rating_for_each_call(start):
 
 
 @pytest.mark.parametrize(("priced_in_control", "step"), [(1, "expand"), (3, "pause")])
-def test_a_cost_is_owed_per_step_only_if_control_has_one_per_step(start, priced_in_control, step):
+def test_a_cost_per_step_is_required_only_if_control_reports_it(start, priced_in_control, step):
     play = start(metrics={"solved": SOLVED, "cost": TOTAL})
     for day, unit, variation, is_candidate, rate in better(play):
         for number in range(3):
@@ -89,7 +89,7 @@ def test_a_cost_is_owed_per_step_only_if_control_has_one_per_step(start, priced_
 
 
 @pytest.mark.parametrize(("model", "step"), [("semantic_cache", "expand"), ("unpriced", "pause")])
-def test_only_a_cache_hit_owes_no_cost(start, model, step):
+def test_only_cache_hits_may_omit_the_cost(start, model, step):
     play = start(routes={"candidate": {"modelRoute": MODELS["candidate"], "models": [model]}})
     for number, (day, unit, variation, is_candidate, rate) in enumerate(better(play)):
         if is_candidate and number % 3 == 0:
@@ -135,7 +135,7 @@ def test_a_single_call_may_lose_as_many_events_as_the_agent_that_it_replaces(sta
     ("buying", "amount", "verdict"),
     [((0.2, 0.5), 50, "as_good"), ((0.2, 0.95), 30, "worse"), ((0.5, 0.2), 50, "unfit"), ((0.5, 0.2), 30, "worse")],
 )
-def test_a_chosen_value_has_one_verdict_as_a_mean_and_as_a_ratio(start, buying, amount, verdict):
+def test_an_optional_metric_has_the_same_verdict_as_a_mean_and_as_a_ratio(start, buying, amount, verdict):
     value = metric("amount", "mean", "each", "increase", event="order", margin="10%")
     metrics = {
         "solved": SOLVED,
@@ -195,7 +195,7 @@ def test_a_change_that_both_variations_get_starts_a_period(start, gain, step, ed
         (True, "1", "pause", "100% ran that of control"),
     ],
 )
-def test_a_setting_is_seen_to_run_or_is_unchecked(start, named, stated, step, text):
+def test_a_setting_is_verified_from_exposures_or_reported_as_unchecked(start, named, stated, step, text):
     efforts = {"control": 1, "candidate": 2}
     play = start(
         routes={
@@ -222,7 +222,7 @@ def test_open_and_closed_windows_agree_on_drift_in_settings(start):
 
 
 @pytest.mark.parametrize("router", [MODELS["control"], "nano"])
-def test_a_new_model_that_never_ran_beside_its_router_does_not_pass(start, router):
+def test_a_candidate_fails_if_only_its_router_ran_and_never_its_new_model(start, router):
     play = start(states=[("canary", 0)], routes={"candidate": {"modelRoute": "o3", "models": ["o3", router]}})
     for day, unit, variation, is_candidate, _ in better(play):
         play.call(day, unit, variation, ran={"modelRoute": router} if is_candidate else {})

@@ -18,7 +18,7 @@ from rich.console import Console
 
 from readout import words
 from readout.result import FullReadout
-from readout.terminal import rendered
+from readout.terminal import render_readout
 from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import open_storage
@@ -53,7 +53,9 @@ def test_a_saved_readout_gives_the_same_numbers_after_more_closes(lake: Path, tm
         target.parent.mkdir(exist_ok=True)
         _as_partition(file, target, 7)
     (manifest,) = newest_manifests(open_storage(str(later)))
-    files = tuple(file.model_copy(update={"name": f"{file.name}.later.parquet"}) for file in manifest.published())
+    files = tuple(
+        file.model_copy(update={"name": f"{file.name}.later.parquet"}) for file in manifest.files_as_published()
+    )
     Lineage(open_storage(str(grown)), 7).commit(manifest.model_copy(update={"partition": 7, "files": files}))
     assert json.loads(readout(grown, "--json"))["metrics"] != before["metrics"]
     assert json.loads(readout(grown, "--json", "--from", str(state))) == before
@@ -84,7 +86,7 @@ def test_the_terminal_shows_the_proposal_first(lake: Path) -> None:
 def on_terminal(found: Any, width: int) -> str:
     console = Console(width=width)
     with console.capture() as shown:
-        console.print(rendered(convert(found, FullReadout), width))
+        console.print(render_readout(convert(found, FullReadout), width))
     return shown.get()
 
 
@@ -125,7 +127,7 @@ def test_a_rollback_signal_of_the_last_day_comes_first(lake: Path, tmp_path: Pat
 
 
 @pytest.mark.parametrize("option", ["--html", "--save"])
-def test_a_file_that_cannot_be_written_is_one_line(lake: Path, tmp_path: Path, option: str) -> None:
+def test_an_unwritable_file_is_reported_in_one_line(lake: Path, tmp_path: Path, option: str) -> None:
     ended = run({"EVIDENCE_LAKE": str(lake)}, "readout", "answers", option, str(tmp_path))
     assert (ended.returncode, ended.stderr) == (
         2,
@@ -133,13 +135,13 @@ def test_a_file_that_cannot_be_written_is_one_line(lake: Path, tmp_path: Path, o
     )
 
 
-def test_an_unknown_flag_is_one_line(lake: Path) -> None:
+def test_an_unknown_flag_is_reported_in_one_line(lake: Path) -> None:
     ended = run({"EVIDENCE_LAKE": str(lake)}, "readout", "typo")
     assert (ended.returncode, ended.stdout) == (1, "")
     assert ended.stderr == "evidence: the lake has no flag typo; it has: answers\n"
 
 
-def test_a_missing_bucket_is_no_lake(bucket_lake: str) -> None:
+def test_a_missing_bucket_is_reported_as_a_missing_lake(bucket_lake: str) -> None:
     ended = run({"EVIDENCE_LAKE": "s3://nowhere/lake"}, "readout", "answers")
     assert ended.stderr.startswith("evidence: no lake here")
 
@@ -169,7 +171,7 @@ def test_the_server_refuses_other_requests_than_for_its_pages(
 
 
 @pytest.mark.parametrize("option", ["--port", "--host"])
-def test_an_address_that_the_server_cannot_use_is_one_line(address: str, lake: Path, option: str) -> None:
+def test_an_unusable_server_address_is_reported_in_one_line(address: str, lake: Path, option: str) -> None:
     used = {"--port": address.strip("/").rpartition(":")[2], "--host": "no.such.host.invalid"}[option]
     ended = run({"EVIDENCE_LAKE": str(lake)}, "serve", option, used)
     assert (ended.returncode, ended.stderr.count("\n")) == (2, 1)

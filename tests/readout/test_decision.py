@@ -6,15 +6,15 @@ from datetime import timedelta
 import pytest
 
 from readout import words
-from readout.checks import graded, refused_unequally
-from readout.observed import NOTHING, Calls, Coverage, Losses, Segment, SignalSeen
+from readout.checks import grade_evidence, refused_unequally
+from readout.observed import EMPTY_SAMPLE, ObservedSignal, RecordLosses, RequestStats, SegmentSamples, SourceCoverage
 from readout.readout import readout
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_metric, with_trial
 from tests.support.readout.releases import row
-from unit_metrics.population.cohort import Both
+from unit_metrics.population.cohort import ControlAndCandidate
 
-SIGNAL = SignalSeen("abcdef0123", BEGIN, "candidate", "severe", "Fallbacks", holds=True)
+SIGNAL = ObservedSignal("abcdef0123", BEGIN, "candidate", "severe", "Fallbacks", holds=True)
 
 
 def steps(observed):
@@ -26,9 +26,13 @@ def rules(observed):
     return [(reason.rule, reason.metric) for reason in readout(observed).reasons]
 
 
-ROLLED_BACK = Calls(is_running=Both(control=True, candidate=False), quiet_days=Both(0, 2))
-ABANDONED = replace(ROLLED_BACK, quiet_days=Both(0, 7))
-ROLLED_OUT = Calls(is_running=Both(control=False, candidate=True), quiet_days=Both(2, 0))
+ROLLED_BACK = RequestStats(
+    is_running=ControlAndCandidate(control=True, candidate=False), quiet_days=ControlAndCandidate(0, 2)
+)
+ABANDONED = replace(ROLLED_BACK, quiet_days=ControlAndCandidate(0, 7))
+ROLLED_OUT = RequestStats(
+    is_running=ControlAndCandidate(control=False, candidate=True), quiet_days=ControlAndCandidate(2, 0)
+)
 
 
 @pytest.mark.parametrize(
@@ -58,7 +62,7 @@ ROLLED_OUT = Calls(is_running=Both(control=False, candidate=True), quiet_days=Bo
         ("cleanup", BETTER, None, "make_default", "expand"),
         ("cleanup", BETTER, ROLLED_OUT, "remove_route", None),
         ("cleanup", BETTER, ROLLED_BACK, "make_default", "expand"),
-        ("ab", EQUAL, Calls(quiet_days=Both(8, 8)), "keep_control", None),
+        ("ab", EQUAL, RequestStats(quiet_days=ControlAndCandidate(8, 8)), "keep_control", None),
         ("cleanup", WORSE, ROLLED_BACK, "remove_route", None),
         ("cleanup", WORSE, ROLLED_OUT, "roll_back", "roll_back"),
     ],
@@ -74,7 +78,7 @@ def test_a_canary_waits_while_it_looks_harmful():
 
 
 def test_a_test_that_has_ended_waits_only_for_open_windows():
-    pending = with_metric(in_state("decision", EQUAL), "solved", coverage=Coverage(pending_units=50))
+    pending = with_metric(in_state("decision", EQUAL), "solved", coverage=SourceCoverage(pending_units=50))
     assert steps(pending) == ("continue", "continue")
     assert steps(replace(pending, as_of=pending.as_of + timedelta(days=3))) == ("keep_control", None)
 
@@ -82,7 +86,7 @@ def test_a_test_that_has_ended_waits_only_for_open_windows():
 @pytest.mark.parametrize(("days", "step"), [(3, "continue"), (9, "keep_control")])
 def test_a_test_that_has_ended_waits_a_week_for_a_source_that_has_stopped(days, step):
     observed = in_state("decision", BETTER)
-    stopped = Coverage(gaps=[(BEGIN + timedelta(days=7), observed.last)], has_tail=True)
+    stopped = SourceCoverage(gaps=[(BEGIN + timedelta(days=7), observed.last)], has_tail=True)
     later = replace(observed, as_of=observed.as_of + timedelta(days=days))
     assert readout(with_metric(later, "solved", coverage=stopped)).next_step == step
 
@@ -112,10 +116,10 @@ def test_the_proposal_names_its_reasons(candidate, margins, proposal, reasons):
         (WORSE, {"signals": [SIGNAL]}, "roll_back"),
         (BETTER, {"signals": [replace(SIGNAL, holds=False)]}, "expand"),
         (BETTER, {"signals": [replace(SIGNAL, severity="warning")]}, "continue"),
-        (WORSE, {"losses": Losses({"candidate": 20_000})}, "pause"),
-        (BETTER, {"losses": Losses({"candidate": 20_000, "control": 20_000})}, "continue"),
-        (BETTER, {"losses": Losses(expired=0.2)}, "continue"),
-        (BETTER, {"losses": Losses(unaccounted=1)}, "pause"),
+        (WORSE, {"losses": RecordLosses({"candidate": 20_000})}, "pause"),
+        (BETTER, {"losses": RecordLosses({"candidate": 20_000, "control": 20_000})}, "continue"),
+        (BETTER, {"losses": RecordLosses(expired=0.2)}, "continue"),
+        (BETTER, {"losses": RecordLosses(unaccounted=1)}, "pause"),
     ],
 )
 def test_expand_needs_every_proof(candidate, changes, proposal):
@@ -133,7 +137,7 @@ def test_without_a_primary_metric_nothing_wins():
     assert rules(observed) == [("no_primary_metric", None)]
 
 
-def test_the_final_analysis_decides_what_the_sequence_cannot():
+def test_the_final_analysis_decides_when_the_sequential_test_cannot():
     for solved, step in (0.62, "expand"), (0.61, "keep_control"):
         observed = in_state("ab", {"solved": solved}, units=10_000, margins={"reopened": 0.05, "refunds": 0.05})
         assert readout(observed).next_step == "continue"
@@ -186,16 +190,18 @@ def test_a_candidate_that_stops_while_another_is_tested_was_dropped():
     ],
 )
 @pytest.mark.parametrize("rule", ["segment", "recent"])
-def test_harm_to_some_units_holds_a_winner_unless_it_is_probably_within_the_margin(rule, solved, units, steps_by_rule):
+def test_partial_harm_blocks_a_winner_unless_it_is_probably_within_the_margin(rule, solved, units, steps_by_rule):
     part = observation({"candidate": {"solved": solved}}, units=units).trials["candidate"].metrics["solved"].overall
-    changes = {"segments": [Segment("plan", "team", part)]} if rule == "segment" else {"recent": {"last day": part}}
+    changes = (
+        {"segments": [SegmentSamples("plan", "team", part)]} if rule == "segment" else {"recent": {"last day": part}}
+    )
     observed = with_metric(in_state("ab", BETTER, margins={"solved": 0.12}), "solved", **changes)
     step = steps_by_rule[rule]
     assert readout(observed).next_step == step
     assert ((rule, "solved") in rules(observed)) == (step != "expand")
 
 
-def test_nothing_is_foreseen_that_more_units_cannot_bring():
+def test_no_date_is_forecast_if_more_units_cannot_help():
     running = in_state("ab", EQUAL, units=1_000)
     assert row(readout(running), "refunds").ready_at
     assert not row(readout(with_metric(running, "refunds", contrast=0.4)), "refunds").ready_at
@@ -203,12 +209,12 @@ def test_nothing_is_foreseen_that_more_units_cannot_bring():
 
 
 def test_a_win_in_periods_with_an_undeclared_split_is_open():
-    observed = with_metric(in_state("ab", BETTER), "solved", declared=Both(NOTHING, NOTHING))
+    observed = with_metric(in_state("ab", BETTER), "solved", declared=ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
     assert row(readout(observed)).verdict == "open"
 
 
 def test_a_metric_whose_source_is_unusable_has_no_figures():
-    observed = with_metric(in_state("ab", BETTER), "refunds", coverage=Coverage(problem="no row joins"))
+    observed = with_metric(in_state("ab", BETTER), "refunds", coverage=SourceCoverage(problem="no row joins"))
     refunds = row(readout(observed), "refunds")
     assert (refunds.control_value, refunds.value, refunds.effect, refunds.verdict) == (None, None, None, "open")
 
@@ -216,7 +222,7 @@ def test_a_metric_whose_source_is_unusable_has_no_figures():
 def test_a_candidate_that_ran_at_other_times_shows_its_own_value_of_control():
     observed = observation({"candidate": EQUAL, "large": EQUAL})
     better = observation({"candidate": BETTER}).trials["candidate"].metrics["solved"].overall
-    result = readout(with_metric(observed, "solved", overall=Both(better.candidate, better.control)))
+    result = readout(with_metric(observed, "solved", overall=ControlAndCandidate(better.candidate, better.control)))
     first, second = row(result), row(result, variation="large")
     assert (words.own_control(first, first), words.own_control(second, first)) == ("", "against 60.0%")
 
@@ -236,7 +242,7 @@ def test_a_dropped_candidate_keeps_its_result_but_not_the_headline():
 @pytest.mark.parametrize(
     ("records", "expected"), [([5, 380], True), ([300, 310], False), ([0, 60], False), ([0, 0], False)]
 )
-def test_refused_records_matter_from_one_in_a_hundred_units_on(records, expected):
+def test_refused_records_matter_from_one_percent_of_units(records, expected):
     assert refused_unequally(records, [10_000, 10_000]) == expected
 
 
@@ -245,4 +251,4 @@ def test_refused_records_matter_from_one_in_a_hundred_units_on(records, expected
     [([], "clean"), (["fallback"], "contaminated"), (["fallback", "split"], "blocked"), (["accounted"], "blocked")],
 )
 def test_the_worst_failed_check_sets_the_grade(failed, grade):
-    assert graded(failed) == grade
+    assert grade_evidence(failed) == grade

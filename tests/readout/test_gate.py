@@ -6,7 +6,7 @@ from scipy import stats
 
 from benchmarks.gate import COST, QUALITY, SITUATIONS, pass_rate
 from readout import words
-from readout.gate.intervals import bound
+from readout.gate.intervals import confidence_limit
 from readout.gate.results import judge, record_result
 from readout.gate.scores import PairedScore
 from readout.web.page import page
@@ -32,7 +32,9 @@ def test_if_cases_only_fail_the_bound_is_that_of_clopper_and_pearson(lost, cases
 def test_with_many_cases_the_interval_is_the_paired_t_interval():
     pairs = np.random.default_rng(1).random((2_000, 2))
     expected = stats.ttest_rel(pairs[:, 1], pairs[:, 0]).confidence_interval(0.95)
-    assert [bound(pairs, extreme).absolute for extreme in ((1, 0), (0, 1))] == pytest.approx([*expected], abs=0.0015)
+    assert [confidence_limit(pairs, extreme).absolute for extreme in ((1, 0), (0, 1))] == pytest.approx(
+        [*expected], abs=0.0015
+    )
 
 
 @pytest.mark.parametrize("situation", SITUATIONS)
@@ -41,13 +43,13 @@ def test_a_candidate_at_its_margin_rarely_passes(situation):
 
 
 @pytest.mark.parametrize(("value", "gate"), [(1, QUALITY), (0, QUALITY), (0.9, QUALITY), (0.002, COST)])
-def test_a_few_equal_cases_prove_little_and_the_number_that_is_asked_for_passes(value, gate):
+def test_few_equal_cases_do_not_pass_but_the_suggested_number_does(value, gate):
     few = row([value] * 15, [value] * 15, gate)
     assert few.verdict == "open"
     assert row([value] * few.cases_needed, [value] * few.cases_needed, gate).verdict == "as_good"
 
 
-def test_repeats_are_no_further_cases():
+def test_repeats_do_not_count_as_additional_cases():
     assert row([[1] * 50] * 20, [[1] * 50] * 20) == row([1] * 20, [1] * 20)
 
 

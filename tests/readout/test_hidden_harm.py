@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from contracts.comparison import Arm
+from contracts.comparison import ArmStats
 from readout import words
 from readout.lake import observe
-from readout.observed import Sample, Segment
+from readout.observed import MetricSample, SegmentSamples
 from readout.readout import readout
 from tests.support.readout.observations import observation
 from tests.support.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
-from unit_metrics.population.cohort import Both
+from unit_metrics.population.cohort import ControlAndCandidate
 
 FAILED = {"failed": True}
 FELL_BACK = {"fallbackUsed": True, "modelRoute": MODELS["control"]}
@@ -100,8 +100,10 @@ def test_named_segments_of_a_large_lake_are_found_in_a_sample_and_compared_in_fu
 def test_likely_harm_to_a_segment_holds_the_release_and_shown_harm_stops_it(solved, step):
     observed = observation({"candidate": {"solved": 0.7}}, units=100_000)
     trial = observed.trials["candidate"]
-    pair = Both(*(Sample(Arm(150, yes, yes * (1 - yes)), 150, 150, 1.0) for yes in (0.6, solved)))
-    seen = replace(trial.metrics["solved"], segments=[Segment("plan", "enterprise", pair)])
+    pair = ControlAndCandidate(
+        *(MetricSample(ArmStats(150, yes, yes * (1 - yes)), 150, 150, 1.0) for yes in (0.6, solved))
+    )
+    seen = replace(trial.metrics["solved"], segments=[SegmentSamples("plan", "enterprise", pair)])
     trial = replace(trial, metrics={**trial.metrics, "solved": seen})
     assert readout(replace(observed, trials={"candidate": trial})).next_step == step
 

@@ -4,8 +4,8 @@ import pyarrow as pa
 import pytest
 
 from contracts.errors import ContractError
-from readout.unit.path import path_of
-from sinks.maintenance.forgetting import Forgetter
+from readout.unit.path import read_unit_path
+from sinks.maintenance.forgetting import UnitRemover
 from tests.support.lake.auditing import audited
 from tests.support.lake.searching import files_with
 from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row
@@ -62,7 +62,7 @@ def test_open_and_closed_units_have_the_same_values_everywhere(play) -> None:
     assert play.ask(facts)[:4] == EXPECTED
     assert audited(play.lab).clean
 
-    [under] = path_of(play.root, "c").flags
+    [under] = read_unit_path(play.root, "c").flags
     assert {each.name: (each.value, len(each.records)) for each in under.metrics} == {
         "escalated": (0, 0),
         "top_cost": (4, 1),
@@ -77,7 +77,7 @@ def test_only_named_texts_are_stored_and_they_are_forgotten_with_their_unit(play
         ({"channel": "chat"},)
     ]
     assert files_with(play.storage, "Escalated")
-    Forgetter(play.storage, ["c"], clock=play.lab.clock, new_id=play.lab.new_id).forget(0)
+    UnitRemover(play.storage, ["c"], clock=play.lab.clock, new_id=play.lab.new_id).forget(0)
     assert files_with(play.storage, "Escalated") == []
 
 
@@ -105,7 +105,7 @@ def test_events_without_a_flag_keep_their_texts_too(tmp_path) -> None:
 
 
 @pytest.mark.parametrize(("status", "is_better"), [({"status": "closed"}, True), ({}, False)])
-def test_no_matching_event_is_a_win_only_if_the_field_is_still_sent(tmp_path, status, is_better) -> None:
+def test_zero_matching_events_is_a_win_only_if_the_field_is_still_sent(tmp_path, status, is_better) -> None:
     play = play_of(tmp_path, {"escalated": ESCALATED}, minimumUnits=100)
     for number, (day, unit, variation) in enumerate(play.units(0, 8, 800)):
         usual = {"status": "closed" if number % 3 else "escalated"}
@@ -126,7 +126,7 @@ def test_scores_belong_to_the_call_with_their_trace(tmp_path) -> None:
     compared = row(play.read(), "helpful")
     assert (compared.control_value, compared.value) == pytest.approx((0.6, 0.8))
     assert play.ask("SELECT DISTINCT helpful FROM units_route WHERE helpful > 0 ORDER BY 1") == [(0.6,), (0.8,)]
-    [under] = path_of(play.root, "u1").flags
+    [under] = read_unit_path(play.root, "u1").flags
     assert next(each.value for each in under.metrics if each.name == "helpful") in {0.6, 0.8}
 
 

@@ -19,7 +19,7 @@ def assert_paused(result, name, text):
 
 
 @pytest.mark.parametrize("sent_by_candidate", [0, 0.2])
-def test_a_ratio_lacks_the_events_that_its_numerator_lacks(tmp_path, sent_by_candidate):
+def test_missing_numerator_events_count_as_missing_for_the_ratio(tmp_path, sent_by_candidate):
     metrics = {"solved": SOLVED, "retries": RETRIES, "rate": ratio("retries", "solved")}
     play = Play(tmp_path, metrics=metrics, guardrailMetrics=["rate"])
     for day, unit, variation, rate in better(play, count=1_000):
@@ -44,7 +44,7 @@ def test_a_rate_per_event_holds_if_the_candidate_has_fewer_events(tmp_path):
     assert row(play.read(), "rate").verdict != "unfit"
 
 
-def test_a_ratio_lacks_the_prices_that_its_denominator_lacks(tmp_path):
+def test_missing_denominator_prices_count_as_missing_for_the_ratio(tmp_path):
     metrics = {"solved": SOLVED, "cost": COST | {"aggregate": "sum"}, "yield": ratio("solved", "cost", "increase")}
     play = Play(tmp_path, metrics=metrics, primaryMetric="yield", guardrailMetrics=[])
     for day, unit, variation, _ in better(play, count=600):
@@ -59,7 +59,7 @@ def test_a_ratio_lacks_the_prices_that_its_denominator_lacks(tmp_path):
     [((3, 1), True), ((3, 3), False), ((1, 1), False)],
     ids=["first call of the candidate", "every call", "once per unit"],
 )
-def test_every_call_needs_its_event_if_controls_calls_have_one(tmp_path, reported, is_lacking):
+def test_an_event_per_call_is_required_if_control_sends_it_for_every_call(tmp_path, reported, is_lacking):
     play = guarded(tmp_path, usd=USAGE, unsafe=UNSAFE)
     for day, unit, variation, rate in better(play, count=400):
         is_candidate = variation == "candidate"

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from readout.format import measured
+from readout.format import format_value
 from readout.lake import observe
-from readout.observed import SignalSeen
+from readout.observed import ObservedSignal
 from readout.readout import readout
 from readout.saved import read_saved, text_to_save
 from readout.web.links import with_links
@@ -60,7 +60,7 @@ def test_the_first_chart_shows_the_cause(slow):
         return [plot.title for plot in ReleasePlots(readout(observed)).in_order()][:2]
 
     assert titles(slow) == ["Latency, p95", "Share of calls"]
-    signal = SignalSeen("a" * 32, at(6), "candidate", "severe", "23% got a fallback", holds=True)
+    signal = ObservedSignal("a" * 32, at(6), "candidate", "severe", "23% got a fallback", holds=True)
     fired = replace(slow, signals=[replace(signal, rule="fallbacks", subject="the fallback rate")])
     assert titles(fired) == ["Used a fallback", "Share of calls"]
 
@@ -71,7 +71,7 @@ def test_the_first_chart_shows_the_cause(slow):
 
 
 def test_a_burst_of_signals_has_one_line_and_one_pin(browser, slow):
-    signal = SignalSeen("a" * 32, at(5), "candidate", "severe", "23% got a fallback", holds=True)
+    signal = ObservedSignal("a" * 32, at(5), "candidate", "severe", "23% got a fallback", holds=True)
     signals = [replace(signal, id=str(number) * 32, time=at(5 + number / 100)) for number in range(5)]
     shown = browser.new_page(viewport={"width": 390, "height": 800})
     shown.set_content(page(readout(replace(slow, signals=[*signals, replace(signal, time=at(2))])), home="./"))
@@ -82,7 +82,7 @@ def test_a_burst_of_signals_has_one_line_and_one_pin(browser, slow):
     shown.close()
 
 
-def test_an_axis_does_not_turn_a_tie_into_a_gap(slow):
+def test_the_axis_scale_does_not_exaggerate_a_tie(slow):
     result = readout(slow)
     days = [
         type(day)(day.at, day.calls, {"solved": {"control": 0.6, "candidate": 0.601}}) for day in result.timeline.days
@@ -142,7 +142,7 @@ def test_scores_lead_to_the_call_that_was_scored(tmp_path):
 )
 def test_values_have_the_unit_that_the_flag_file_or_the_field_names(tmp_path, slow, definition, written):
     contract = Play(tmp_path).contract(metrics={"solved": SOLVED, "latency": definition}, guardrailMetrics=["latency"])
-    assert measured(2, row(readout(replace(slow, contract=contract.text)), "latency")) == written
+    assert format_value(2, row(readout(replace(slow, contract=contract.text)), "latency")) == written
 
 
 def test_commands_become_links_where_pages_are_served():

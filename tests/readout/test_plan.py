@@ -8,56 +8,62 @@ import numpy as np
 import pytest
 
 from cli.main import main
-from contracts.comparison import Arm, half_width
+from contracts.comparison import ArmStats, half_width
 from contracts.flags import load_contract
 from contracts.margins import Margin
-from readout.plan import Design, Figures, Yield, plan, smallest_change, units_to_show
-from readout.statistics import Level
+from readout.plan import IntervalDesign, PlanningInputs, ValuesPerUnit, minimum_detectable_effect, plan, units_to_show
+from readout.statistics import ConfidenceLevel
 from tests.support.commands import run
 from tests.support.pipeline.records import CONTRACT, EXAMPLE
 from tests.support.readout.lakes import FLAG, experiment, written
 
-DESIGN = Design("proportion", Level(0.01, tuned_to=4_000))
-CORRECTED = Arm(0, 0.114, 0.101)
+DESIGN = IntervalDesign("proportion", ConfidenceLevel(0.01, tuned_to=4_000))
+CORRECTED = ArmStats(0, 0.114, 0.101)
 
 
 @pytest.mark.parametrize("share", [0.5, 0.05])
 @pytest.mark.parametrize("change", [0.3, 0.01, 0.0005])
-def test_a_change_is_shown_by_the_first_size_that_can_show_it(change: float, share: float) -> None:
-    design = Design("proportion", Level(0.01, 4_000), share)
+def test_the_plan_returns_the_smallest_size_that_detects_the_change(change: float, share: float) -> None:
+    design = IntervalDesign("proportion", ConfidenceLevel(0.01, 4_000), share)
     units = units_to_show(CORRECTED, change, design)
     assert units is not None
-    assert smallest_change(CORRECTED, units, design) < change <= smallest_change(CORRECTED, units - 1, design)
+    assert (
+        minimum_detectable_effect(CORRECTED, units, design)
+        < change
+        <= minimum_detectable_effect(CORRECTED, units - 1, design)
+    )
 
 
 def test_about_half_of_the_tests_show_a_change_at_the_planned_size() -> None:
     units, rng = units_to_show(CORRECTED, 0.02, DESIGN), np.random.default_rng(1)
     assert units is not None
     shares = rng.binomial(units // 2, [0.114, 0.134], (1_000, 2)) / (units // 2)
-    arms = [[Arm(units // 2, share, share * (1 - share)) for share in pair] for pair in shares.tolist()]
+    arms = [[ArmStats(units // 2, share, share * (1 - share)) for share in pair] for pair in shares.tolist()]
     shown = [b.value - a.value > half_width(a, b, 4_000, 0.01, rare=1) for a, b in arms]
     assert 0.4 < np.mean(shown) < 0.6
 
 
-def test_no_test_shows_a_change_of_nothing() -> None:
-    assert units_to_show(Arm(0, 0.0, 0.0), 0.0, DESIGN) is None
+def test_a_change_of_zero_has_no_sample_size() -> None:
+    assert units_to_show(ArmStats(0, 0.0, 0.0), 0.0, DESIGN) is None
 
 
-def test_a_rare_event_takes_as_long_as_it_takes_to_miss_it() -> None:
-    units = units_to_show(Arm(0, 0.0, 0.0), 0.001, DESIGN)
+def test_a_rare_event_needs_enough_units_for_its_absence_to_be_significant() -> None:
+    units = units_to_show(ArmStats(0, 0.0, 0.0), 0.001, DESIGN)
     assert units is not None
     assert 10_000 < units < 20_000
 
 
 def test_the_plan_counts_units_without_a_value_and_the_metric_window() -> None:
-    arms = {"resolved": Arm(900, 0.64, 0.2304)}
+    arms = {"resolved": ArmStats(900, 0.64, 0.2304)}
     found = plan(
         CONTRACT,
-        Figures(arms, {"control": 1_000, "candidate": 1_000}, 1_000, {"resolved": Yield(0.9, 0.9)}),
+        PlanningInputs(arms, {"control": 1_000, "candidate": 1_000}, 1_000, {"resolved": ValuesPerUnit(0.9, 0.9)}),
         Margin(0.02, is_relative=False),
     )
     resolved, corrected, latency, *_ = found.metrics
-    complete = plan(CONTRACT, Figures(arms, {"control": 900, "candidate": 900}, 1_000), Margin(0.02, is_relative=False))
+    complete = plan(
+        CONTRACT, PlanningInputs(arms, {"control": 900, "candidate": 900}, 1_000), Margin(0.02, is_relative=False)
+    )
     assert complete.metrics[0].units is not None
     assert resolved.units == pytest.approx(complete.metrics[0].units / 0.9, abs=2)
     assert resolved.days == -(-resolved.units // 1_000) + 1, "the last outcome may come a day later"
@@ -68,21 +74,23 @@ def test_the_plan_counts_units_without_a_value_and_the_metric_window() -> None:
 
 def test_the_metric_with_the_longest_wait_takes_longest() -> None:
     contract = load_contract(EXAMPLE.replace("aggregate: any, window: 24h", "aggregate: any, window: 30d"), "f.yaml")
-    arms = {"resolved": Arm(0, 0.6, 0.24), "human_correction": CORRECTED}
-    found = plan(contract, Figures(arms, {}, 10_000), Margin(0.02, is_relative=False))
+    arms = {"resolved": ArmStats(0, 0.6, 0.24), "human_correction": CORRECTED}
+    found = plan(contract, PlanningInputs(arms, {}, 10_000), Margin(0.02, is_relative=False))
     assert found.slowest == "human_correction"
     assert found.minimum_units == pytest.approx(found.metrics[0].units / 2, abs=1)
 
 
 @pytest.mark.parametrize(("lately", "times"), [(0.1, 1), (0.05, 2), (0, None)])
 def test_customers_who_only_return_add_no_values(lately: float, times: int | None) -> None:
-    def units(gives: Yield) -> int | None:
-        figures = Figures(
-            {"resolved": Arm(50, 0.6, 0.24)}, {"control": 500, "candidate": 500}, 100, {"resolved": gives}
+    def units(gives: ValuesPerUnit) -> int | None:
+        figures = PlanningInputs(
+            {"resolved": ArmStats(50, 0.6, 0.24)}, {"control": 500, "candidate": 500}, 100, {"resolved": gives}
         )
         return plan(CONTRACT, figures, Margin(0.02, is_relative=False)).metrics[0].units
 
-    assert units(Yield(0.1, lately)) == (times and pytest.approx(times * units(Yield(0.1, 0.1)), rel=0.01))
+    assert units(ValuesPerUnit(0.1, lately)) == (
+        times and pytest.approx(times * units(ValuesPerUnit(0.1, 0.1)), rel=0.01)
+    )
 
 
 @pytest.fixture
@@ -114,7 +122,7 @@ def evidence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
         (["--baseline", "latency=9"], "--baseline latency=9: latency is a quantile; it needs the figures of a lake"),
     ],
 )
-def test_what_a_plan_lacks_is_one_line(evidence, options: list[str], message: str) -> None:  # type: ignore[no-untyped-def]
+def test_missing_plan_inputs_are_reported_in_one_line(evidence, options: list[str], message: str) -> None:  # type: ignore[no-untyped-def]
     code, output = evidence("support_answer_model_route", *options)
     assert code == 2
     assert output.startswith(f"evidence: {message}")

@@ -138,7 +138,7 @@ def test_days_without_rows_inside_long_windows_are_no_zeros(tmp_path, missing, i
 
 
 @pytest.mark.parametrize(("rows", "proposal"), [(0, "expand"), (3, "expand"), (200, "continue")])
-def test_rare_is_not_absent_but_many_rows_that_join_nothing_are(tmp_path, rows, proposal):
+def test_rare_rows_are_accepted_but_many_unjoined_rows_are_a_problem(tmp_path, rows, proposal):
     play = guarded(tmp_path, refunded=REFUNDED)
     for number, (day, unit, variation, rate) in enumerate(better(play)):
         play.call(day, unit, variation, rate)

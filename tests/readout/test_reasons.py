@@ -6,7 +6,7 @@ from rich.console import Console
 
 from readout import words
 from readout.format import change, interval
-from readout.terminal import rendered
+from readout.terminal import render_readout
 from readout.web.page import page
 from readout.words import margins, unknowns
 from tests.support.readout.observations import a_readout
@@ -15,7 +15,7 @@ from tests.support.readout.observations import a_readout
 def on_terminal(found, width=120):
     console = Console(width=width)
     with console.capture() as shown:
-        console.print(rendered(found, width))
+        console.print(render_readout(found, width))
     return shown.get()
 
 
@@ -109,13 +109,13 @@ def test_each_variation_has_its_own_advice():
     assert words.headline(found) == "Roll back fast"
 
 
-def test_what_holds_for_all_variations_is_said_once():
+def test_a_reason_shared_by_all_variations_is_stated_once():
     found = a_readout({"fast": {}, "large": BETTER}, more="  minimumUnits: 15000\n")
     why, advice = words.advice(found)
     assert (why.count("It is too early to tell"), advice) == (1, [])
 
 
-def test_what_is_not_known_yet_is_said_once_for_the_variation_that_could_be_worst():
+def test_an_undecided_metric_is_listed_once_for_the_worst_variation():
     found = a_readout({"small": {"refunds": 0.102}, "large": BETTER})
     reopened, refunds = unknowns(found)
     assert (reopened.row.name, refunds.row.variation, refunds.allowed) == ("reopened", "small", "11.0%")
@@ -125,7 +125,7 @@ def test_what_is_not_known_yet_is_said_once_for_the_variation_that_could_be_wors
 
 
 @pytest.mark.parametrize(("control", "candidate"), [(0.1, 0.1), (0.1, 0.107), (0.005, 0.005), (0, 0.001)])
-def test_the_smallest_margin_that_is_named_holds(control, candidate):
+def test_the_suggested_smallest_margin_passes(control, candidate):
     shares = {"control": {"refunds": control}, "candidate": {"refunds": candidate, **BETTER}}
     [*_, smallest] = margins(a_readout(shares))
     margin = smallest.rstrip(".").split("refunds ")[1]
@@ -153,7 +153,7 @@ def test_a_variation_without_units_has_a_readout_even_if_control_has_none():
     assert found.proposals == {"candidate": "continue", "other": "continue"}
 
 
-def test_a_tiny_change_that_is_shown_does_not_read_as_zero():
+def test_a_tiny_significant_change_is_not_rounded_to_zero():
     solved, unchanged, *_ = a_readout({"candidate": {"solved": 0.6003}}, units=1_000_000_000).metrics
     assert (solved.verdict, change(solved), interval(solved)) == ("better", "+0.03 points", "+0.02 to +0.04")
     assert change(unchanged) == "0.000 points"

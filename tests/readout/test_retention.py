@@ -8,10 +8,10 @@ from pathlib import Path
 from contracts.durations import DAY
 from contracts.flags import load_contract
 from readout.lake import observe
-from readout.observed import Observed
-from sinks.committing.commit import recover
-from sinks.committing.contract_store import ContractStore, Release
-from sinks.maintenance.retention import Keep, Retention
+from readout.observed import ObservedRelease
+from sinks.committing.commit import recover_partition
+from sinks.committing.contract_store import ContractRelease, ContractStore
+from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.storage import LocalStorage
 from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
 from unit_metrics.views import connect
@@ -20,23 +20,23 @@ ADDED = "    answers: {event: done, kind: mean, aggregate: count, window: 1h, go
 END = BEGIN + timedelta(days=10)
 
 
-def observed_after(root: Path, keep: Keep, *, knows_flag: bool = True) -> Observed:
+def observed_after(root: Path, keep: RetentionPolicy, *, knows_flag: bool = True) -> ObservedRelease:
     """Return what is left of an experiment of ten days, of which the last five are kept, with a metric added then."""
     written(root, [replace(unit, knows_flag=knows_flag) for unit in experiment(400)])
     storage = LocalStorage(root)
     now = round(END.timestamp()) * 1_000_000
     contracts, later = ContractStore(storage), load_contract(FLAG.replace("  primaryMetric", ADDED), "answers.yaml")
-    contracts.keep(later)
-    contracts.release(Release(later.flag_key, later.version, now, "answers.yaml"), 0)
-    retention = Retention(storage, keep, clock=lambda: now, new_id=lambda: "ab")
-    newest = recover(storage, 0)
+    contracts.save(later)
+    contracts.add_release(ContractRelease(later.flag_key, later.version, now, "answers.yaml"), 0)
+    retention = RetentionEnforcer(storage, keep, clock=lambda: now, new_id=lambda: "ab")
+    newest = recover_partition(storage, 0)
     assert newest is not None
     retention.expire(newest)
     return observe(root, "answers", END)
 
 
 def test_metrics_that_need_deleted_events_have_no_value(tmp_path: Path) -> None:
-    found = observed_after(tmp_path, Keep(events=6 * DAY))
+    found = observed_after(tmp_path, RetentionPolicy(events=6 * DAY))
     assert sum(found.units.values()) == 400
     assert sum(each.read for each in found.trials["candidate"].metrics["resolved"].overall) == 400
     assert 150 < sum(each.read for each in found.trials["candidate"].metrics["answers"].overall) < 250
@@ -47,19 +47,19 @@ def test_metrics_that_need_deleted_events_have_no_value(tmp_path: Path) -> None:
 
 def test_deleted_events_without_a_flag_are_no_zeros(tmp_path: Path) -> None:
     """All of them are deleted here, since they came on the first day."""
-    observed_after(tmp_path, Keep(events=6 * DAY), knows_flag=False)
+    observed_after(tmp_path, RetentionPolicy(events=6 * DAY), knows_flag=False)
     with closing(connect(tmp_path)) as lake:
         old = lake.sql("SELECT count(*) > 0, count(answers) FROM units_answers WHERE window_start < '2026-06-13'")
         assert old.fetchall() == [(True, 0)]
 
 
 def test_units_whose_facts_were_deleted_are_not_counted(tmp_path: Path) -> None:
-    found = observed_after(tmp_path, Keep(facts=6 * DAY))
+    found = observed_after(tmp_path, RetentionPolicy(facts=6 * DAY))
     assert 150 < sum(found.units.values()) < 250
     assert found.deleted == [
         "Units from before 13 June are not counted: their facts were deleted (EVIDENCE_KEEP_FACTS)."
     ]
 
 
-def test_a_readout_that_lacks_nothing_says_nothing(tmp_path: Path) -> None:
-    assert observed_after(tmp_path, Keep(events=11 * DAY, facts=11 * DAY)).deleted == []
+def test_no_retention_warning_appears_if_no_needed_data_was_deleted(tmp_path: Path) -> None:
+    assert observed_after(tmp_path, RetentionPolicy(events=11 * DAY, facts=11 * DAY)).deleted == []

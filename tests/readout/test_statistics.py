@@ -7,11 +7,19 @@ import pyarrow as pa
 import pytest
 
 from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, units_for_power
-from contracts.comparison import Arm, boundary, half_width
-from contracts.quantiles import Distribution
+from contracts.comparison import ArmStats, half_width, sequential_boundary
+from contracts.quantiles import WeightedDistribution
 from readout.observing.samples import sample_of
-from readout.statistics import Budget, Effect, differ, effect_of, mean_reaches, split_p_value, uneven
-from unit_metrics.population.values import Values
+from readout.statistics import (
+    ErrorBudget,
+    TreatmentEffect,
+    effect_of,
+    mean_bounds,
+    proportions_differ,
+    rates_differ,
+    split_p_value,
+)
+from unit_metrics.population.values import GroupValues
 
 FIXED = 1.959963984540054
 """Standard errors in half of an ordinary 95% interval."""
@@ -19,22 +27,24 @@ FIXED = 1.959963984540054
 ALPHA = 0.05
 
 
-def effect(control: Arm, treatment: Arm, tuned_to: int, alpha: float = ALPHA, rare: float = 0.0) -> Effect:
-    errors = boundary(control.count + treatment.count, tuned_to, alpha)
-    return effect_of(*mean_reaches(control, treatment, errors, rare))
+def effect(
+    control: ArmStats, treatment: ArmStats, tuned_to: int, alpha: float = ALPHA, rare: float = 0.0
+) -> TreatmentEffect:
+    errors = sequential_boundary(control.count + treatment.count, tuned_to, alpha)
+    return effect_of(*mean_bounds(control, treatment, errors, rare))
 
 
-def values_of(total, size=None, calls=None) -> Values:
+def values_of(total, size=None, calls=None) -> GroupValues:
     everyone = np.ones(len(total), bool)
-    return Values(everyone, everyone, np.asarray(total, float), size, calls=calls)
+    return GroupValues(everyone, everyone, np.asarray(total, float), size, calls=calls)
 
 
-def proportion(yes: int, count: int) -> Arm:
+def proportion(yes: int, count: int) -> ArmStats:
     share = yes / count
-    return Arm(count, share, share * (1 - share) * count / (count - 1))
+    return ArmStats(count, share, share * (1 - share) * count / (count - 1))
 
 
-def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: int) -> Arm:
+def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: int) -> ArmStats:
     """Return the arm of 3,000 units that have these sums of their values, of the squares and of the products."""
     means = np.array([numerators[0], denominators[0]]) / 3_000
     covariances = np.array([[numerators[1], products], [products, denominators[1]]]) / 3_000 - np.outer(means, means)
@@ -49,7 +59,7 @@ def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: 
         pytest.param(
             proportion(1_396, 3_000), proportion(2_422, 3_461), (0.19804879694, 0.27088002903), id="proportion"
         ),
-        pytest.param(Arm(4_000, 1.65, 4.67), Arm(4_100, 1.9, 6.2), (0.09221443100, 0.40778556900), id="mean"),
+        pytest.param(ArmStats(4_000, 1.65, 4.67), ArmStats(4_100, 1.9, 6.2), (0.09221443100, 0.40778556900), id="mean"),
         pytest.param(
             ratio((6_000, 15_000), (1_800, 1_800), 3_500),
             ratio((6_300, 16_500), (1_900, 1_900), 3_900),
@@ -58,7 +68,7 @@ def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: 
         ),
     ],
 )
-def test_intervals_equal_growthbooks(control: Arm, treatment: Arm, interval: tuple[float, float]) -> None:
+def test_intervals_equal_growthbooks(control: ArmStats, treatment: ArmStats, interval: tuple[float, float]) -> None:
     """From `SequentialTwoSidedTTest` of gbstats 0.8.0, which has no common variance and so may be a little narrower."""
     found = effect(control, treatment, tuned_to=5_000)
     assert (found.absolute.low, found.absolute.high) == pytest.approx(interval, abs=3e-4)
@@ -68,7 +78,7 @@ def test_the_width_equals_tea_tastings_in_standard_errors() -> None:
     import tea_tasting as tt  # noqa: PLC0415 - takes as long as all other imports of the tests
     from tea_tasting.aggr import Aggregates  # noqa: PLC0415
 
-    control, treatment = Arm(4_000, 1.65, 4.67), Arm(4_100, 1.9, 6.2)
+    control, treatment = ArmStats(4_000, 1.65, 4.67), ArmStats(4_100, 1.9, 6.2)
     arms = [Aggregates(arm.count, {"value": arm.value}, {"value": arm.variance}) for arm in (control, treatment)]
     expected = max(
         float(found.effect_size_ci_upper) - float(found.effect_size)
@@ -76,40 +86,44 @@ def test_the_width_equals_tea_tastings_in_standard_errors() -> None:
         for found in [tt.Mean("value", confidence_level=0.95, use_t=False, equal_var=equal).analyze_aggregates(*arms)]
     )
     assert half_width(control, treatment, 4_000, ALPHA) == pytest.approx(
-        expected * boundary(8_100, 4_000, ALPHA) / FIXED
+        expected * sequential_boundary(8_100, 4_000, ALPHA) / FIXED
     )
 
 
 @pytest.mark.parametrize("sign", [1, -1])
 def test_the_relative_interval_ends_where_a_scaled_control_would_equal_the_treatment(sign: int) -> None:
     """Without a change, both intervals leave out the same: a page may show either."""
-    control, treatment = Arm(4_000, sign * 1.65, 4.67), Arm(4_000, sign * 1.9, 4.67)
+    control, treatment = ArmStats(4_000, sign * 1.65, 4.67), ArmStats(4_000, sign * 1.9, 4.67)
     found = effect(control, treatment, tuned_to=4_000)
     assert found.relative.estimate == pytest.approx(sign * 0.25 / 1.65)
     for change in (found.relative.low, found.relative.high):
         assert change is not None
         scale = 1 + sign * change
-        scaled = Arm(control.count, control.value * scale, control.variance * scale**2)
+        scaled = ArmStats(control.count, control.value * scale, control.variance * scale**2)
         errors = (scaled.variance + treatment.variance) / 4_000
-        assert abs(treatment.value - scaled.value) == pytest.approx(boundary(8_000, 4_000, ALPHA) * math.sqrt(errors))
+        assert abs(treatment.value - scaled.value) == pytest.approx(
+            sequential_boundary(8_000, 4_000, ALPHA) * math.sqrt(errors)
+        )
 
 
 @pytest.mark.parametrize(
     ("control", "treatment", "rare"),
     [
         pytest.param(proportion(0, 1_200), proportion(1_200, 1_200), 1.0, id="total failure"),
-        pytest.param(Arm(500, 0.01, 1.0), Arm(500, -0.02, 1.0), 1.0, id="around zero"),
-        pytest.param(Arm(2, 0.0, 0.0), Arm(2, 0.0, 0.0), 0.0, id="two constant values"),
+        pytest.param(ArmStats(500, 0.01, 1.0), ArmStats(500, -0.02, 1.0), 1.0, id="around zero"),
+        pytest.param(ArmStats(2, 0.0, 0.0), ArmStats(2, 0.0, 0.0), 0.0, id="two constant values"),
     ],
 )
-def test_nothing_is_said_in_per_cent_of_a_control_that_may_be_zero(control: Arm, treatment: Arm, rare: float) -> None:
+def test_no_relative_change_is_given_if_control_may_be_zero(
+    control: ArmStats, treatment: ArmStats, rare: float
+) -> None:
     found = effect(control, treatment, tuned_to=5_000, rare=rare)
     assert found.relative is None
     assert found.absolute.low <= found.absolute.estimate <= found.absolute.high
 
 
 @pytest.mark.parametrize(("control", "treatment"), [(3, 2), (2, 3), (0, 0)])
-def test_rare_events_become_known(control: int, treatment: int) -> None:
+def test_rare_events_get_a_verdict_with_enough_units(control: int, treatment: int) -> None:
     """A difference of more than a tenth of a point can be left out after some 14,000 units a variation."""
     found = effect(proportion(control, 14_000), proportion(treatment, 14_000), 5_000, alpha=0.01, rare=1.0)
     assert found.absolute.high < 0.001
@@ -117,14 +131,14 @@ def test_rare_events_become_known(control: int, treatment: int) -> None:
 
 
 def test_the_primary_metric_gets_most_of_the_error_budget() -> None:
-    budget = Budget(candidates=2, metrics=5, tuned_to=5_000)
+    budget = ErrorBudget(candidates=2, metrics=5, tuned_to=5_000)
     assert 2 * (budget.metric("primary").alpha + budget.final.alpha) == pytest.approx(0.04)
     assert 2 * 4 * budget.metric("guardrail").alpha == pytest.approx(0.02)
     assert 2 * 30 * budget.segments(30).alpha == pytest.approx(0.01)
 
 
 def test_a_guardrail_shares_five_percent_with_the_final_analysis_if_there_is_one() -> None:
-    planned, unplanned = (Budget(1, 5, 5_000, has_planned_end=each) for each in (True, False))
+    planned, unplanned = (ErrorBudget(1, 5, 5_000, has_planned_end=each) for each in (True, False))
     assert planned.guardrail_limit.alpha + planned.final_guardrail_limit.alpha == pytest.approx(2 * 0.05)
     assert unplanned.guardrail_limit.alpha == pytest.approx(2 * 0.05)
 
@@ -151,7 +165,7 @@ def test_a_wrong_split_has_a_low_p_value() -> None:
     ],
 )
 def test_rates_differ(marked: list[int], units: list[int], expected: bool) -> None:  # noqa: FBT001 - the expectation
-    assert differ(marked, units) == expected
+    assert proportions_differ(marked, units) == expected
 
 
 @pytest.mark.parametrize(
@@ -164,14 +178,16 @@ def test_rates_differ(marked: list[int], units: list[int], expected: bool) -> No
 )
 def test_records_are_uneven(refused: list[int], expected: bool) -> None:  # noqa: FBT001 - the expectation
     """A unit has any number of records, so there may be more of them than units."""
-    assert uneven(refused, [3_700, 3_800]) == expected
+    assert rates_differ(refused, [3_700, 3_800]) == expected
 
 
 def test_weights_that_are_all_equal_change_nothing() -> None:
     values = np.random.default_rng(1).lognormal(size=500)
     arm = sample_of(values_of(values), np.full(500, 0.3)).arm
     assert (arm.count, arm.value, arm.variance) == pytest.approx((500, values.mean(), values.var(ddof=1)))
-    assert Distribution(values, np.full(500, 0.3)).quantiles(np.array(0.9)) == pytest.approx(np.quantile(values, 0.9))
+    assert WeightedDistribution(values, np.full(500, 0.3)).quantiles(np.array(0.9)) == pytest.approx(
+        np.quantile(values, 0.9)
+    )
 
 
 @pytest.mark.parametrize("quantiles", [[0, 0.5, 0.95, 1], [0.94, 0.95], [0.5]])
@@ -179,17 +195,19 @@ def test_weights_that_are_all_equal_change_nothing() -> None:
 def test_a_weighted_quantile_equals_numpys(count: int, quantiles: list[float]) -> None:
     values, weights = np.random.default_rng(1).lognormal(size=(2, count))
     quantiles = np.array(quantiles)
-    assert Distribution(values, np.ones(count)).quantiles(quantiles) == pytest.approx(np.quantile(values, quantiles))
+    assert WeightedDistribution(values, np.ones(count)).quantiles(quantiles) == pytest.approx(
+        np.quantile(values, quantiles)
+    )
     expected = np.quantile(values, quantiles, weights=weights, method="inverted_cdf")
-    assert Distribution(values, weights).quantiles(quantiles) == pytest.approx(expected)
+    assert WeightedDistribution(values, weights).quantiles(quantiles) == pytest.approx(expected)
 
 
 @pytest.mark.parametrize("count", [1, 15_000, 15_001, 200_000])
 @pytest.mark.parametrize("decimals", [0, 9])
-def test_a_quantile_does_not_depend_on_those_that_were_asked_for_before(count, decimals):
+def test_a_quantile_does_not_depend_on_earlier_quantile_queries(count, decimals):
     values, weights = np.random.default_rng(1).lognormal(size=(2, count))
     values = values.round(decimals)
-    plain, weighted = Distribution(values), Distribution(values, weights)
+    plain, weighted = WeightedDistribution(values), WeightedDistribution(values, weights)
     for shares in map(np.array, ([0.95], [0.945, 0.955], [0.92, 0.98], [0.001], [0.999, 1], [0.5], [0, 1], [0.3])):
         assert plain.quantiles(shares) == pytest.approx(np.quantile(values, shares))
         expected = np.quantile(values, shares, weights=weights, method="inverted_cdf")
@@ -197,7 +215,7 @@ def test_a_quantile_does_not_depend_on_those_that_were_asked_for_before(count, d
 
 
 @pytest.mark.parametrize("quantile", [None, 0.9])
-def test_calls_that_repeat_their_unit_add_no_certainty(quantile: float | None) -> None:
+def test_identical_calls_of_one_unit_do_not_narrow_the_interval(quantile: float | None) -> None:
     values = np.random.default_rng(1).lognormal(size=2_000)
     calls = pa.array([[value] * 10 for value in values])
     by_unit = sample_of(values_of(values), np.ones(2_000), quantile).arm
@@ -209,7 +227,7 @@ def test_calls_that_repeat_their_unit_add_no_certainty(quantile: float | None) -
 def test_the_limits_of_a_quantile_cover_the_true_one() -> None:
     rng = np.random.default_rng(1)
     errors = np.array([-FIXED, FIXED])
-    limits = [Distribution(rng.lognormal(size=2_000)).limits(0.95, 2_000, errors) for _ in range(1_000)]
+    limits = [WeightedDistribution(rng.lognormal(size=2_000)).limits(0.95, 2_000, errors) for _ in range(1_000)]
     true = np.exp(1.6448536)
     assert 0.935 < np.mean([low < true < high for low, high in limits]) < 0.97
 

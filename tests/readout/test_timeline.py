@@ -21,7 +21,7 @@ def test_a_ramp_over_a_rising_base_rate_makes_no_winner(tmp_path):
 
 
 @pytest.mark.parametrize(("share", "step"), [(0.8, "expand"), (1, "make_default")])
-def test_the_result_survives_the_advice_to_expand(tmp_path, share, step):
+def test_the_result_is_unchanged_after_expanding_as_advised(tmp_path, share, step):
     play = Play(tmp_path)
     play.traffic(0, 4, 2_000, gain=0.15)
     assert play.read().next_step == "expand"
@@ -73,7 +73,7 @@ def test_a_flag_file_that_follows_days_later_can_still_declare_the_split(tmp_pat
     assert status(play.read(), "assignment") == "shown"
 
 
-def test_a_rollback_does_not_keep_the_next_split_from_declaring_a_ramp_that_the_file_missed(tmp_path):
+def test_a_later_allocation_can_declare_a_missed_ramp_despite_a_rollback(tmp_path):
     play = Play(tmp_path, allocation=split(0.2))
     play.traffic(0, 2, 600, split(0.2))
     play.traffic(2, 3, 400)

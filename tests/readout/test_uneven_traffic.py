@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from contracts.comparison import Arm
+from contracts.comparison import ArmStats
 from readout import words
 from readout.readout import readout
 from sinks.imports import ImportFindings
@@ -26,7 +26,7 @@ UNSAFE |= {"goal": "decrease", "margin": 0.05}
         pytest.param(lambda name, day, _: name == "control" or day < 4.6, "pause", "candidate since", id="no more"),
     ],
 )
-def test_a_check_that_also_reports_false_must_run_for_both(tmp_path, is_checked, proposal, text):
+def test_a_check_that_also_reports_false_is_required_in_both_variations(tmp_path, is_checked, proposal, text):
     play = guarded(tmp_path, unsafe=UNSAFE)
     for number, (day, unit, variation, rate) in enumerate(better(play)):
         play.call(day, unit, variation, rate)
@@ -80,7 +80,7 @@ def test_a_candidate_that_fails_less_than_control_is_expanded(tmp_path):
     assert play.read().proposal == "expand"
 
 
-def test_one_script_in_control_hides_no_failures_and_wins_nothing(tmp_path):
+def test_a_bot_in_control_neither_hides_failures_nor_causes_a_win(tmp_path):
     play = Play(tmp_path, metrics={"solved": SOLVED | {"aggregate": "each", "window": "1d"}, "cost": COST})
     for day, unit, variation, _ in better(play, count=1_000):
         play.call(day, unit, variation, ran={"failed": bool(variation == "candidate" and play.rng.random() < 0.15)})
@@ -122,7 +122,7 @@ def test_no_win_rests_on_two_customers(tmp_path, attribute):
     assert "' and 1 more, with 4" in said(result)
 
 
-def test_a_gain_that_all_have_does_not_rest_on_the_largest_customers_together(tmp_path):
+def test_a_uniform_gain_is_not_attributed_to_the_largest_customers(tmp_path):
     play = Play(tmp_path)
     for number, (day, unit, variation) in enumerate(play.units(0, 5, 1_800)):
         customer = f"big{number % 9}" if number % 9 < 4 else unit
@@ -259,7 +259,7 @@ def office_hours(play, days):
         play.traffic(day + 0.35, day + 0.75, 100, gain=0.25)
 
 
-def test_an_uptime_probe_does_not_take_the_weekends_away(tmp_path):
+def test_weekends_still_count_when_an_uptime_probe_sends_traffic(tmp_path):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 14)], minimumDays=14)
     office_hours(play, 16)
     for hour in range(15 * 24):
@@ -268,7 +268,7 @@ def test_an_uptime_probe_does_not_take_the_weekends_away(tmp_path):
 
 
 @pytest.mark.parametrize(("offline", "step"), [([], "make_default"), ([("offline", 8), ("ab", 11)], "keep_control")])
-def test_days_count_on_which_only_earlier_users_return_but_no_outage(tmp_path, offline, step):
+def test_days_with_only_returning_users_count_but_outages_do_not(tmp_path, offline, step):
     play = Play(tmp_path, states=[("ab", 0), *offline, ("decision", 14)], minimumDays=14)
     for number, (day, unit, variation, rate) in enumerate(better(play, days=2, count=800)):
         for time in (day, *(range(2, 15) if number < 10 else ())):
@@ -307,7 +307,7 @@ def test_of_two_winners_the_better_one_becomes_the_default(solved, lead):
 def test_the_forecast_counts_the_variance_of_a_noisy_candidate():
     observed = in_state("ab", BETTER, units=20_000)
     control, candidate = pair = observed.trials["candidate"].metrics["refunds"].overall
-    noisy = replace(candidate, arm=Arm(candidate.arm.count, candidate.arm.value, 10 * control.arm.variance))
+    noisy = replace(candidate, arm=ArmStats(candidate.arm.count, candidate.arm.value, 10 * control.arm.variance))
     refunds = row(readout(with_metric(observed, "refunds", overall=pair._replace(candidate=noisy))), "refunds")
     assert refunds.verdict == "open"
     assert refunds.ready_at > observed.as_of + timedelta(days=14)

@@ -6,29 +6,29 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from contracts.comparison import Arm
+from contracts.comparison import ArmStats
 from contracts.flags import Metric, Role
 from contracts.margins import Margin
-from readout.comparison import Standard
-from readout.observed import NOTHING, MetricSeen, Sample
+from readout.comparison import ComparisonCriteria
+from readout.observed import EMPTY_SAMPLE, MetricSample, MetricStats
 from readout.observing.samples import sample_of
 from readout.result import Verdict
-from readout.statistics import Level
-from readout.verdicts import Circumstances, judge
-from unit_metrics.population.cohort import Both
-from unit_metrics.population.values import Values
+from readout.statistics import ConfidenceLevel
+from readout.verdicts import VerdictContext, judge
+from unit_metrics.population.cohort import ControlAndCandidate
+from unit_metrics.population.values import GroupValues
 
 POINT = Margin(0.01, is_relative=False)
 
 
-def share(value: float, count: int = 10_000, units: int | None = None) -> Sample:
-    arm = Arm(count, value, value * (1 - value) * count / (count - 1))
-    return Sample(arm, units or count, count, count / (units or count))
+def share(value: float, count: int = 10_000, units: int | None = None) -> MetricSample:
+    arm = ArmStats(count, value, value * (1 - value) * count / (count - 1))
+    return MetricSample(arm, units or count, count, count / (units or count))
 
 
-def p95(values) -> Sample:
+def p95(values) -> MetricSample:
     everyone = np.ones(len(values), bool)
-    return sample_of(Values(everyone, everyone, np.array(values)), np.ones(len(values)), 0.95)
+    return sample_of(GroupValues(everyone, everyone, np.array(values)), np.ones(len(values)), 0.95)
 
 
 def metric(name: str = "solved", role: Role = "other", **more: object) -> Metric:
@@ -36,11 +36,11 @@ def metric(name: str = "solved", role: Role = "other", **more: object) -> Metric
     return Metric(**{"name": name, "role": role, "goal": "increase", **usual, **more})
 
 
-def judged(control: Sample, treatment: Sample, *, may_win=True, contrast=1.0, **of_metric: object):
+def judged(control: MetricSample, treatment: MetricSample, *, may_win=True, contrast=1.0, **of_metric: object):
     """Compare proportions of which more is better, unless `of_metric` says something else."""
-    standard = Standard(Level(0.01, 5_000), contrast=contrast)
-    seen = MetricSeen(Both(control, treatment))
-    ruling, comparison, _ = judge(metric(**of_metric), seen, standard, Circumstances(has_minimum_units=may_win))
+    standard = ComparisonCriteria(ConfidenceLevel(0.01, 5_000), contrast=contrast)
+    seen = MetricStats(ControlAndCandidate(control, treatment))
+    ruling, comparison, _ = judge(metric(**of_metric), seen, standard, VerdictContext(has_minimum_units=may_win))
     return SimpleNamespace(**ruling._asdict(), effect=comparison.effect, loss=comparison.loss)
 
 
@@ -79,7 +79,7 @@ def test_a_named_margin_decides_what_is_harm(change: float, margin: Margin | Non
 
 
 @pytest.mark.parametrize("goal", ["increase", "decrease"])
-def test_the_loss_is_how_bad_it_could_still_be(goal: str) -> None:
+def test_the_possible_loss_is_the_worst_end_of_the_interval(goal: str) -> None:
     found = judged(share(0.5), share(0.5), goal=goal, margin=POINT)
     assert found.effect is not None
     assert found.loss == pytest.approx(found.effect.absolute.high)
@@ -90,12 +90,12 @@ def test_the_loss_is_how_bad_it_could_still_be(goal: str) -> None:
     [
         pytest.param(share(0.0, 1_200), share(1.0, 1_200), "better", id="all against none"),
         pytest.param(share(1.0, 1_200), share(0.0, 1_200), "worse", id="none against all"),
-        pytest.param(NOTHING, share(0.5), "too_few", id="no unit"),
-        pytest.param(share(0.5), Sample(Arm(1, 1.0, 0.0), 1, 1, 1.0), "too_few", id="a single unit"),
-        pytest.param(NOTHING, NOTHING, "too_few", id="no unit anywhere"),
+        pytest.param(EMPTY_SAMPLE, share(0.5), "too_few", id="no unit"),
+        pytest.param(share(0.5), MetricSample(ArmStats(1, 1.0, 0.0), 1, 1, 1.0), "too_few", id="a single unit"),
+        pytest.param(EMPTY_SAMPLE, EMPTY_SAMPLE, "too_few", id="no unit anywhere"),
     ],
 )
-def test_extremes_have_an_answer(control: Sample, treatment: Sample, verdict: Verdict) -> None:
+def test_extreme_inputs_get_a_verdict(control: MetricSample, treatment: MetricSample, verdict: Verdict) -> None:
     assert judged(control, treatment).verdict == verdict
 
 
@@ -104,7 +104,7 @@ def test_extremes_have_an_answer(control: Sample, treatment: Sample, verdict: Ve
     [(5.0, 5.0, "as_good"), (5.0, 6.0, "better"), (5.0, 4.0, "worse"), (0.0, 0.0, "open")],
 )
 def test_constant_values_are_compared_unless_all_are_zero(control: float, treatment: float, verdict: Verdict) -> None:
-    samples = [Sample(Arm(1_000, value, 0.0), 1_000, 1_000, 1.0) for value in (control, treatment)]
+    samples = [MetricSample(ArmStats(1_000, value, 0.0), 1_000, 1_000, 1.0) for value in (control, treatment)]
     assert judged(*samples, kind="mean").verdict == verdict
 
 
@@ -120,7 +120,7 @@ def test_constant_values_are_compared_unless_all_are_zero(control: float, treatm
         pytest.param(0.004, 0.003, None, "as_good", id="missing units could explain the gain"),
     ],
 )
-def test_a_variation_that_loses_units_must_win_without_them(
+def test_a_variation_with_missing_units_must_win_in_the_worst_case(
     lost: float, change: float, margin: Margin | None, verdict: Verdict
 ) -> None:
     control, treatment = share(0.6, 1_000_000), share(0.6 + change, round(1_000_000 * (1 - lost)), 1_000_000)
@@ -128,19 +128,21 @@ def test_a_variation_that_loses_units_must_win_without_them(
 
 
 @pytest.mark.parametrize(("failed", "verdict"), [(0.2, "as_good"), (0, "unfit")])
-def test_failures_that_control_published_explain_its_own_gap(failed: float, verdict: Verdict) -> None:
+def test_published_control_failures_explain_its_missing_values(failed: float, verdict: Verdict) -> None:
     control = replace(share(0.6, 800_000, 1_000_000), failed=failed)
     assert judged(control, share(0.6, 1_000_000), margin=POINT).verdict == verdict
 
 
-def test_failures_of_the_candidate_explain_nothing() -> None:
+def test_candidate_failures_do_not_excuse_its_missing_values() -> None:
     candidate = replace(share(0.6, 800_000, 1_000_000), failed=0.2)
     assert judged(share(0.6, 1_000_000), candidate, margin=POINT).verdict == "unfit"
 
 
 def test_missing_values_of_a_constant_are_not_taken_for_that_constant() -> None:
-    control, candidate = (Sample(Arm(count, 5.0, 0.0), 1_000, count, count / 1_000) for count in (1_000, 600))
-    assert judged(control, candidate, kind="mean", goal="decrease").ground == "shortfall"
+    control, candidate = (
+        MetricSample(ArmStats(count, 5.0, 0.0), 1_000, count, count / 1_000) for count in (1_000, 600)
+    )
+    assert judged(control, candidate, kind="mean", goal="decrease").cause == "shortfall"
 
 
 @pytest.mark.parametrize(("known", "verdict"), [(0.99, "as_good"), (0.94, "unfit")])
@@ -151,20 +153,20 @@ def test_nothing_bounds_a_quantile_if_its_whole_tail_may_be_missing(known: float
 
 
 def test_a_renamed_field_is_named_by_its_missing_values() -> None:
-    control, treatment = share(0.5, 950, 1_000), Sample(None, 1_000, 0, 0.0)
+    control, treatment = share(0.5, 950, 1_000), MetricSample(None, 1_000, 0, 0.0)
     assert (judged(control, treatment).verdict, control.known, treatment.known) == ("unfit", 0.95, 0.0)
 
 
 @pytest.mark.parametrize(("read", "verdict"), [(40, "unfit"), (3, "as_good")])
-def test_no_event_at_all_is_no_value_where_others_have_many(read: int, verdict: Verdict) -> None:
+def test_a_variation_without_events_has_no_value_if_others_have_many(read: int, verdict: Verdict) -> None:
     """Units without an event count as no, so their share cannot tell."""
     control, silent = share(read / 10_000), share(0.0)
-    samples = Sample(control.arm, 10_000, read, 1.0), Sample(silent.arm, 10_000, 0, 1.0)
+    samples = MetricSample(control.arm, 10_000, read, 1.0), MetricSample(silent.arm, 10_000, 0, 1.0)
     assert judged(*samples, goal="decrease", missing=0.0, margin=POINT).verdict == verdict
 
 
 def test_a_guardrail_that_only_the_candidate_triggers_is_worse() -> None:
-    silent, fired = Sample(share(0.0).arm, 10_000, 0, 1.0), Sample(share(0.02).arm, 10_000, 200, 1.0)
+    silent, fired = MetricSample(share(0.0).arm, 10_000, 0, 1.0), MetricSample(share(0.02).arm, 10_000, 200, 1.0)
     assert judged(silent, fired, goal="decrease", missing=0.0, reads="guardrail").verdict == "worse"
 
 

@@ -15,17 +15,17 @@ from contracts.flags import load_contract
 from signals.backtest import backtest, read_history
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.recent import RecentEvents
-from signals.explanation import explanation
+from signals.explanation import explain_signal
 from signals.rules.detector import TimeRange
-from signals.rules.episodes import episodes
+from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support.pipeline import lab
 from tests.support.signals.traffic import START, contract_with, events
-from unit_metrics.unit_values.observations import ANY_VARIATION, EXPOSED, Observations, together
-from unit_metrics.unit_values.timeline import Timeline
+from unit_metrics.unit_values.observations import ANY_VARIATION, EXPOSED, EventArrays, concatenate
+from unit_metrics.unit_values.timeline import MetricTimeline
 from unit_metrics.views import connect
 
 
@@ -35,7 +35,9 @@ def rng(seed=1):
 
 def signals_of(detector, seen, until):
     return [
-        *{signal.id: signal for signal in episodes(detector, seen, TimeRange(0, until, most_looks=150), {})}.values()
+        *{
+            signal.id: signal for signal in find_signal_changes(detector, seen, TimeRange(0, until, max_looks=150), {})
+        }.values()
     ]
 
 
@@ -63,11 +65,11 @@ def test_harm_is_found_after_five_healthy_days():
     ],
     ids=["outage", "slow outage", "late successes", "late failures", "early failures", "early costs", "better", "lost"],
 )
-def test_a_candidate_that_is_no_worse_stays(release):
+def test_a_candidate_that_is_no_worse_raises_no_signal(release):
     assert not fires(release, rng(), 7 * DAY if release.has_outage else DAY)
 
 
-def test_a_few_busy_users_count_as_few():
+def test_many_calls_of_few_users_are_not_independent_evidence():
     assert not any(fires(Release("cost", returning=1, regulars=12), rng(seed), 12 * HOUR) for seed in range(10))
 
 
@@ -76,11 +78,11 @@ def purchases(candidate_delay, candidate_share=0.5):
     unit = np.arange(20_000)
     time, variation = unit * (2 * DAY // len(unit)), unit % 2
     buys = rng().random(len(unit)) < np.where(variation == 0, candidate_share, 0.5)
-    bought = Observations(time + np.where(variation == 0, candidate_delay, MINUTE), unit, variation, np.ones(len(unit)))
-    return together([Observations(time, unit, variation, np.full(len(unit), EXPOSED)), bought.at(buys)])
+    bought = EventArrays(time + np.where(variation == 0, candidate_delay, MINUTE), unit, variation, np.ones(len(unit)))
+    return concatenate([EventArrays(time, unit, variation, np.full(len(unit), EXPOSED)), bought.at(buys)])
 
 
-def test_where_no_event_is_the_bad_value_the_rule_waits_for_the_window():
+def test_a_rule_waits_for_the_window_if_an_absent_event_means_harm():
     metric = "    bought: {event: done, kind: proportion, aggregate: happened, window: 6h, goal: increase}\n"
     text = FLAG.replace("  rollbackWhen:", f"{metric}  rollbackWhen:") + "    r: {metric: bought, worseBy: 10%}"
     [detector] = detectors_of(load_contract(text, "f"))
@@ -100,7 +102,7 @@ def test_a_signal_ends_at_a_rollback_and_harm_after_the_restart_raises_the_next(
 def test_a_signal_ends_when_the_candidate_has_recovered():
     harmful = traffic(Release(harm=10), 6 * HOUR, rng())
     healthy = traffic(Release(), 30 * HOUR, rng(2))
-    seen = together([harmful, replace(healthy, time=healthy.time + 6 * HOUR)])
+    seen = concatenate([harmful, replace(healthy, time=healthy.time + 6 * HOUR)])
     [signal] = signals_of(detector_of("solved"), seen, 36 * HOUR)
     assert signal.time < 6 * HOUR < signal.ended
 
@@ -116,7 +118,7 @@ def test_a_unit_has_the_value_of_its_own_readings_once_they_have_settled():
         (6 * MINUTE, 2, ANY_VARIATION, 100),  # never exposed
         (9 * MINUTE, 3, 1, EXPOSED),
     ]
-    seen = Observations(*map(np.array, zip(*rows, strict=True)))
+    seen = EventArrays(*map(np.array, zip(*rows, strict=True)))
     seen.key = seen.time + seen.unit
     detector = detector_of("cost")
     np.testing.assert_equal(values_at(2 * DAY, seen, detector.metric), [3, np.nan])
@@ -125,7 +127,7 @@ def test_a_unit_has_the_value_of_its_own_readings_once_they_have_settled():
 
 
 def values_at(time, seen, metric):
-    entries = Timeline(detector_of("cost").contract, metric, seen).repeated_entries()
+    entries = MetricTimeline(detector_of("cost").contract, metric, seen).repeated_entries()
     return entries.values(entries.between(0, time, [0, 1]), time).total
 
 
@@ -134,8 +136,8 @@ def test_a_unit_that_returns_keeps_the_whole_window_of_a_retention_metric():
     metric = load_contract(FLAG.replace("  rollbackWhen:", f"    back: {retention}"), "f").metric("back")
     unit = rng().integers(0, 2**31, 100)
     visits = [(0, EXPOSED), (MINUTE, 1.0), (5 * DAY, EXPOSED), (5 * DAY + MINUTE, 1.0)]
-    seen = [Observations(np.full(100, time), unit, np.zeros(100, int), np.full(100, value)) for time, value in visits]
-    assert values_at(7 * DAY, together(seen), metric).tolist() == [1] * 100
+    seen = [EventArrays(np.full(100, time), unit, np.zeros(100, int), np.full(100, value)) for time, value in visits]
+    assert values_at(7 * DAY, concatenate(seen), metric).tolist() == [1] * 100
 
 
 def test_only_units_that_were_assigned_at_random_are_compared():
@@ -145,7 +147,9 @@ def test_only_units_that_were_assigned_at_random_are_compared():
     exposures = events(
         kind="exposure", event="x", unit_id="u", variation="control", event_time=times, segments=segments
     )
-    assert Timeline(detector.contract, detector.metric, detector.observe(pa.table(exposures))).tested.time.tolist() == [
+    assert MetricTimeline(
+        detector.contract, detector.metric, detector.observe(pa.table(exposures))
+    ).tested_exposures.time.tolist() == [
         START,
         START + 1,
     ]
@@ -202,7 +206,7 @@ def test_workers_backtest_and_query_see_outcomes_without_a_flag(tmp_path):
     [rule] = backtest(detectors, replace(history, until=signal.time))["rules"]
     assert [each["variation"] for each in rule["fired"]] == ["candidate"]
     with closing(connect(tmp_path)) as connection:
-        rows = connection.sql(explanation(tmp_path, signal)["query"]).fetchall()
+        rows = connection.sql(explain_signal(tmp_path, signal)["query"]).fetchall()
     assert rows == [("candidate", 200, pytest.approx(0.2)), ("control", 200, 0.5)]
 
 
@@ -233,10 +237,10 @@ def test_evidence_of_earlier_days_survives_a_restart_but_not_a_new_route(tmp_pat
     assert len(workers.evaluate(85)) == signals
 
 
-def test_the_last_of_two_outcomes_of_one_time_is_not_the_greater():
+def test_the_order_of_simultaneous_outcomes_does_not_favour_the_greater_value():
     unit, zeros = np.arange(2_000), np.zeros(2_000, np.int64)
-    outcomes = [Observations(zeros + MINUTE, unit, zeros + ANY_VARIATION, zeros + value) for value in (0.0, 1.0)]
-    seen = together([Observations(zeros + MINUTE, unit, zeros, zeros + EXPOSED), *outcomes])
+    outcomes = [EventArrays(zeros + MINUTE, unit, zeros + ANY_VARIATION, zeros + value) for value in (0.0, 1.0)]
+    seen = concatenate([EventArrays(zeros + MINUTE, unit, zeros, zeros + EXPOSED), *outcomes])
     assert 0.45 < values_at(2 * DAY, seen, detector_of("solved").metric).mean() < 0.55
 
 
@@ -252,7 +256,7 @@ def test_evidence_survives_a_fix_that_both_variations_get(tmp_path):
 
 
 @pytest.mark.parametrize(("route", "signals"), [("b", 1), ("c", 0)], ids=["same route", "new route"])
-def test_a_segment_rule_does_not_blame_a_route_for_the_one_before(tmp_path, route, signals):
+def test_a_segment_rule_ignores_harm_from_the_previous_route(tmp_path, route, signals):
     workers = Workers(tmp_path)
     workers.serve(12, 200, 80)
     text = workers.text.replace("worseBy", "attribute: plan, segments: [team], worseBy")
@@ -295,6 +299,6 @@ def test_reading_goes_on_when_files_were_replaced_since_the_snapshot(tmp_path):
     workers.serve(12, 20, 0)
     outdated = workers.writer.base
     workers.serve(13, 20, 0)
-    workers.storage.delete(*{segment.name for segment in outdated.segments} - workers.writer.base.live())
+    workers.storage.delete(*{segment.name for segment in outdated.segments} - workers.writer.base.state_file_names())
     [detector] = detectors_of(workers.contract)
     assert len(np.unique(RecentEvents(workers.storage).read([outdated], [detector], lab.NOON)[detector].unit)) == 80

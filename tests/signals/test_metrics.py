@@ -9,7 +9,7 @@ import pytest
 from benchmarks.comparison_alarms import Release, fires, hours_to_signal
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.detector import TimeRange
-from signals.rules.episodes import episodes
+from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from tests.support.signals.traffic import START, contract_with, events
 
@@ -46,7 +46,7 @@ def fired(metrics, rules, *published, hour=6):
     """Return the rules that fire at an hour. None may fire for control."""
     table, look = pa.concat_tables(published), TimeRange(START + hour * HOUR - 5 * MINUTE, START + hour * HOUR)
     detectors = detectors_of(contract_with("\n".join(rules), metrics))
-    signals = [signal for each in detectors for signal in episodes(each, each.observe(table), look, {})]
+    signals = [signal for each in detectors for signal in find_signal_changes(each, each.observe(table), look, {})]
     assert {signal.variation for signal in signals} <= {"candidate"}
     return [signal.rule for signal in signals]
 
@@ -62,7 +62,7 @@ def test_a_slow_first_call_fires_all_rules_on_the_latency_of_calls():
 
 
 @pytest.mark.parametrize(("script", "users", "rules"), [(9_000, 1_000, []), (1_000, 9_000, ["threshold", "worse"])])
-def test_one_script_neither_fakes_harm_nor_hides_it(script, users, rules):
+def test_one_bot_neither_fakes_harm_nor_hides_it(script, users, rules):
     latency = metric("field: v, kind: quantile, quantile: 0.95, aggregate: each, goal: decrease")
     own = {"unit_id": "script", "variation": "candidate"}
     calls = [
@@ -93,7 +93,7 @@ def test_a_lower_threshold_counts_a_unit_without_a_purchase_once_its_window_has_
 
 
 @pytest.mark.parametrize(("rate", "up", "rules"), [(0.3, 0.3, ["worse"]), (0.3, 0.7, []), (0.05, 0.7, [])])
-def test_those_who_rate_are_compared(rate, up, rules):
+def test_ratings_are_compared_among_units_that_gave_a_rating(rate, up, rules):
     liked = metric("field: v, kind: proportion, aggregate: last, goal: increase")
     thumbs = sent(
         "outcome", MINUTE, LUCK[0] < np.where(IS_CANDIDATE, rate, 0.12), LUCK[1] < np.where(IS_CANDIDATE, up, 0.7)

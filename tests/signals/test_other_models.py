@@ -56,7 +56,7 @@ def test_a_silent_fallback_fires_and_the_query_counts_the_same(contract, before,
         pytest.param("support_model_a", "support_model_b", {"contract_version": "old"}, id="the route was changed"),
     ],
 )
-def test_other_names_alone_do_not_fire(before, after, columns):
+def test_unfamiliar_model_names_alone_do_not_fire(before, after, columns):
     assert signals_of(CONTRACT, calls(CONTRACT, before, after, **columns), 10) == []
 
 

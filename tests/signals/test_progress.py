@@ -1,7 +1,7 @@
 """Up to which time all partitions have been read, and which partitions have stopped."""
 
 from contracts.records import TopicOffsets
-from signals.evaluation.progress import Progress
+from signals.evaluation.progress import ReadProgress
 from sinks.committing.manifest import Manifest
 from tests.support.pipeline.lab import TOPICS, new_partition
 
@@ -25,29 +25,31 @@ def read(number: int, next_offset: int, at: int, watermark: int | None = None) -
 
 
 def test_an_empty_partition_does_not_hold_back_the_others() -> None:
-    progress = Progress(out_of_orderness=0)
-    progress.look(100 * SECOND, topics(5, 0))
-    assert progress.through({0: read(0, 5, 90 * SECOND)}) == 100 * SECOND
+    progress = ReadProgress(out_of_orderness=0)
+    progress.record_offsets(100 * SECOND, topics(5, 0))
+    assert progress.read_through({0: read(0, 5, 90 * SECOND)}) == 100 * SECOND
 
 
-def test_a_partition_is_read_up_to_the_last_look_that_it_covers() -> None:
-    progress = Progress(out_of_orderness=0)
-    progress.look(100 * SECOND, topics(5, 0))
-    progress.look(120 * SECOND, topics(9, 0))
-    assert progress.through({0: read(0, 7, 110 * SECOND)}) == 100 * SECOND
+def test_partition_progress_is_the_last_evaluation_time_that_it_covers() -> None:
+    progress = ReadProgress(out_of_orderness=0)
+    progress.record_offsets(100 * SECOND, topics(5, 0))
+    progress.record_offsets(120 * SECOND, topics(9, 0))
+    assert progress.read_through({0: read(0, 7, 110 * SECOND)}) == 100 * SECOND
 
 
 def test_a_partition_far_behind_is_read_up_to_its_newest_events() -> None:
-    progress = Progress(out_of_orderness=60 * SECOND)
-    progress.look(10_000 * SECOND, topics(500, 0))
-    assert progress.through({0: read(0, 7, 9_000 * SECOND, watermark=40 * SECOND)}) == 100 * SECOND
+    progress = ReadProgress(out_of_orderness=60 * SECOND)
+    progress.record_offsets(10_000 * SECOND, topics(500, 0))
+    assert progress.read_through({0: read(0, 7, 9_000 * SECOND, watermark=40 * SECOND)}) == 100 * SECOND
 
 
 def test_a_partition_without_a_worker_holds_back_the_others_and_is_reported() -> None:
-    progress = Progress(out_of_orderness=0)
+    progress = ReadProgress(out_of_orderness=0)
     for at in range(0, 700, 20):
-        progress.look(at * SECOND, topics(5, 8))
+        progress.record_offsets(at * SECOND, topics(5, 8))
     manifests = {0: read(0, 5, 600 * SECOND)}
-    assert progress.through(manifests) is None
-    assert progress.stopped(manifests, 80 * SECOND) == {1: 8}
-    assert progress.stopped({**manifests, 1: read(1, 6, 100 * SECOND)}, 80 * SECOND) == {}, "slow, but not stopped"
+    assert progress.read_through(manifests) is None
+    assert progress.stalled_partitions(manifests, 80 * SECOND) == {1: 8}
+    assert progress.stalled_partitions({**manifests, 1: read(1, 6, 100 * SECOND)}, 80 * SECOND) == {}, (
+        "slow, but not stopped"
+    )

@@ -36,7 +36,7 @@ def dear(minute: Any, variation: Any) -> Any:
     return np.where(np.arange(len(variation)) % 100 == 0, 100, 1) * harmful(2, 1)(minute, variation)
 
 
-def test_a_mean_with_a_heavy_tail_is_neither_blind_nor_false() -> None:
+def test_a_heavy_tailed_mean_detects_harm_without_false_alarms() -> None:
     """The mean is 0.0026, and 0.0051 for the harmed; most costs are below 0.0015."""
     above, below = (
         "cost: {{metric: cost, {}: {}, window: 15m}}".format,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from cli.signals import terminal
 from readout.web.signals import signal_page
-from signals.explanation import explanation
+from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of
 from signals.rules.severe_issue import severe_issues
 from signals.signal import Signal
@@ -87,9 +87,9 @@ def test_a_signal_is_explained_with_all_its_incidents_and_their_traces(tmp_path:
     unsaved = lab.checkpoint(writer, close=False)
     signal = next(severe_issues([CONTRACT], unsaved.events, 0))
 
-    about = explanation(tmp_path, signal)
+    about = explain_signal(tmp_path, signal)
     assert [each["unit_id"] for each in about["incidents"]["first"]] == [*units, "u01"]
     assert about["traces"][0] == {"unit_id": "u01", "trace_id": f"{'01':a>32}"}
-    for shown in (signal_page(signal, None, NOON, about), "\n".join(printed(terminal.explained(about, NOON)))):
+    for shown in (signal_page(signal, None, NOON, about), "\n".join(printed(terminal.render_explanation(about, NOON)))):
         assert "18 incidents in 17 units" in shown
         assert f"{'16':a>32}" in shown

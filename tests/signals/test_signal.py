@@ -4,7 +4,7 @@ import json
 
 import jsonschema
 
-from signals.signal import Scope, Signal, signal_id
+from signals.signal import Signal, SignalScope, signal_id
 from tests.support.signals.example import DAY, NOON, SIGNAL
 
 
@@ -22,8 +22,8 @@ def test_a_signal_that_has_ended_has_the_same_fields_and_one_more() -> None:
 
 def test_the_id_depends_on_flag_rule_variation_segment_and_time() -> None:
     others = [
-        signal_id(Scope("route", "fallbacks", "candidate", None), NOON),
-        signal_id(Scope("route", "fallbacks", "candidate", None), NOON + DAY // 3),
-        signal_id(Scope("route", "fallbacks", None, "candidate"), NOON),
+        signal_id(SignalScope("route", "fallbacks", "candidate", None), NOON),
+        signal_id(SignalScope("route", "fallbacks", "candidate", None), NOON + DAY // 3),
+        signal_id(SignalScope("route", "fallbacks", None, "candidate"), NOON),
     ]
     assert [other == SIGNAL.id for other in others] == [True, False, False]

@@ -5,7 +5,7 @@ import pytest
 
 from contracts.flags import load_contract
 from signals.rules.detector import TimeRange
-from signals.rules.episodes import episodes
+from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from tests.support.signals.traffic import MINUTE, START, contract_with, traffic
 
@@ -14,7 +14,7 @@ FAILURES = contract_with("failures: {failed: true, above: 0.05, window: 15m, min
 
 def signals_of(contract, events):
     [detector] = detectors_of(contract)
-    changes = episodes(detector, detector.observe(events), TimeRange(START, START + 60 * MINUTE), {})
+    changes = find_signal_changes(detector, detector.observe(events), TimeRange(START, START + 60 * MINUTE), {})
     return [signal for signal in {each.id: each for each in changes}.values() if signal.variation == "candidate"]
 
 
@@ -50,7 +50,7 @@ def test_means_are_compared_too():
     assert (shared.rollback_helps, own.rollback_helps) == (False, True)
 
 
-def test_control_says_nothing_about_a_target_with_another_model():
+def test_control_does_not_stand_in_for_a_target_with_another_model():
     before, _, after = FAILURES.text.rpartition("support_model_a")
     [signal] = signals_of(load_contract(f"{before}another_provider{after}", "flag.yaml"), failing(0.4, 0.4))
     assert signal.rollback_helps

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from contracts.flags import Metric
 from signals.statistics.spans import binomial_surprise
 from signals.statistics.windows import STEP, sum_by_window
-from unit_metrics.unit_values.observations import ANY_VARIATION, Observations
-from unit_metrics.unit_values.readings import each_once
+from unit_metrics.unit_values.observations import ANY_VARIATION, EventArrays
+from unit_metrics.unit_values.readings import deduplicate_readings
 from unit_metrics.unit_values.sliding import SlidingUnits
 
 AGGREGATES = {
@@ -51,12 +51,12 @@ def test_a_window_counts_each_unit_once(seconds: list[tuple[int, int, int, int]]
         (second * 500_000, unit, variation, value or aggregate == "count") for second, unit, variation, value in seconds
     ]
     columns = np.array(seen, np.int64).reshape(-1, 4).T
-    events = Observations(columns[0], columns[1], columns[2], columns[3].astype(float))
+    events = EventArrays(columns[0], columns[1], columns[2], columns[3].astype(float))
     metric = Metric("m", "done", "v", "mean", aggregate, 100 * STEP, "increase")
     sliding = SlidingUnits.of_readings(metric, events.by_unit())
     windows = np.arange(1, 21) * STEP
-    stays = sliding.stays(windows, WINDOW)
-    totals = sliding.values(stays.firsts.unit, stays.firsts.time, windows[stays.begin]).total
+    stays = sliding.constant_value_ranges(windows, WINDOW)
+    totals = sliding.values(stays.first_events.unit, stays.first_events.time, windows[stays.begin]).total
     units, values = (sum_by_window(stays, weights, 2, len(windows)) for weights in (None, totals))
     if aggregate == "first":  # a later event is not the first of its unit
         seen = [*{event[1:3]: event for event in sorted(seen, reverse=True)}.values()]
@@ -78,10 +78,10 @@ def test_the_surprise_is_the_logarithm_of_the_binomial_tail(units: int, affected
 
 
 @pytest.mark.parametrize("values", [(0.0, 1.0), (120.0, 4_000.0)])
-def test_the_order_of_events_of_one_time_favours_no_value(values):
+def test_the_order_of_simultaneous_events_favours_no_value(values):
     unit = np.repeat(np.arange(2_000), 4)
-    copies = Observations(np.full(8_000, STEP), unit, np.full(8_000, ANY_VARIATION), np.tile(values, 4_000))
+    copies = EventArrays(np.full(8_000, STEP), unit, np.full(8_000, ANY_VARIATION), np.tile(values, 4_000))
     copies.key = 2 * unit + np.tile([1, 2], 4_000)
-    seen = each_once(copies, STEP)
+    seen = deduplicate_readings(copies, STEP)
     assert len(seen) == 4_000
     assert 0.45 < np.mean(seen.value[1::2] == values[1]) < 0.55

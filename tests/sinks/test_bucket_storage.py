@@ -63,7 +63,7 @@ def test_a_segment_that_this_process_wrote_is_not_fetched(store: FaultyStore, bu
         assert pq.ParquetFile(reader.source(file)).metadata.num_rows == 1
     assert not store.requests
 
-    cache_of(bucket_lake).forget(file.name)
+    cache_of(bucket_lake).evict(file.name)
     assert other.source(file) == storage.source(file)
     assert store.requests == {"GET": 1}
 
@@ -90,7 +90,7 @@ def test_a_store_that_refuses_conditions_is_named(monkeypatch: pytest.MonkeyPatc
         open_storage("s3://old/lake").create_once("a", b"")
 
 
-def test_a_copy_looks_for_its_source_whatever_the_store_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_copy_checks_that_its_source_exists_whatever_the_store_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     """SeaweedFS answers 400 where others answer 404."""
 
     class RefusesCopies(MemoryStore):
@@ -177,7 +177,7 @@ def test_an_endpoint_without_a_scheme_is_an_error(monkeypatch: pytest.MonkeyPatc
 
 def test_the_cache_deletes_the_least_recently_used_files() -> None:
     now = 0.0
-    cache = FileCache(most_bytes=25, clock=lambda: now)
+    cache = FileCache(max_bytes=25, clock=lambda: now)
 
     def add(name: str) -> None:
         with cache.adding(name) as file:
@@ -192,7 +192,7 @@ def test_the_cache_deletes_the_least_recently_used_files() -> None:
     add("d")
     assert {name for name, path in paths.items() if path.exists()} == {"a"}
     assert cache.path("b") is None
-    cache.forget("a", "b")
+    cache.evict("a", "b")
     assert not paths["a"].exists()
 
 

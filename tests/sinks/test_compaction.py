@@ -12,12 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.errors import DamagedFile, Fenced
-from sinks.committing.archives import LISTED, table_files
+from sinks.committing.archives import MAX_INLINE_ENTRIES, table_files
 from sinks.committing.lineage import Lineage
-from sinks.committing.manifest import LINGER, FileRef, Horizon
-from sinks.formats.tables import ORDERS, TABLES
-from sinks.maintenance.compaction import FEWEST, TARGET, decided_through, groups_to_merge
-from sinks.maintenance.rewriting import steps
+from sinks.committing.manifest import RETIRED_FILE_GRACE, FileRef, Horizon
+from sinks.formats.tables import TABLE_ORDERS, TABLES
+from sinks.maintenance.compaction import MIN_FILES_TO_MERGE, TARGET_BYTES, decided_through, groups_to_merge
+from sinks.maintenance.rewriting import rewrite_steps
 from tests.support.lake.auditing import audited
 from tests.support.lake.compacting import Died, all_rows, assert_published, dying, lab_with_small_files
 from tests.support.lake.rows import DAY, manifest
@@ -42,7 +42,7 @@ def calls_of_a_compaction() -> list[str]:
     writer = lab.writer()
     calls: list[str] = []
     lab.storage.on_call = lambda operation, _name: calls.append(operation)
-    assert lab.compact(writer, FEWEST) == 2 * FEWEST
+    assert lab.compact(writer, MIN_FILES_TO_MERGE) == 2 * MIN_FILES_TO_MERGE
     return calls
 
 
@@ -60,38 +60,38 @@ def points(first: str = "read") -> list[int]:
 
 
 def test_files_of_a_decided_day_are_merged_by_table() -> None:
-    facts, events = files(*[KIB] * FEWEST), files(*[KIB] * FEWEST, table="events")
+    facts, events = files(*[KIB] * MIN_FILES_TO_MERGE), files(*[KIB] * MIN_FILES_TO_MERGE, table="events")
     groups = groups_to_merge([*facts, *events], MONTH)
     assert groups == [tuple(events), tuple(facts)]
 
 
 def test_files_inherited_from_another_partition_are_merged_separately() -> None:
-    own, inherited = files(*[KIB] * FEWEST), files(*[KIB] * FEWEST, partition=7)
+    own, inherited = files(*[KIB] * MIN_FILES_TO_MERGE), files(*[KIB] * MIN_FILES_TO_MERGE, partition=7)
     assert groups_to_merge([*own, *inherited], MONTH) == [tuple(own), tuple(inherited)]
 
 
 def test_a_day_is_merged_only_once_all_of_it_is_decided() -> None:
-    small = files(*[KIB] * FEWEST)
+    small = files(*[KIB] * MIN_FILES_TO_MERGE)
     assert groups_to_merge(small, 3 * DAY - 1) == []
     assert len(groups_to_merge(small, 3 * DAY)) == 1
 
 
 def test_few_files_are_not_merged() -> None:
-    assert groups_to_merge(files(*[KIB] * (FEWEST - 1)), MONTH) == []
+    assert groups_to_merge(files(*[KIB] * (MIN_FILES_TO_MERGE - 1)), MONTH) == []
 
 
 def test_large_files_are_not_merged() -> None:
-    assert groups_to_merge(files(*[TARGET // 2] * FEWEST), MONTH) == []
+    assert groups_to_merge(files(*[TARGET_BYTES // 2] * MIN_FILES_TO_MERGE), MONTH) == []
 
 
 def test_a_merged_file_has_about_the_target_size() -> None:
-    (group,) = groups_to_merge(files(*[TARGET // 10] * 25), MONTH)
-    assert TARGET * 0.9 <= sum(file.size for file in group) <= TARGET
+    (group,) = groups_to_merge(files(*[TARGET_BYTES // 10] * 25), MONTH)
+    assert TARGET_BYTES * 0.9 <= sum(file.size for file in group) <= TARGET_BYTES
 
 
 def test_a_large_file_is_not_rewritten_for_a_few_late_rows() -> None:
-    late = files(*[KIB] * FEWEST)
-    large = table_file(1_000, TARGET // 4)
+    late = files(*[KIB] * MIN_FILES_TO_MERGE)
+    large = table_file(1_000, TARGET_BYTES // 4)
     (group,) = groups_to_merge([large, *late], MONTH)
     assert group == tuple(late)
 
@@ -108,12 +108,12 @@ def rounds(left: list[FileRef], names: Iterator[int]) -> tuple[list[FileRef], in
     return left, moved
 
 
-@given(st.lists(st.integers(1, TARGET), max_size=200))
+@given(st.lists(st.integers(1, TARGET_BYTES), max_size=200))
 def test_few_small_files_remain(sizes: list[int]) -> None:
     """Each remaining small file is much larger than all smaller ones together."""
     left, _ = rounds(files(*sizes), count(1_000))
     assert sum(file.size for file in left) == sum(sizes)
-    assert sum(file.size * 2 < TARGET for file in left) < FEWEST + 9
+    assert sum(file.size * 2 < TARGET_BYTES for file in left) < MIN_FILES_TO_MERGE + 9
 
 
 def test_rows_that_arrive_in_many_small_files_are_rewritten_only_a_few_times() -> None:
@@ -159,7 +159,7 @@ def test_merged_files_are_sorted_and_match_their_schema() -> None:
         (name,) = lab.storage.list(f"tables/{table}/dt=2026-06-07")
         rows = pq.read_table(BytesIO(lab.storage.read(name)))
         assert rows.schema.equals(schema)
-        keys = [tuple(row[name] for name in ORDERS[table].by) for row in rows.to_pylist()]
+        keys = [tuple(row[name] for name in TABLE_ORDERS[table].sort_columns) for row in rows.to_pylist()]
         assert keys == sorted(keys)
 
 
@@ -178,7 +178,7 @@ def test_the_steps_are_reported_in_order() -> None:
     lab = lab_with_small_files()
     seen: list[str] = []
     lab.compactor(on_step=seen.append).compact(lab.writer().base)
-    assert tuple(seen) == steps("compact")
+    assert tuple(seen) == rewrite_steps("compact")
 
 
 def test_nothing_to_merge_commits_nothing() -> None:
@@ -206,7 +206,7 @@ def test_archived_files_are_merged_and_their_archive_is_deleted_later(monkeypatc
     lab = lab_with_small_files()
     writer = lab.writer()
     with monkeypatch.context() as patch:
-        patch.setitem(LISTED, "files", 1)
+        patch.setitem(MAX_INLINE_ENTRIES, "files", 1)
         lab.checkpoint(writer, close=False)
     (old,) = lab.storage.list("archives")
     before = all_rows(lab)
@@ -217,7 +217,7 @@ def test_archived_files_are_merged_and_their_archive_is_deleted_later(monkeypatc
     assert audited(lab).clean, [*audited(lab).lines()]
     assert lab.storage.exists(old)
     for _ in range(2):
-        lab.now += LINGER
+        lab.now += RETIRED_FILE_GRACE
         lab.checkpoint(writer, close=False)
     assert not lab.storage.exists(old)
     assert audited(lab).clean
@@ -261,7 +261,7 @@ def test_a_reader_gets_every_row_once_or_an_error_at_any_time() -> None:
         lab.storage.on_call = read
 
     lab.storage.on_call = read
-    assert lab.compact(writer, FEWEST) == 2 * FEWEST
+    assert lab.compact(writer, MIN_FILES_TO_MERGE) == 2 * MIN_FILES_TO_MERGE
     lab.storage.on_call = lambda _operation, _name: None
     assert errors == {"FileNotFoundError", "ArrowInvalid"}
     assert all_rows(lab) == before
@@ -281,7 +281,7 @@ def test_a_crash_at_any_call_leaves_every_row_once() -> None:
         writer = lab.writer()
         lab.storage.on_call = dying(call)
         with pytest.raises(Died):
-            lab.compact(writer, FEWEST)
+            lab.compact(writer, MIN_FILES_TO_MERGE)
         lab.storage.on_call = lambda _operation, _name: None
         with suppress(pa.ArrowInvalid):
             assert all_rows(lab) == before, call
@@ -289,7 +289,7 @@ def test_a_crash_at_any_call_leaves_every_row_once() -> None:
         again = lab.writer()
         assert {*again.base.replaced}.isdisjoint(lab.storage.list("tables"))
         assert all_rows(lab) == before, call
-        lab.compact(again, FEWEST)
+        lab.compact(again, MIN_FILES_TO_MERGE)
         assert all_rows(lab) == before, call
         assert len(lab.storage.list("tables/facts/dt=2026-06-07")) == 1
         assert_published(lab)
@@ -308,13 +308,13 @@ def test_a_writer_that_hangs_while_another_continues_changes_nothing(*, other_co
                 lab.storage.on_call = lambda _operation, _name: None  # noqa: B023
                 other = lab.writer()  # noqa: B023
                 if other_compacts:
-                    lab.compact(other, FEWEST)  # noqa: B023
+                    lab.compact(other, MIN_FILES_TO_MERGE)  # noqa: B023
                 for _ in range(3):
                     lab.checkpoint(other, close=False)  # noqa: B023
 
         lab.storage.on_call = continue_elsewhere
         with suppress(Fenced):
-            lab.compact(zombie, FEWEST)
+            lab.compact(zombie, MIN_FILES_TO_MERGE)
         assert all_rows(lab) == before, call
         assert_published(lab)
         newest = lab.writer()
@@ -338,7 +338,7 @@ def test_the_audit_finds_nothing_wrong_at_any_step() -> None:
     lab = lab_with_small_files()
     found: list[bool] = []
     lab.compactor(on_step=lambda _: found.append(audited(lab).clean)).compact(lab.writer().base)
-    assert found == [True] * len(steps("compact"))
+    assert found == [True] * len(rewrite_steps("compact"))
 
 
 def test_the_audit_finds_nothing_wrong_if_files_are_replaced_meanwhile() -> None:
@@ -350,7 +350,7 @@ def test_the_audit_finds_nothing_wrong_if_files_are_replaced_meanwhile() -> None
         def replace(_operation: str, _name: str) -> None:
             if next(calls) == call:  # noqa: B023
                 lab.storage.on_call = lambda _operation, _name: None  # noqa: B023
-                lab.compact(lab.writer(), FEWEST)  # noqa: B023
+                lab.compact(lab.writer(), MIN_FILES_TO_MERGE)  # noqa: B023
 
         lab.storage.on_call = replace
         found = audited(lab)

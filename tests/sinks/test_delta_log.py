@@ -15,15 +15,15 @@ from deltalake import DeltaTable
 
 from contracts.durations import DAY
 from operations.audit.audit import audit
-from sinks.committing.commit import recover
+from sinks.committing.commit import recover_partition
 from sinks.formats.tables import TABLES
 from sinks.maintenance.delta_log import LogChange, update_logs
-from sinks.maintenance.forgetting import Forgetter
-from sinks.maintenance.retention import Keep, Retention
+from sinks.maintenance.forgetting import UnitRemover
+from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.storage import open_storage
 from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.support.pipeline.lab import NOON, Lab, outcome
-from unit_metrics.views import reading
+from unit_metrics.views import read_with_retries
 
 OPTIONS: Final = {"allow_http": "true"}
 FILES: Final = {"facts": 5, "events": 5, "unjoined": 2, "refused": 2, "unit_events": 2}
@@ -85,8 +85,10 @@ def test_a_stream_that_ignores_deletes_continues_after_old_days_were_deleted(tmp
     update_logs(str(tmp_path), NOON)
     seen = [table.read() for table in tables]
     strict = copy(tables[0])
-    retention = Retention(lab.storage, Keep(DAY, DAY), clock=lambda: NOON + 30 * DAY, new_id=lab.new_id)
-    base = recover(lab.storage, 0)
+    retention = RetentionEnforcer(
+        lab.storage, RetentionPolicy(DAY, DAY), clock=lambda: NOON + 30 * DAY, new_id=lab.new_id
+    )
+    base = recover_partition(lab.storage, 0)
     assert base is not None
     retention.expire(base)
     update_logs(str(tmp_path), NOON)
@@ -105,7 +107,7 @@ def test_renamed_rows_are_a_change_of_data_even_if_their_file_was_merged_since(
     facts = Stream(tmp_path / "tables" / "facts")
     facts.read()
     units = [row["unit_id"] for row in pq.ParquetFile(min(tmp_path.glob("tables/facts/dt=*/*"))).read().to_pylist()]
-    Forgetter(lab.storage, units, clock=lab.clock, new_id=lab.new_id, rename=lambda _: "other").forget(0)
+    UnitRemover(lab.storage, units, clock=lab.clock, new_id=lab.new_id, rename=lambda _: "other").forget(0)
     if is_merged:
         compact_lake(lab.storage)
     update_logs(str(tmp_path), NOON)
@@ -188,7 +190,7 @@ def test_a_long_log_has_checkpoints_and_few_versions(tmp_path: Path) -> None:
     compact_lake(storage)
     assert update_logs(str(tmp_path), NOON)[0] == LogChange("facts", 1, 4)
     assert len(pl.scan_delta(log.parent).collect()) == 8
-    with reading(tmp_path, lambda lake: lake.sql("SELECT count(*) FROM facts").fetchall()) as found:
+    with read_with_retries(tmp_path, lambda lake: lake.sql("SELECT count(*) FROM facts").fetchall()) as found:
         assert found == [(8,)]
     assert audit(storage, None).clean
 

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from sinks.extras import remedy
+from sinks.extras import install_hint
 from tests.support.pages import ROOT
 
 
@@ -22,4 +22,4 @@ def test_the_hint_names_the_installer(tmp_path, monkeypatch, marker, command):
     file.parent.mkdir(parents=True)
     file.write_text('[tool]\nrequirements = [{name = "evidence-pipeline", extras = ["demo"]}]')
     monkeypatch.setattr(sys, "prefix", str(file.parent))
-    assert remedy("cloud").startswith(f"run: {command}")
+    assert install_hint("cloud").startswith(f"run: {command}")

@@ -48,7 +48,7 @@ def test_files_that_are_no_longer_listed_are_dropped_with_their_pieces():
 
 
 def test_a_scan_that_is_larger_than_the_cache_does_not_fill_the_disk():
-    cache = FileCache(most_bytes=100)
+    cache = FileCache(max_bytes=100)
     for block in range(50):
         cache.add_piece("large", str(block), bytes(10))
     assert sum(cache.piece("large", str(block)) is not None for block in range(50)) == 10

@@ -8,9 +8,9 @@ from contextlib import suppress
 import pytest
 
 from operations.local_worker import LocalWorker
-from sinks.committing.commit import recover
-from sinks.maintenance.forgetting import Forgetter, RowsOfUnits
-from sinks.maintenance.rewriting import steps
+from sinks.committing.commit import recover_partition
+from sinks.maintenance.forgetting import UnitMatches, UnitRemover
+from sinks.maintenance.rewriting import rewrite_steps
 from tests.support.lake.auditing import audited, busy_lab, newest
 from tests.support.lake.compacting import Died, copy_lake, dying
 from tests.support.lake.searching import files_with
@@ -27,8 +27,8 @@ def forget(
     *units: str,
     rename: Callable[[str], str] | None = None,
     on_step: Callable[[str], None] = lambda _: None,
-) -> RowsOfUnits:
-    return Forgetter(lab.storage, units, clock=lab.clock, new_id=lab.new_id, rename=rename, on_step=on_step).forget(0)
+) -> UnitMatches:
+    return UnitRemover(lab.storage, units, clock=lab.clock, new_id=lab.new_id, rename=rename, on_step=on_step).forget(0)
 
 
 def rows_of_others(lab: Lab, units: Collection[str] = ("u1",)) -> list[str]:
@@ -36,7 +36,7 @@ def rows_of_others(lab: Lab, units: Collection[str] = ("u1",)) -> list[str]:
     return sorted(repr(row) for table in tables for row in lab.rows(table) if row["unit_id"] not in units)
 
 
-def test_nothing_of_a_unit_stays_in_any_file_and_nothing_else_goes(lab: Lab) -> None:
+def test_forgetting_removes_the_unit_from_every_file_and_keeps_other_data(lab: Lab) -> None:
     others = rows_of_others(lab)
     assert {name.partition("/")[0] for name in files_with(lab.storage, "u1")} == {"segments", "tables"}
     found = forget(lab, "u1")
@@ -51,7 +51,7 @@ def test_open_events_are_forgotten_too(lab: Lab) -> None:
     assert files_with(lab.storage, "u4") == []
 
 
-def test_the_audit_accepts_it_and_still_finds_a_loss(lab: Lab) -> None:
+def test_the_audit_accepts_forgotten_units_and_still_detects_real_loss(lab: Lab) -> None:
     forget(lab, "u1", "u4", "nobody")
     assert audited(lab).clean, [*audited(lab).lines()]
     assert newest(lab.storage).open_events == 0
@@ -60,7 +60,7 @@ def test_the_audit_accepts_it_and_still_finds_a_loss(lab: Lab) -> None:
 def test_the_steps_are_reported_in_order(lab: Lab) -> None:
     seen: list[str] = []
     forget(lab, "u1", on_step=seen.append)
-    assert tuple(seen) == steps("forget")
+    assert tuple(seen) == rewrite_steps("forget")
 
 
 def test_facts_can_stay_under_another_id(lab: Lab) -> None:
@@ -122,7 +122,7 @@ def test_a_crash_at_any_call_leaves_all_rows_or_none() -> None:
         with suppress(Died):
             forget(lab, "u1")
         lab.storage.on_call = lambda _operation, _name: None
-        recover(lab.storage, 0)
+        recover_partition(lab.storage, 0)
         assert rows_of_others(lab) == others, last
         assert len(files_with(lab.storage, "u1")) in {0, before}, last
         forget(lab, "u1")

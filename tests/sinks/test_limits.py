@@ -3,7 +3,7 @@
 import duckdb
 import pytest
 
-from cli.console import Exit, errors
+from cli.console import ExitCode, exit_on_error
 from unit_metrics.query.session import limit_memory, open_database
 
 
@@ -18,9 +18,9 @@ def test_a_query_without_space_to_spill_ends_with_one_line(capsys):
     with open_database() as connection:
         limit_memory(connection, 20)
         connection.execute("SET max_temp_directory_size = '1MB'")
-        with pytest.raises(SystemExit) as ended, errors():
+        with pytest.raises(SystemExit) as ended, exit_on_error():
             connection.execute("CREATE TABLE large AS SELECT hash(range) FROM range(20_000_000)")
 
     [line] = capsys.readouterr().err.splitlines()
     assert "name a larger disk in TMPDIR" in line
-    assert ended.value.code == Exit.UNREACHABLE
+    assert ended.value.code == ExitCode.UNREACHABLE

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from contracts.errors import DamagedFile, Fenced, LakeError
-from sinks.committing.lineage import LAKE_FILE, Lineage, lineages, newest_manifests, open_lake, read_lake
+from sinks.committing.lineage import LAKE_FILE, Lineage, lineages, newest_manifests, open_lake, read_lake_id
 from sinks.storage import LocalStorage, Storage, open_storage
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.lake.rows import manifest
@@ -138,7 +138,7 @@ def test_a_lake_keeps_its_first_id(storage: Storage) -> None:
     ids = iter(["one", "two"])
     assert open_lake(storage, lambda: next(ids)) == "one"
     assert open_lake(storage, lambda: next(ids)) == "one"
-    assert read_lake(storage) == "one"
+    assert read_lake_id(storage) == "one"
 
 
 def test_two_workers_that_create_a_lake_at_once_get_the_same_id(storage: Storage) -> None:
@@ -151,17 +151,17 @@ def test_two_workers_that_create_a_lake_at_once_get_the_same_id(storage: Storage
 
 def test_the_error_for_a_missing_lake_names_the_fix(storage: Storage) -> None:
     with pytest.raises(LakeError, match=r"lake\.json is missing; set EVIDENCE_LAKE, or start a worker"):
-        read_lake(storage)
+        read_lake_id(storage)
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"lake_id": "x"}', '{"lake_id": "x", "schema_version": "y"}'])
 def test_the_error_for_a_damaged_lake_file_says_where_to_find_its_id(storage: Storage, text: str) -> None:
     storage.create_once(LAKE_FILE, text.encode())
     with pytest.raises(DamagedFile, match="restore it, or write the lake_id of any manifest to it"):
-        read_lake(storage)
+        read_lake_id(storage)
 
 
 def test_a_lake_with_a_later_schema_version_is_an_error(storage: Storage) -> None:
     storage.create_once(LAKE_FILE, b'{"lake_id": "x", "schema_version": 99}')
     with pytest.raises(LakeError, match="schema version 99, this software reads up to 5; upgrade it"):
-        read_lake(storage)
+        read_lake_id(storage)

@@ -26,7 +26,7 @@ from sinks.committing.manifest import (
     ResidueRef,
     Retired,
     SegmentRef,
-    merged,
+    merge_ranges,
 )
 from tests.support.lake.rows import NOON, manifest, topic
 
@@ -136,11 +136,11 @@ def test_invalid_content_with_a_valid_checksum_is_named(change: dict[str, object
 
 
 def test_live_files_are_segments_and_residue() -> None:
-    assert FULL.live() == {"segments/p00003/000000000012-a-0.parquet", "segments/p00003/r.parquet"}
+    assert FULL.state_file_names() == {"segments/p00003/000000000012-a-0.parquet", "segments/p00003/r.parquet"}
 
 
 def test_unpublished_files_are_those_in_staging() -> None:
-    assert [file.staged for file in FULL.unpublished()] == ["staging/n"]
+    assert [file.staged for file in FULL.unpublished_files()] == ["staging/n"]
 
 
 @pytest.mark.parametrize(
@@ -169,12 +169,12 @@ ranges = st.lists(st.tuples(st.integers(0, 30), st.integers(0, 30)))
 
 @given(ranges)
 def test_merged_ranges_hold_the_same_offsets(some: list[Range]) -> None:
-    assert {o for a, b in merged(some) for o in range(a, b)} == {o for a, b in some for o in range(a, b)}
+    assert {o for a, b in merge_ranges(some) for o in range(a, b)} == {o for a, b in some for o in range(a, b)}
 
 
 @given(ranges)
-def test_merged_ranges_are_sorted_and_apart(some: list[Range]) -> None:
-    result = merged(some)
+def test_merged_ranges_are_sorted_and_disjoint(some: list[Range]) -> None:
+    result = merge_ranges(some)
     assert all(a < b for a, b in result)
     assert all(left[1] < right[0] for left, right in pairwise(result))
 

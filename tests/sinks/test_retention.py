@@ -7,9 +7,9 @@ from contextlib import suppress
 import pytest
 
 from contracts.durations import DAY
-from sinks.committing.commit import recover
-from sinks.maintenance.retention import Keep, Retention
-from sinks.maintenance.rewriting import steps
+from sinks.committing.commit import recover_partition
+from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.rewriting import rewrite_steps
 from tests.support.lake.auditing import audited, busy_lab, newest
 from tests.support.lake.compacting import Died, all_rows, copy_lake, dying
 from tests.support.lake.searching import files_with
@@ -24,35 +24,38 @@ def lab() -> Lab:
     return busy_lab()
 
 
-def expire(lab: Lab, now: int, keep: Keep, on_step: Callable[[str], None] = lambda _: None) -> None:
+def expire(lab: Lab, now: int, keep: RetentionPolicy, on_step: Callable[[str], None] = lambda _: None) -> None:
     lab.now = now
-    retention = Retention(lab.storage, keep, clock=lab.clock, new_id=lab.new_id, on_step=on_step)
-    newest_one = recover(lab.storage, 0)
+    retention = RetentionEnforcer(lab.storage, keep, clock=lab.clock, new_id=lab.new_id, on_step=on_step)
+    newest_one = recover_partition(lab.storage, 0)
     while newest_one is not None:
         newest_one = retention.expire(newest_one)
 
 
-def test_a_day_goes_once_its_first_instant_is_too_old(lab: Lab) -> None:
+def test_a_day_is_deleted_once_its_start_is_older_than_the_retention(lab: Lab) -> None:
     before, facts = all_rows(lab), lab.rows("facts")
-    expire(lab, MIDNIGHT + DAY - 1, Keep(events=2 * DAY))
+    expire(lab, MIDNIGHT + DAY - 1, RetentionPolicy(events=2 * DAY))
     assert all_rows(lab) == before
-    expire(lab, MIDNIGHT + DAY, Keep(events=2 * DAY))
+    expire(lab, MIDNIGHT + DAY, RetentionPolicy(events=2 * DAY))
     assert lab.rows("facts") == facts
     assert [row["event_time"].day for table in ("events", "unjoined") for row in lab.rows(table)] == [8]
     assert lab.rows("refused") == lab.rows("unit_events") == []  # their day is that of their arrival
     assert newest(lab.storage).open_events == 2
 
 
-def test_open_events_go_too(lab: Lab) -> None:
-    expire(lab, MIDNIGHT + 9 * DAY, Keep(events=2 * DAY, facts=2 * DAY))
+def test_expired_open_events_are_deleted_too(lab: Lab) -> None:
+    expire(lab, MIDNIGHT + 9 * DAY, RetentionPolicy(events=2 * DAY, facts=2 * DAY))
     assert all_rows(lab) == []
     assert [name for unit in ("u1", "u4") for name in files_with(lab.storage, unit)] == []
     assert newest(lab.storage).open_events == 0
     assert audited(lab).clean, [*audited(lab).lines()]
 
 
-@pytest.mark.parametrize("keep", [Keep(events=2 * DAY), Keep(facts=2 * DAY), Keep(events=2 * DAY, facts=2 * DAY)])
-def test_the_audit_accepts_it_and_says_from_when_on_there_is_data(lab: Lab, keep: Keep) -> None:
+@pytest.mark.parametrize(
+    "keep",
+    [RetentionPolicy(events=2 * DAY), RetentionPolicy(facts=2 * DAY), RetentionPolicy(events=2 * DAY, facts=2 * DAY)],
+)
+def test_the_audit_accepts_retention_and_reports_where_data_begins(lab: Lab, keep: RetentionPolicy) -> None:
     expire(lab, MIDNIGHT + DAY, keep)
     report = audited(lab)
     assert report.clean, [*report.lines()]
@@ -61,7 +64,7 @@ def test_the_audit_accepts_it_and_says_from_when_on_there_is_data(lab: Lab, keep
 
 
 def test_a_worker_continues(lab: Lab) -> None:
-    expire(lab, MIDNIGHT + DAY, Keep(events=2 * DAY, facts=2 * DAY))
+    expire(lab, MIDNIGHT + DAY, RetentionPolicy(events=2 * DAY, facts=2 * DAY))
     writer = lab.writer()
     lab.publish("exposures", exposure("u9", 100))
     lab.publish("outcomes", outcome("u1", 3), outcome("u9", 101))
@@ -73,12 +76,12 @@ def test_a_worker_continues(lab: Lab) -> None:
 
 def test_the_steps_are_reported_in_order(lab: Lab) -> None:
     seen: list[str] = []
-    expire(lab, MIDNIGHT + DAY, Keep(events=2 * DAY), seen.append)
-    assert tuple(seen) == steps("expire")
+    expire(lab, MIDNIGHT + DAY, RetentionPolicy(events=2 * DAY), seen.append)
+    assert tuple(seen) == rewrite_steps("expire")
 
 
 def test_a_crash_at_any_call_leaves_all_or_nothing_of_a_day() -> None:
-    keep, calls, whole = Keep(events=2 * DAY, facts=2 * DAY), list[str](), busy_lab()
+    keep, calls, whole = RetentionPolicy(events=2 * DAY, facts=2 * DAY), list[str](), busy_lab()
     before = all_rows(whole)
     whole.storage.on_call = lambda operation, _name: calls.append(operation)
     expire(whole, MIDNIGHT + DAY, keep)
@@ -90,7 +93,7 @@ def test_a_crash_at_any_call_leaves_all_or_nothing_of_a_day() -> None:
         with suppress(Died):
             expire(lab, MIDNIGHT + DAY, keep)
         lab.storage.on_call = lambda _operation, _name: None
-        recover(lab.storage, 0)
+        recover_partition(lab.storage, 0)
         assert all_rows(lab) in (before, after), last
         expire(lab, MIDNIGHT + DAY, keep)
         assert all_rows(lab) == after, last

@@ -3,15 +3,22 @@
 import pyarrow as pa
 import pytest
 
-from contracts.columns import utf8
-from sinks.formats.segments import RESIDUE, hashed, in_memory, stored, write_residue, write_segment
+from contracts.columns import plain_schema
+from sinks.formats.segments import (
+    RESIDUE,
+    in_memory_segment,
+    open_segment,
+    with_unit_hashes,
+    write_residue,
+    write_segment,
+)
 from sinks.storage import Storage, StoredFile
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.lake.rows import NOON, events, rows_of, segment_of, stamp
 
 
 def read(storage: Storage, file: StoredFile) -> pa.Table:
-    source = stored(file, storage.source(file))
+    source = open_segment(file, storage.source(file))
     names = events().column_names if file.name.endswith("-0.arrow") else RESIDUE.names
     return pa.Table.from_batches([batch(names) for batch in source.batches])
 
@@ -40,7 +47,9 @@ def test_a_segment_has_the_original_record() -> None:
 
 def test_the_reference_of_residue_has_the_last_window_end_of_each_flag() -> None:
     storage = MemoryStorage()
-    rows = rows_of(utf8(RESIDUE), {"window_end": NOON}, {"window_end": NOON + 1}, {"flag_key": "b", "window_end": 5})
+    rows = rows_of(
+        plain_schema(RESIDUE), {"window_end": NOON}, {"window_end": NOON + 1}, {"flag_key": "b", "window_end": 5}
+    )
     residue = write_residue(storage, [rows.cast(RESIDUE)], stamp(12))
     assert residue is not None
     assert residue.name == "segments/p00003/000000000012-a-0.residue.arrow"
@@ -62,7 +71,7 @@ def test_a_column_may_have_its_first_value_in_a_later_batch(rare) -> None:
     tables = [events(*[{}] * 200)] * 200 + [events(rare)]
     segment = write_segment(storage, tables, stamp())
     assert segment is not None
-    assert len(stored(segment, storage.source(segment)).batches) > 1
+    assert len(open_segment(segment, storage.source(segment)).batches) > 1
     assert read(storage, segment).slice(39_999).to_pylist() == events({}, rare).to_pylist()
 
 
@@ -73,7 +82,7 @@ def test_a_segment_by_hash_keeps_the_order_of_each_unit(monkeypatch, ranges, bat
     rows = events(*({"unit_id": f"u{offset % 50}", "offset": offset} for offset in range(450)))
     segment = write_segment(storage, [rows[:200], rows[200:400], rows[400:]], stamp(), ranges=ranges)
     assert segment is not None
-    assert len(stored(segment, storage.source(segment)).batches) == batches
+    assert len(open_segment(segment, storage.source(segment)).batches) == batches
     assert read(storage, segment).sort_by("unit_id").to_pylist() == rows.sort_by("unit_id").to_pylist()
 
 
@@ -81,12 +90,15 @@ def test_columns_are_read_in_any_order_and_from_memory_alike() -> None:
     storage = MemoryStorage()
     rows = events({"offset": 1}, {"offset": 2})
     segment = segment_of(storage, rows, stamp())
-    (from_file,), (from_memory,) = stored(segment, storage.source(segment)).batches, in_memory(rows).batches
+    (from_file,), (from_memory,) = (
+        open_segment(segment, storage.source(segment)).batches,
+        in_memory_segment(rows).batches,
+    )
     columns = ["unit_hash", "offset", "kind"]
     assert from_file(columns).schema == from_memory(columns).schema
     assert from_file(columns).to_pylist() == from_memory(columns).to_pylist()
     assert from_file(columns).column_names == columns
-    assert hashed(rows.drop_columns(["unit_hash"])) == rows
+    assert with_unit_hashes(rows.drop_columns(["unit_hash"])) == rows
 
 
 def test_without_rows_there_is_no_file() -> None:

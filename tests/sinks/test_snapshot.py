@@ -7,12 +7,12 @@ import pytest
 
 from contracts.errors import DamagedFile, UnknownFlag
 from contracts.flags import load_contract
-from sinks.committing.contract_store import ContractStore, Release, stored_contracts
+from sinks.committing.contract_store import ContractRelease, ContractStore, stored_contracts
 from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import BEGIN, FLAG, Unit, joined
-from unit_metrics.views import connect, reading, unaccounted
+from unit_metrics.views import connect, count_unaccounted, read_with_retries
 
 DAY = 24 * 60
 CONTRACTS = (load_contract(FLAG, "a.yaml"), load_contract(FLAG.replace("answers", "other"), "b.yaml"))
@@ -32,12 +32,14 @@ def lake(tmp_path: Path) -> Path:
 
 
 def ask(lake: Path, sql: str, flag: str | None = None):
-    with reading(lake, lambda connection: connection.sql(sql).to_arrow_table().to_pylist(), flag=flag) as rows:
+    with read_with_retries(
+        lake, lambda connection: connection.sql(sql).to_arrow_table().to_pylist(), flag=flag
+    ) as rows:
         return rows
 
 
 @pytest.mark.parametrize("flag", ["answers", "other"])
-def test_a_flag_has_the_rows_that_the_whole_lake_has_of_it(lake: Path, flag: str) -> None:
+def test_a_flag_snapshot_has_the_same_rows_as_the_full_lake_for_that_flag(lake: Path, flag: str) -> None:
     with connect(lake) as whole, connect(lake, flag=flag) as part:
         for view in ("facts", "events", "open_events", "open_units", "contracts"):
             expected = whole.sql(f"FROM {view} WHERE flag_key = '{flag}' ORDER BY ALL").to_arrow_table()
@@ -45,7 +47,7 @@ def test_a_flag_has_the_rows_that_the_whole_lake_has_of_it(lake: Path, flag: str
             assert part.sql(f"FROM {view} ORDER BY ALL").to_arrow_table() == expected
 
 
-def test_a_missing_file_is_named_to_those_who_need_it(lake: Path) -> None:
+def test_a_missing_file_fails_only_the_queries_that_need_it(lake: Path) -> None:
     file = min(lake.glob("tables/facts/*/*"))
     file.unlink()
     assert ask(lake, "SELECT unit_id FROM facts", "answers") == [{"unit_id": "u8-0"}]
@@ -68,14 +70,14 @@ def test_a_stray_file_is_not_counted(lake: Path) -> None:
 
 
 def test_records_whose_file_no_manifest_names_are_unaccounted(lake: Path) -> None:
-    with reading(lake, unaccounted, flag="answers") as records:
+    with read_with_retries(lake, count_unaccounted, flag="answers") as records:
         assert records == 0
     storage = LocalStorage(lake)
     (manifest,) = newest_manifests(storage)
-    lost = next(file for file in manifest.published() if file.table == "events")
-    files = tuple(file for file in manifest.published() if file != lost)
+    lost = next(file for file in manifest.files_as_published() if file.table == "events")
+    files = tuple(file for file in manifest.files_as_published() if file != lost)
     Lineage(storage, manifest.partition).commit(manifest.successor("b", 0, (), files=files))
-    with reading(lake, unaccounted, flag="answers") as records:
+    with read_with_retries(lake, count_unaccounted, flag="answers") as records:
         assert records == lost.rows == 12
 
 
@@ -98,8 +100,8 @@ def test_the_releases_and_contracts_of_other_flags_are_not_read(tmp_path: Path) 
     storage = LocalStorage(tmp_path)
     store = ContractStore(storage)
     for number, contract in enumerate(CONTRACTS):
-        store.keep(contract)
-        store.release(Release(contract.flag_key, contract.version, 0, ""), number)
+        store.save(contract)
+        store.add_release(ContractRelease(contract.flag_key, contract.version, 0, ""), number)
     store.releases()
     store.index_releases()
     for name in ("releases/000001.json", f"contracts/{CONTRACTS[1].version}.yaml"):

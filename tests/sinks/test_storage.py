@@ -83,7 +83,7 @@ def test_write_removes_the_file_when_its_block_raises(storage: Storage) -> None:
     assert not storage.exists("a/b")
 
 
-def test_a_copy_is_another_name_of_a_file(storage: Storage) -> None:
+def test_a_copy_has_the_content_of_its_source(storage: Storage) -> None:
     put(storage, "staging/1.a", b"a")
     put(storage, "staging/1.b", b"b")
     storage.copy({"tables/facts/a": "staging/1.a", "tables/facts/b": "staging/1.b", "tables/events/b": "staging/1.b"})
@@ -131,7 +131,7 @@ def written(storage: Storage, name: str, table: pa.Table) -> StoredFile:
     return StoredFile(name=name, rows=len(table), size=sink.size, crc32=sink.crc32)
 
 
-def test_a_source_is_what_pyarrow_reads_the_file_from(storage: Storage) -> None:
+def test_pyarrow_can_read_a_file_from_its_source(storage: Storage) -> None:
     table = pa.table({"a": [1, 2]})
     assert pq.read_table(storage.source(written(storage, "a.parquet", table))) == table
 

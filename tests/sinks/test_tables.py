@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from contracts.errors import StorageUnavailable
 from sinks.committing.manifest import SCHEMA_VERSION
 from sinks.formats.parquet import write_parquet
-from sinks.formats.tables import ORDERS, TABLES, UNJOINED, partition_by_day, stage_table
+from sinks.formats.tables import TABLE_ORDERS, TABLES, UNJOINED, partition_by_day, stage_table
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.lake.rows import DAY, HOUR, NOON, as_staged, rows_of, stamp, table
 
@@ -77,13 +77,13 @@ def test_no_rows_make_no_files() -> None:
 def test_events_are_stored_with_the_day_of_their_fact() -> None:
     """The day is that of the window's start, not of the event."""
     late = {"window_start": NOON, "event_time": NOON + DAY - 1}
-    ((day, _),) = partition_by_day(table("events", late), ORDERS["events"])
+    ((day, _),) = partition_by_day(table("events", late), TABLE_ORDERS["events"])
     assert day == date(2026, 6, 7)
 
 
 def test_records_without_a_time_have_a_day() -> None:
     """Kafka's value for a missing time is -1 ms."""
-    ((day, _),) = partition_by_day(table("refused", {"record_time": -1_000}), ORDERS["refused"])
+    ((day, _),) = partition_by_day(table("refused", {"record_time": -1_000}), TABLE_ORDERS["refused"])
     assert day == date(1969, 12, 31)
 
 
@@ -101,7 +101,7 @@ def test_rows_are_sorted_by_day_flag_key_and_time(rows: list[tuple[int, str, int
             for offset, (day, flag, time) in enumerate(rows)
         ),
     )
-    parts = dict(partition_by_day(made, ORDERS["events"]))
+    parts = dict(partition_by_day(made, TABLE_ORDERS["events"]))
     found = [offset for part in parts.values() for offset in part["offset"].to_pylist()]
     assert found == sorted(range(len(rows)), key=lambda offset: (rows[offset], offset))
     assert list(parts) == sorted({date(2026, 6, 7 + day) for day, _, _ in rows})
@@ -109,7 +109,7 @@ def test_rows_are_sorted_by_day_flag_key_and_time(rows: list[tuple[int, str, int
 
 def test_rows_of_several_chunks_are_sorted_as_one() -> None:
     chunks = [table("unjoined", {"offset": offset, "event_time": NOON + offset}) for offset in (2, 1)]
-    ((_, part),) = partition_by_day(pa.concat_tables(chunks), ORDERS["unjoined"])
+    ((_, part),) = partition_by_day(pa.concat_tables(chunks), TABLE_ORDERS["unjoined"])
     assert part["offset"].to_pylist() == [1, 2]
 
 

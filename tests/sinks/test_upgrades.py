@@ -7,8 +7,8 @@ import pytest
 
 from contracts.errors import LakeError
 from signals.store import SignalStore
-from sinks.committing.archives import SCHEMAS, table_files
-from sinks.committing.contract_store import ContractStore, Release
+from sinks.committing.archives import ARCHIVE_SCHEMAS, table_files
+from sinks.committing.contract_store import ContractRelease, ContractStore
 from sinks.committing.manifest import ArchiveRef
 from sinks.formats import version_1
 from sinks.formats.parquet import write_parquet
@@ -19,7 +19,7 @@ from tests.support.signals.example import SIGNAL
 
 
 def test_archived_files_of_version_1_have_the_columns_that_their_manifest_names() -> None:
-    storage, schema = MemoryStorage(), SCHEMAS["files"]
+    storage, schema = MemoryStorage(), ARCHIVE_SCHEMAS["files"]
     old = schema.remove(schema.get_field_index("columns"))
     row = {"table": "facts", "name": "tables/a", "rows": 1, "size": 2, "crc32": 3}
     written = write_parquet(storage, "archives/a", rows_of(old, row), old, stamp())
@@ -28,11 +28,11 @@ def test_archived_files_of_version_1_have_the_columns_that_their_manifest_names(
     assert (file.name, file.columns) == ("tables/a", 21)
 
 
-def test_files_get_back_from_directories_that_a_compaction_had_renamed() -> None:
+def test_files_are_moved_back_from_directories_that_a_compaction_renamed() -> None:
     storage, directory = MemoryStorage(), "tables/facts/dt=2026-06-07"
     for name in ("small", "other"):
         storage.create_once(f"staging/p00000/1-a/swapped/{directory}/old0/{name}", name.encode())
-    version_1.restore(storage, "staging/p00000/1-a", [f"{directory}/small"])
+    version_1.restore_swapped_files(storage, "staging/p00000/1-a", [f"{directory}/small"])
     assert storage.list("tables") == [f"{directory}/other"]
 
 
@@ -43,7 +43,7 @@ def test_new_fields_of_signals_and_releases_are_ignored() -> None:
     assert SignalStore(storage).all() == [SIGNAL]
     release = {"flag_key": "route", "version": "1", "changed_at": 2, "source": "here"}
     storage.create_once("releases/000000.json", json.dumps(release | {"new": 1}).encode())
-    assert ContractStore(storage).releases() == [Release(**release)]
+    assert ContractStore(storage).releases() == [ContractRelease(**release)]
 
 
 def test_a_contract_with_fields_of_a_later_version_says_to_upgrade() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from contracts.dead_letters import REASONS, DeadLetter
-from readout.observed import Observed
+from readout.observed import ObservedRelease
 from readout.readout import readout
 from readout.saved import read_saved
 from sinks.committing.manifest import SCHEMA_VERSION
@@ -33,7 +33,7 @@ def test_dead_letters_of_releases_are_read(file: Path) -> None:
 @pytest.mark.parametrize("file", sorted(STORED_LAKES.glob("*/readout.json")), ids=lambda file: file.parent.name)
 def test_saved_readouts_of_releases_are_read(file: Path) -> None:
     found = read_saved(file, "route")
-    assert readout(found).metrics if isinstance(found, Observed) else found.checkpoints
+    assert readout(found).metrics if isinstance(found, ObservedRelease) else found.checkpoints
 
 
 def _content(file: Path):

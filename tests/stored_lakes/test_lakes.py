@@ -14,7 +14,7 @@ from operations.audit.audit import audit
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import SCHEMA_VERSION
 from sinks.formats.tables import FACTS
-from sinks.maintenance.rewriting import steps
+from sinks.maintenance.rewriting import rewrite_steps
 from tests.support.lake.released import RELEASES, Release
 from unit_metrics.views import connect
 
@@ -65,11 +65,11 @@ def test_all_views_read_the_lake(release: Release) -> None:
     assert_sound(release)
 
 
-def test_its_open_events_make_the_same_facts_wherever_the_upgrade_dies(release: Release) -> None:
+def test_open_events_give_the_same_facts_after_a_crash_at_any_upgrade_step(release: Release) -> None:
     newest = Lineage(release.storage, 0).newest()
     assert newest is not None
     dies = newest.schema_version < SCHEMA_VERSION
-    for partition, step in zip([0, 0, 0, 1], steps("upgrade"), strict=True):  # the third is after the commit
+    for partition, step in zip([0, 0, 0, 1], rewrite_steps("upgrade"), strict=True):  # the third is after the commit
         with pytest.raises(Killed) if dies else nullcontext():
             release.take_over(partition, partial(die_at, step))
     release.close_windows()

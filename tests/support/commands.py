@@ -11,7 +11,7 @@ from typing import Final
 from pydantic import SecretStr
 
 from contracts.durations import parse_duration
-from pipeline.runtime.settings import PREFIX, Settings, describe
+from pipeline.runtime.settings import PREFIX, Settings, describe_settings
 from tests.support import ROOT
 
 EVIDENCE: Final = (sys.executable, "-c", "from cli.main import command; command()")
@@ -76,5 +76,5 @@ def _is_duration(text: str) -> bool:
 
 DURATIONS: Final = {
     *("EVIDENCE_KEEP_EVENTS", "EVIDENCE_KEEP_FACTS"),  # off by default
-    *(row.name for row in describe() if _is_duration(row.default)),
+    *(row.name for row in describe_settings() if _is_duration(row.default)),
 }

@@ -14,10 +14,10 @@ from contracts.flags import Contract, ContractBook, load_contract
 from contracts.placement import murmur2_partition
 from contracts.records import Record
 from contracts.times import format_time, parse_time
-from operations.demo.traffic import Bodies, encode
-from operations.doctor.diagnosis import report_on
-from operations.doctor.findings import Diagnosis
-from operations.doctor.sample import Extent, take_sample
+from operations.demo.traffic import EventFactory, encode
+from operations.doctor.diagnosis import run_checks
+from operations.doctor.findings import DoctorReport
+from operations.doctor.sample import SampleLimits, take_sample
 from pipeline.runtime.settings import Settings
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.pipeline.records import EXAMPLE
@@ -74,7 +74,7 @@ def healthy(
     `delay` is the longest time from exposure to outcome; of the variation `slow` it is twice as long.
     """
     rng = random.Random(seed)  # noqa: S311
-    bodies = Bodies(rng, CONTRACT)
+    bodies = EventFactory(rng, CONTRACT)
     sent: list[Sent] = []
 
     def send(kind: Kind, unit: str, body: dict[str, Any], at: int) -> None:
@@ -112,9 +112,9 @@ def topics_of(
 
 def examined(
     topics: MemoryReader, contracts: Iterable[Contract] = (CONTRACT,), *, newest: int = 1_000_000, now: int = NOW
-) -> Diagnosis:
+) -> DoctorReport:
     """Return the doctor's report on the newest records of these topics."""
-    return report_on(take_sample(topics, Settings(), ContractBook(contracts), Extent(newest), now))
+    return run_checks(take_sample(topics, Settings(), ContractBook(contracts), SampleLimits(newest), now))
 
 
 def found(sent: Iterable[Sent | None], **options: Any) -> list[str]:

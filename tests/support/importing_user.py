@@ -5,10 +5,10 @@ import random
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
-from operations.importing.choices import Choices, MetricChoice
-from operations.importing.job import Dialogue, Import, ImportRequest
+from operations.importing.choices import ImportChoices, MetricChoice
+from operations.importing.job import ImportDialogue, ImportJob, ImportRequest
 from operations.importing.plan import plan_new_flag
-from pipeline.flag_directory import contracts_at
+from pipeline.flag_directory import load_contracts
 from pipeline.runtime.settings import Settings
 from readout.lake import observe
 from readout.readout import readout
@@ -37,7 +37,7 @@ def tickets(count=400, **columns):
 
 
 def choices(metrics=(), **options):
-    return Choices(metrics=tuple(map(MetricChoice.parse, metrics)), **options)
+    return ImportChoices(metrics=tuple(map(MetricChoice.parse, metrics)), **options)
 
 
 class User:
@@ -46,7 +46,7 @@ class User:
     def __init__(self, folder):
         self.folder = folder
         self.notes = []
-        self.ask = Dialogue().ask
+        self.ask = ImportDialogue().ask
         self.settings = Settings(lake=str(folder / "lake"), flags=folder / "flags", bootstrap_servers="127.0.0.1:1")
 
     def save(self, name, *lines):
@@ -62,7 +62,7 @@ class User:
 
     def imports(self, name, *lines, local=True, flag=None, replaces=False, **options):
         request = ImportRequest([self.save(name, *lines)], local, flag, choices(**options), replaces)
-        return Import(self.settings, request, Dialogue(self.notes.append, self.ask)).run()
+        return ImportJob(self.settings, request, ImportDialogue(self.notes.append, self.ask)).run()
 
     def plan(self, rows, **options):
         """Return what an import into a new flag would ask and assume; it is quicker than the import."""
@@ -71,7 +71,7 @@ class User:
             return plan_new_flag(sheets, "x", self.folder / "x.yaml", choices(**options))
 
     def contract(self, flag):
-        return contracts_at(self.settings.flags).flags[flag]
+        return load_contracts(self.settings.flags).flags[flag]
 
     def readout(self, flag):
         return readout(observe(self.settings.lake, flag, datetime.now(UTC)))

@@ -15,10 +15,10 @@ from contracts.times import to_microseconds
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.releases import MODELS, Play, metric
 from unit_metrics.population import entry_query
-from unit_metrics.population.entries import Entries
+from unit_metrics.population.entries import EntryTable
 from unit_metrics.population.entry_query import EntryQuery
-from unit_metrics.population.history import History
-from unit_metrics.population.traffic import Span
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.traffic import TimeSpan
 from unit_metrics.population.values import values_of
 from unit_metrics.query.session import configure_for_entries
 from unit_metrics.views import connect
@@ -157,11 +157,11 @@ def rows_of(entries, contract, scope):
         plans = group.attribute("plan")
         names = ("entered_at", "calls", "unanswered", "fallbacks", "crossover", "active_seconds", "answered")
         columns = {name: group[name] for name in (*names, "variation_mismatch")}
-        columns["ran"] = group.ran("candidate", contract.window_us)
-        columns["lacking"] = group.summary("sum", "_lacking")
-        columns |= {"events": group.summary("sum", "_events"), "answers": group.answers(HOURS["sum"] * HOUR)}
+        columns["ran"] = group.route_percentages("candidate", contract.window_us)
+        columns["lacking"] = group.metric_column("sum", "_lacking")
+        columns |= {"events": group.metric_column("sum", "_events"), "answers": group.answers(HOURS["sum"] * HOUR)}
         columns |= {each.name: values_of(group, each, np.ones(len(group), bool)).means for each in contract.all_metrics}
-        singles = group.summary("each", "_calls").to_pylist()
+        singles = group.metric_column("each", "_calls").to_pylist()
         for row, unit in enumerate(group["unit_id"].to_pylist()):
             cells = {name: None if np.isnan(column[row]) else column[row].item() for name, column in columns.items()}
             cells["singles"] = singles[row] and sorted(singles[row])
@@ -190,12 +190,12 @@ def test_entries_equal_the_model(tmp_path, monkeypatch, seed, calls_per_slice, s
             play.lab.publish("exposures" if event.is_call else "outcomes", event.value)
         play.work(close=is_first_half)
 
-    scopes = {name: [Span(*map(time_of, hours))] for name, hours in SCOPES.items()}
+    scopes = {name: [TimeSpan(*map(time_of, hours))] for name, hours in SCOPES.items()}
     with connect(tmp_path, flag="route", flag_views=False) as connection:
         configure_for_entries(connection)
-        history = History.read(connection, "route")
+        history = ExperimentHistory.read(connection, "route")
         query = EntryQuery(scopes, VARIATIONS, attributes=["plan"], with_ids=True)
-        entries = Entries.read(connection, history, query)
+        entries = EntryTable.read(connection, history, query)
 
     by_unit = {}
     for event in events:
@@ -206,7 +206,7 @@ def test_entries_equal_the_model(tmp_path, monkeypatch, seed, calls_per_slice, s
         assert dict(rows_of(entries, history.contract, name)) == {unit: row for unit, row in expected.items() if row}
 
 
-def test_outcomes_of_one_time_have_one_order_that_favours_no_value(tmp_path):
+def test_simultaneous_outcomes_have_a_stable_order_that_favours_no_value(tmp_path):
     play = Play(tmp_path)
     for day, unit, variation in play.units(0, 0.01, 400):
         play.expose(day, unit, variation)

@@ -18,15 +18,15 @@ from contracts import limits
 from contracts.errors import ContractError, UnreadableTable
 from contracts.flags import Table, load_contract
 from tests.support.pages import docs
-from unit_metrics.files.delimited import Csv, refuse
+from unit_metrics.files.delimited import CsvFile, refuse
 from unit_metrics.files.ids import read_ids
-from unit_metrics.warehouse.rows import rows_of
+from unit_metrics.warehouse.rows import read_table_rows
 
 TIME = "2026-06-07T10:15:30Z"
 
 
 def read(folder, pattern):
-    return pa.Table.from_batches(rows_of(Table(pattern, "id", "at"), "amount", folder)).to_pydict()
+    return pa.Table.from_batches(read_table_rows(Table(pattern, "id", "at"), "amount", folder)).to_pydict()
 
 
 def read_csv(folder, content):
@@ -44,7 +44,7 @@ def test_any_cells_that_a_csv_writer_saves_come_back(rows, separator):
     text = io.StringIO()
     csv.writer(text, delimiter=separator, lineterminator="\n").writerows([["x", "y", "z"], *rows])
     text.seek(0)
-    assert [cells for _, cells in Csv("r.csv", text, ["x"]).rows(refuse)] == rows
+    assert [cells for _, cells in CsvFile("r.csv", text, ["x"]).rows(refuse)] == rows
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252", "utf-16-le", "utf-16-be", "utf-32", "gzip"])
@@ -77,7 +77,7 @@ def test_dates_saved_as_midnight_are_dates(tmp_path, zone, hour):
 
 
 @pytest.mark.parametrize(("other", "meant"), [("2,5", 1200), ("2.5", 1.2)])
-def test_another_row_settles_the_notation(tmp_path, other, meant):
+def test_an_ambiguous_notation_is_resolved_by_another_row(tmp_path, other, meant):
     assert read_csv(tmp_path, f"id;at;amount\na;{TIME};1.200\nb;{TIME};{other}")["value"] == [meant, 2.5]
 
 

@@ -31,7 +31,7 @@ def test_the_last_attempt_of_a_unit_variation_and_trace_decides(exposures):
         (["route other_event", "failed other_event"], True),
     ],
 )
-def test_an_exposure_that_says_nothing_only_assigns_where_others_say_what_ran(others, is_evaluation):
+def test_an_exposure_without_a_route_is_only_an_assignment_if_others_have_routes(others, is_evaluation):
     def has(word):
         return np.array([word in exposure.split() for exposure in ["", *others]])
 

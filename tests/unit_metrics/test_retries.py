@@ -5,7 +5,7 @@ from itertools import count, repeat
 import pytest
 
 from contracts.errors import FilesReplaced
-from unit_metrics.query.retries import PATIENCE_S, TRIES, again
+from unit_metrics.query.retries import PATIENCE_S, TRIES, retry_on_compaction
 
 
 @pytest.fixture(autouse=True)
@@ -25,15 +25,15 @@ def failing_for(files):
 
 
 def test_a_read_outlasts_the_compaction_of_every_partition():
-    assert again(failing_for(iter(range(48)))) == "rows"
+    assert retry_on_compaction(failing_for(iter(range(48)))) == "rows"
 
 
 def test_a_file_that_is_missing_each_time_is_an_error():
-    assert again(failing_for(repeat("typo", TRIES - 1))) == "rows"
+    assert retry_on_compaction(failing_for(repeat("typo", TRIES - 1))) == "rows"
     with pytest.raises(FilesReplaced, match="typo"):
-        again(failing_for(repeat("typo", TRIES)))
+        retry_on_compaction(failing_for(repeat("typo", TRIES)))
 
 
-def test_a_read_ends_if_compactions_never_do():
+def test_a_read_gives_up_if_compactions_never_stop():
     with pytest.raises(FilesReplaced):
-        again(failing_for(count()), clock=count(1, PATIENCE_S / 10).__next__)
+        retry_on_compaction(failing_for(count()), clock=count(1, PATIENCE_S / 10).__next__)

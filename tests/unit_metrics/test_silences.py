@@ -16,5 +16,5 @@ from unit_metrics.population.silences import has_stopped
         pytest.param(99, 0, 5, False, id="few bursts"),
     ],
 )
-def test_a_stop_is_more_than_chance(expected, came, burst, is_stop):
+def test_a_silence_is_reported_only_if_chance_cannot_explain_it(expected, came, burst, is_stop):
     assert has_stopped(expected, came, burst) == is_stop

@@ -7,9 +7,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from unit_metrics.population.slices import sliced, without_copies
+from unit_metrics.population.slices import drop_duplicates, slice_by_unit
 from unit_metrics.query.session import with_threads
-from unit_metrics.query.together import together
+from unit_metrics.query.together import run_queries_in_parallel
 
 THREADS = "SELECT current_setting('threads')"
 
@@ -22,16 +22,16 @@ def events(count, units):
 
 @pytest.mark.parametrize("count", [1, 2, 7, 50])
 @pytest.mark.parametrize(("rows", "units"), [(0, 1), (1, 1), (500, 1), (500, 200)])
-def test_each_row_is_in_one_slice_with_all_of_its_unit(count, rows, units):
+def test_all_rows_of_a_unit_are_in_exactly_one_slice(count, rows, units):
     table = events(rows, units)
-    with sliced(table.to_reader(max_chunksize=64), count) as read:
+    with slice_by_unit(table.to_reader(max_chunksize=64), count) as read:
         slices = [*map(read, range(count))]
     assert pa.concat_tables(slices).sort_by("number") == table
     assert sum(len(own["unit"].unique()) for own in slices) == len(table["unit"].unique())
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 20_000])
-def test_the_first_of_each_run_of_copies_stays(count):
+def test_deduplication_keeps_the_first_of_consecutive_copies(count):
     rng = np.random.default_rng(count)
     copies = rng.choice(rng.integers(2**64, size=count + 1, dtype=np.uint64), count)
     rows = pa.table({"copy": copies, "time": rng.permutation(count)})
@@ -42,10 +42,10 @@ def test_the_first_of_each_run_of_copies_stays(count):
         if row["time"] - last_seen.get(row["copy"], -5_000) >= 5_000:
             expected.append(row)
         last_seen[row["copy"]] = row["time"]
-    assert without_copies(rows, ["time"], 5_000).sort_by("time").to_pylist() == expected
+    assert drop_duplicates(rows, ["time"], 5_000).sort_by("time").to_pylist() == expected
 
 
-def test_a_failed_query_leaves_the_database_its_threads():
+def test_the_thread_count_is_restored_after_a_failed_query():
     with duckdb.connect(config={"threads": 3}) as connection:
         with pytest.raises(duckdb.CatalogException), with_threads(connection, lambda cores: cores - 1):
             connection.sql("FROM nowhere")
@@ -60,7 +60,10 @@ def test_queries_that_run_together_give_their_results_in_order():
         return cursor.sql(query).fetchall()
 
     with duckdb.connect() as connection:
-        assert together(connection, run, ["SELECT count(*) FROM range(1000000)", "SELECT 2"]) == [[(10**6,)], [(2,)]]
+        assert run_queries_in_parallel(connection, run, ["SELECT count(*) FROM range(1000000)", "SELECT 2"]) == [
+            [(10**6,)],
+            [(2,)],
+        ]
 
 
 def test_a_failed_query_interrupts_the_other():
@@ -74,4 +77,4 @@ def test_a_failed_query_interrupts_the_other():
             has_rows.set()
 
     with duckdb.connect() as connection, pytest.raises(OSError, match="full"):
-        together(connection, run, ["FROM range(1::BIGINT << 60)", ""])
+        run_queries_in_parallel(connection, run, ["FROM range(1::BIGINT << 60)", ""])

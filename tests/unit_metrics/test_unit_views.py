@@ -68,7 +68,7 @@ EXPOSURES = [exposure(unit, 0) for unit in "uvwz"]
 
 
 @pytest.mark.parametrize("closed", [True, False])
-def test_every_aggregate_of_events_is_that_of_facts(tmp_path, closed):
+def test_aggregates_over_events_equal_the_aggregates_in_facts(tmp_path, closed):
     """The second version renames all metrics, so that none is in the facts."""
     lake = Lake(tmp_path, flag(*(metric(f"{name}_", name) for name in AGGREGATES)))
     lake.publish(EXPOSURES, OUTCOMES, close=closed)

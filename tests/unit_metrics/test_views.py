@@ -17,14 +17,14 @@ from contracts.fates import MARKS
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import FileRef
 from sinks.formats.tables import TABLES, stage_table
-from sinks.maintenance.rewriting import after_removal
+from sinks.maintenance.rewriting import record_removal
 from sinks.snapshot import take_snapshot
 from sinks.storage import LocalStorage
 from tests.support import ROOT
 from tests.support.lake.rows import DAY, HOUR, NOON, events, manifest, segment_of, stamp, table, topic
 from unit_metrics.query.flag_views import view_name
 from unit_metrics.query.segment_rows import SegmentRows
-from unit_metrics.views import connect, reading
+from unit_metrics.views import connect, read_with_retries
 
 FLAG_FILE = ROOT / "examples" / "support_answer_model_route.yaml"
 PAGE = ROOT / "docs" / "tables.md"
@@ -172,7 +172,7 @@ def a_lake_in_use(lake: _Lake) -> None:
     state = topic(first_offset=7, next_offset=20, closed_offset=18, undelivered=((16, 18),))
     made = manifest(topics={"exposure": state}, segments=(segment,), totals={"joined": 4, "unjoined.late": 2})
     rows = {"joined": 2, "unjoined.late": 1, "facts": 0}
-    Lineage(lake.storage, 3).commit(after_removal(made, "forget", rows, {"exposures": [(8, 10), (7, 8)]}))
+    Lineage(lake.storage, 3).commit(record_removal(made, "forget", rows, {"exposures": [(8, 10), (7, 8)]}))
 
 
 def test_the_account_counts_each_fate_and_offsets_without_one(lake: _Lake) -> None:
@@ -528,7 +528,7 @@ def test_a_missing_segment_is_damage(lake: _Lake) -> None:
     lake.storage.delete(segment.name)
     with (
         pytest.raises(DamagedFile, match=r"segments/.* is missing, manifest 1 names it; restore it"),
-        reading(lake.root, lambda connection: connection.sql("FROM open_events").to_arrow_table()),
+        read_with_retries(lake.root, lambda connection: connection.sql("FROM open_events").to_arrow_table()),
     ):
         pass
 
@@ -573,6 +573,6 @@ def test_a_changed_segment_is_damage(lake: _Lake) -> None:
     (lake.root / segment.name).write_bytes(bytes(segment.size))
     with (
         pytest.raises(DamagedFile, match=r"^segments/\S+ [^\n]*restore it[^\n]*$"),
-        reading(lake.root, lambda connection: connection.sql("FROM open_events").to_arrow_table()),
+        read_with_retries(lake.root, lambda connection: connection.sql("FROM open_events").to_arrow_table()),
     ):
         pass

@@ -8,7 +8,7 @@ import pytest
 
 from contracts.errors import UnreadableTable
 from contracts.flags import Table
-from unit_metrics.warehouse.rows import rows_of
+from unit_metrics.warehouse.rows import read_table_rows
 
 EXPECTED = [("1001", datetime(2026, 6, 17, 10, 15, tzinfo=UTC), 1234.5), ("1002", datetime(2026, 6, 18, tzinfo=UTC), 2)]
 HEAD = "customer id,refunded at,amount"
@@ -16,7 +16,7 @@ HEAD = "customer id,refunded at,amount"
 
 def read(folder, name="refunds.csv", value="amount"):
     table = Table(name, "customer id", "refunded at")
-    return [tuple(row.values()) for batch in rows_of(table, value, folder) for row in batch.to_pylist()]
+    return [tuple(row.values()) for batch in read_table_rows(table, value, folder) for row in batch.to_pylist()]
 
 
 @pytest.mark.parametrize(
@@ -47,12 +47,12 @@ def test_csv_is_read_as_people_save_it(tmp_path, text):
         assert read(tmp_path) == EXPECTED
 
 
-def test_letters_of_old_spreadsheets_do_not_matter(tmp_path):
+def test_legacy_spreadsheet_encodings_are_tolerated(tmp_path):
     (tmp_path / "refunds.csv").write_text(f"{HEAD},note\nzoë,2026-06-17T10:15Z,yes,für\n", "latin-1")
     assert read(tmp_path) == [("zoë", EXPECTED[0][1], 1)]
 
 
-def test_a_day_without_a_time_is_its_end(tmp_path):
+def test_a_date_without_a_time_means_the_end_of_that_day(tmp_path):
     """So a refund on the day of the exposure comes after it."""
     (tmp_path / "refunds.csv").write_text(f"{HEAD}\n1001,2026-06-17,1\n")
     pq.write_table(
@@ -104,7 +104,7 @@ def test_a_pattern_reads_all_files(tmp_path):
         ("PK\x03\x04", "{folder}/refunds.csv is a workbook; save it as CSV"),
     ],
 )
-def test_what_cannot_be_read_is_one_sentence(tmp_path, text, problem):
+def test_an_unreadable_table_is_reported_in_one_sentence(tmp_path, text, problem):
     (tmp_path / "refunds.csv").write_text(text)
     with pytest.raises(UnreadableTable) as error:
         read(tmp_path)

@@ -58,7 +58,7 @@ _ZONES: Final = {
 """Hours ahead of UTC. BST, CST and IST are left out: each stands for several zones."""
 
 
-class Meaning(NamedTuple):
+class CellType(NamedTuple):
     """The type that a column is read as: an ID, a time or a number."""
 
     noun: str
@@ -67,7 +67,7 @@ class Meaning(NamedTuple):
     """Takes a cell and its SQL type; returns no notations if that SQL type cannot be converted."""
 
 
-def trimmed(column: str) -> str:
+def trim_sql(column: str) -> str:
     """Return a text cell without surrounding spaces; NULL if it is empty."""
     return f"nullif(trim({column}, '{_SPACES}'), '')"
 
@@ -209,11 +209,11 @@ def _is_number(sql_type: str) -> bool:
     return sql_type.endswith(("INT", "INTEGER", "FLOAT", "DOUBLE")) or sql_type.startswith("DECIMAL")
 
 
-ID: Final = Meaning("an exact ID", "text, with all its digits", _id_notations)
-TIME: Final = Meaning("an unambiguous time", "2026-06-07T10:15:30Z", _time_notations)
-NUMBER: Final = Meaning("a number", "1234.5", _number_notations)
+ID: Final = CellType("an exact ID", "text, with all its digits", _id_notations)
+TIME: Final = CellType("an unambiguous time", "2026-06-07T10:15:30Z", _time_notations)
+NUMBER: Final = CellType("a number", "1234.5", _number_notations)
 
 
-def time_in_order(order: DateOrder | None) -> Meaning:
+def time_in_order(order: DateOrder | None) -> CellType:
     """Return the time type for dates such as `06/07/2026`, if it is known whether the day or the month is first."""
     return TIME if order is None else TIME._replace(notations=partial(_ordered_time_notations, order))

@@ -8,13 +8,13 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from contracts.errors import UnreadableTable
-from contracts.limits import HEADER_LINES, LINE_LENGTH, TABLE_COLUMNS
+from contracts.limits import MAX_HEADER_LINES, MAX_LINE_LENGTH, MAX_TABLE_COLUMNS
 
 _SEPARATORS: Final = "\t;,|"
 _DOTTED_DATE: Final = re.compile(r"\d\d?\.\d\d?\.(\d\d){1,2}([ ,].*)?")
 _DECIMAL_COMMA: Final = re.compile(r"-?[\d.]+,\d\d?")
 
-csv.field_size_limit(max(csv.field_size_limit(), LINE_LENGTH))
+csv.field_size_limit(max(csv.field_size_limit(), MAX_LINE_LENGTH))
 
 
 class BadRow(NamedTuple):
@@ -28,7 +28,7 @@ class BadRow(NamedTuple):
         return f"{self.file}:{self.line}: {self.reason}"
 
 
-Reject = Callable[[BadRow], None]
+BadRowHandler = Callable[[BadRow], None]
 """Called for each bad row. If it returns, the row is skipped."""
 
 
@@ -37,7 +37,7 @@ def refuse(row: BadRow) -> None:
     raise UnreadableTable(str(row))
 
 
-def fold(name: str) -> str:
+def normalise_title(name: str) -> str:
     """Return a column name in lower case and without surrounding spaces, for comparisons."""
     return name.strip().casefold()
 
@@ -51,13 +51,13 @@ class _Layout(NamedTuple):
     separator: str
 
 
-class Csv:
+class CsvFile:
     """A CSV file whose header has been read."""
 
     def __init__(self, file: str, lines: Iterator[str], expected: Collection[str]) -> None:
         """Find the header, which may be below a title; `expected` are column names that help to recognise it."""
-        head = [*islice(lines, HEADER_LINES)] or [""]
-        names = {*map(fold, expected)}
+        head = [*islice(lines, MAX_HEADER_LINES)] or [""]
+        names = {*map(normalise_title, expected)}
         layouts = [_try_separator(head, separator, names) for separator in _SEPARATORS]
         layout = max(layouts, key=lambda layout: (layout.known_names, layout.regular_lines))
 
@@ -69,8 +69,8 @@ class Csv:
         self._records = self._read_records()
 
         line, self.header = next(self._records, (1, []))
-        if len(self.header) > TABLE_COLUMNS:
-            refuse(BadRow(file, line, f"the header has over {TABLE_COLUMNS:,} columns; export fewer"))
+        if len(self.header) > MAX_TABLE_COLUMNS:
+            refuse(BadRow(file, line, f"the header has over {MAX_TABLE_COLUMNS:,} columns; export fewer"))
         if any("\0" in name for name in self.header):
             raise UnreadableTable(f"{file} is not text; save it as CSV or Parquet")
 
@@ -78,7 +78,7 @@ class Csv:
         self.may_group_with_dots = self._separator == ";" or any(map(_is_continental, cells))
         """Whether the file may come from a locale that writes 1200 as `1.200`."""
 
-    def rows(self, reject: Reject) -> Iterator[tuple[int, list[str]]]:
+    def rows(self, reject: BadRowHandler) -> Iterator[tuple[int, list[str]]]:
         """Yield the line number and cells of each row. Skips empty rows and repeated headers."""
         width = len(self.header)
         for line, cells in self._records:
@@ -105,7 +105,9 @@ class Csv:
                 line = last_line + 1
         except csv.Error:
             refuse(
-                BadRow(self.file, line, f"a quoted cell does not end properly within {LINE_LENGTH:,} characters; {fix}")
+                BadRow(
+                    self.file, line, f"a quoted cell does not end properly within {MAX_LINE_LENGTH:,} characters; {fix}"
+                )
             )
 
     def _swallows_rows(self, cells: Sequence[str]) -> bool:
@@ -124,7 +126,7 @@ def _try_separator(head: Sequence[str], separator: str, names: set[str]) -> _Lay
     widths = Counter(len(row) for row in rows if len(row) > 1)
     [(width, regular_lines)] = widths.most_common(1) or [(1, 0)]
 
-    known = [len(names.intersection(map(fold, row))) for row in rows]
+    known = [len(names.intersection(map(normalise_title, row))) for row in rows]
     is_full = [2 * sum(map(bool, row)) > width for row in rows]
     index = max(range(len(rows)), key=lambda index: (known[index], is_full[index]))
     if len(rows[index]) <= 1:  # the separator only occurs inside cells

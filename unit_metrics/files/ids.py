@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from contracts.errors import UnreadableTable
-from contracts.limits import UNIT_ID_LENGTH
+from contracts.limits import MAX_UNIT_ID_LENGTH
 from unit_metrics.files.cells import ID
 from unit_metrics.files.listing import DataFile
 from unit_metrics.files.sheets import open_sheets
@@ -32,9 +32,9 @@ def _read_list(file: DataFile) -> Iterator[str]:
         unit = line.strip()
         if match := _QUOTED.fullmatch(unit):
             unit = match[1].replace('""', '"')
-        if len(unit) > UNIT_ID_LENGTH:
+        if len(unit) > MAX_UNIT_ID_LENGTH:
             raise UnreadableTable(
-                f"{file.name}:{number}: an ID has at most {UNIT_ID_LENGTH:,} characters; write one per line"
+                f"{file.name}:{number}: an ID has at most {MAX_UNIT_ID_LENGTH:,} characters; write one per line"
             )
         if unit:
             yield unit

@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple
 from pydantic_core import from_json
 
 from contracts.errors import UnreadableTable
-from contracts.limits import LINE_LENGTH
-from unit_metrics.files.delimited import BadRow, Reject
+from contracts.limits import MAX_LINE_LENGTH
+from unit_metrics.files.delimited import BadRow, BadRowHandler
 from unit_metrics.files.listing import DataFile
 from unit_metrics.files.text import read_lines, read_pieces
 
@@ -39,7 +39,7 @@ def is_json(file: DataFile) -> bool:
     return not is_pipe and not file.is_parquet() and bool(_OBJECT_OR_ARRAY.match(_read_start(file)))
 
 
-def read_objects(file: DataFile, reject: Reject) -> Generator[JsonRow, None, None]:
+def read_objects(file: DataFile, reject: BadRowHandler) -> Generator[JsonRow, None, None]:
     """Yield all objects. A bad line is rejected; an array that is broken raises UnreadableTable."""
     if _NOT_JSON_LINES.match(_read_start(file)):
         yield from _read_elements(file, reject)
@@ -80,13 +80,13 @@ def _parse(text: str) -> object:
         return None
 
 
-def _read_elements(file: DataFile, reject: Reject) -> Iterator[JsonRow]:
+def _read_elements(file: DataFile, reject: BadRowHandler) -> Iterator[JsonRow]:
     decoder = json.JSONDecoder()
     pieces = read_pieces(file)
     text = ""
     start = 0
     for number in count(1):
-        while len(text) - start <= LINE_LENGTH and (piece := next(pieces, None)) is not None:
+        while len(text) - start <= MAX_LINE_LENGTH and (piece := next(pieces, None)) is not None:
             text = text[start:] + piece
             start = 0
         start = _BETWEEN_ELEMENTS.match(text, start).end()  # type: ignore[union-attr]  # it matches empty text
@@ -95,7 +95,7 @@ def _read_elements(file: DataFile, reject: Reject) -> Iterator[JsonRow]:
         try:
             _, end = decoder.raw_decode(text, start)
         except (ValueError, RecursionError):
-            problem = f"element {number:,} is not valid JSON, or has over {LINE_LENGTH:,} characters"
+            problem = f"element {number:,} is not valid JSON, or has over {MAX_LINE_LENGTH:,} characters"
             raise UnreadableTable(f"{file.name}: {problem}; export an array of objects, or one per line") from None
 
         fields = _parse(text[start:end])

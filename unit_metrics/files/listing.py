@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, BinaryIO, Final, cast
 from urllib.parse import unquote
 
 from contracts.errors import SettingsError, StorageUnavailable, UnreadableTable
-from sinks.extras import remedy
-from sinks.storage import is_bucket, one_line
+from sinks.extras import install_hint
+from sinks.storage import is_bucket, summarize_store_error
 
 if TYPE_CHECKING:
     from sinks.storage.bucket_files import BucketFiles
@@ -43,7 +43,9 @@ class DataFile:
             with self.bucket.open(self.name) if self.bucket else Path(self.name).open("rb") as stream:
                 yield cast("BinaryIO", stream)
         except OSError as error:
-            raise UnreadableTable(f"{self.name} cannot be read: {error.strerror or one_line(error)}") from None
+            raise UnreadableTable(
+                f"{self.name} cannot be read: {error.strerror or summarize_store_error(error)}"
+            ) from None
         except StorageUnavailable as error:
             raise UnreadableTable(str(error)) from None
 
@@ -136,7 +138,7 @@ def _delta_files(folder: str, bucket: "BucketFiles | None", existing: set[str]) 
         from deltalake import DeltaTable  # noqa: PLC0415 - an extra
         from deltalake.exceptions import DeltaError  # noqa: PLC0415
     except ModuleNotFoundError:
-        raise UnreadableTable(f"{folder} is a Delta table, which needs an extra; {remedy('delta')}") from None
+        raise UnreadableTable(f"{folder} is a Delta table, which needs an extra; {install_hint('delta')}") from None
 
     try:
         table = DeltaTable(folder, storage_options={"allow_http": "true"})
@@ -147,7 +149,7 @@ def _delta_files(folder: str, bucket: "BucketFiles | None", existing: set[str]) 
             raise UnreadableTable(f"{folder} {problem}; export it as plain Parquet")
         paths = table.get_add_actions().column("path").to_pylist()
     except (DeltaError, OSError) as error:
-        raise UnreadableTable(f"the Delta log of {folder} cannot be read: {one_line(error)}") from None
+        raise UnreadableTable(f"the Delta log of {folder} cannot be read: {summarize_store_error(error)}") from None
 
     current = {f"{folder}/{unquote(path)}" for path in paths}
     for name in sorted(current - existing):
@@ -163,7 +165,9 @@ def _open_bucket(path: str) -> "BucketFiles":
     try:
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
     except ModuleNotFoundError:
-        raise UnreadableTable(f"support for buckets is not installed, to read {path}; {remedy('cloud')}") from None
+        raise UnreadableTable(
+            f"support for buckets is not installed, to read {path}; {install_hint('cloud')}"
+        ) from None
     try:
         return BucketFiles(root[0])
     except SettingsError as error:

@@ -12,13 +12,13 @@ from typing import Any, Final, NamedTuple
 import duckdb
 import pyarrow as pa
 
-from contracts.errors import UnreadableTable, lack_of_space
-from contracts.limits import MESSAGE_LENGTH, TABLE_COLUMNS
-from contracts.text import safe, shortened
-from sinks.sql_text import literal, quoted
-from sinks.storage import parallel
-from unit_metrics.files.cells import CURRENCY, NUMBER, Meaning, as_value, trimmed, values_and_words, without_currency
-from unit_metrics.files.delimited import BadRow, Csv, Reject, fold, refuse
+from contracts.errors import UnreadableTable, as_disk_full_error
+from contracts.limits import MAX_MESSAGE_LENGTH, MAX_TABLE_COLUMNS
+from contracts.text import safe_text, shorten
+from sinks.sql_text import literal, quote_identifier
+from sinks.storage import parallel_map
+from unit_metrics.files.cells import CURRENCY, NUMBER, CellType, as_value, trim_sql, values_and_words, without_currency
+from unit_metrics.files.delimited import BadRow, BadRowHandler, CsvFile, normalise_title, refuse
 from unit_metrics.files.json_rows import flatten, is_json, read_objects
 from unit_metrics.files.listing import DataFile
 from unit_metrics.files.text import cite, read_lines
@@ -31,7 +31,7 @@ _CURRENCY_SAMPLE_SIZE: Final = 1_000
 _PARTITION_FOLDER: Final = re.compile(r"/(\w+)=[^/]*(?=/)")
 
 
-class Column(NamedTuple):
+class SheetColumn(NamedTuple):
     """A column of a sheet."""
 
     title: str
@@ -45,32 +45,32 @@ class Column(NamedTuple):
         return f"coalesce({self.cell}, {self.cell}_word)" if self.sql_type == "VARCHAR" else f"{self.cell}::VARCHAR"
 
 
-class Reading(NamedTuple):
+class ParsedColumn(NamedTuple):
     """A column, and the notation that fits it best."""
 
-    column: Column
-    meaning: Meaning
+    column: SheetColumn
+    meaning: CellType
     value: str
     """The SQL that parses a cell. It gives NULL if the cell is empty or does not fit the notation."""
     misfits: int
 
-    def complaint(self, cell: object) -> str:
+    def explain_misfit(self, cell: object) -> str:
         """Say why a cell does not fit."""
         problem = f"{cite(cell)} in the column {cite(self.column.title)} is not {self.meaning.noun}"
         return f"{problem}; correct it, or save it as {self.meaning.example}"
 
 
 @dataclass(frozen=True, slots=True)
-class Sheet:
+class DataSheet:
     """A CSV or JSON file, or Parquet files with one schema. Besides its columns, `rows` has `file` and `line`."""
 
     connection: duckdb.DuckDBPyConnection
     name: str
     rows: str
-    columns: Sequence[Column]
+    columns: Sequence[SheetColumn]
     may_group_with_dots: bool = False
 
-    def column(self, title: str) -> Column:
+    def column(self, title: str) -> SheetColumn:
         return self.columns[find_column(self.name, title, [column.title for column in self.columns])]
 
     def select(self, columns: str, clauses: str = "") -> list[tuple[Any, ...]]:
@@ -90,11 +90,11 @@ class Sheet:
             for values in zip(*(column.to_pylist() for column in batch.columns), strict=True):
                 yield dict(zip(names, values, strict=True))
 
-    def interpret(self, column: Column, meaning: Meaning) -> Reading:
+    def interpret(self, column: SheetColumn, meaning: CellType) -> ParsedColumn:
         """Choose the notation that fits most cells. Raises UnreadableTable if two fit equally well but disagree."""
         notations = self.notations(column, meaning)
         if not notations:
-            type_name = shortened(column.sql_type, MESSAGE_LENGTH)
+            type_name = shorten(column.sql_type, MAX_MESSAGE_LENGTH)
             raise UnreadableTable(f"{self.name} has {type_name} in the column {cite(column.title)}, not {meaning.noun}")
 
         standard, *others = notations
@@ -107,9 +107,9 @@ class Sheet:
         if best != standard or is_doubtful:
             for rival in rivals:
                 self._check_agreement(column, meaning, {best: notations[best], rival: notations[rival]})
-        return Reading(column, meaning, notations[best], misfits[best])
+        return ParsedColumn(column, meaning, notations[best], misfits[best])
 
-    def notations(self, column: Column, meaning: Meaning) -> Mapping[str, str]:
+    def notations(self, column: SheetColumn, meaning: CellType) -> Mapping[str, str]:
         """Return the ways to read a column. Numbers may have the currency sign that most of the first cells have."""
         cell = column.cell
         if meaning is NUMBER and column.sql_type == "VARCHAR":
@@ -120,20 +120,20 @@ class Sheet:
             cell = without_currency(cell, sign) if sign else cell
         return meaning.notations(cell, column.sql_type)
 
-    def read(self, title: str, meaning: Meaning) -> Reading:
+    def read(self, title: str, meaning: CellType) -> ParsedColumn:
         """Interpret a column of which every cell must fit."""
         reading = self.interpret(self.column(title), meaning)
         if reading.misfits:
             cell = reading.column.cell
             [(file, line, text)] = self._first_match(cell, f"{cell} IS NOT NULL AND {reading.value} IS NULL")
-            refuse(BadRow(file, line, reading.complaint(text)))
+            refuse(BadRow(file, line, reading.explain_misfit(text)))
         return reading
 
-    def _count_misfits(self, column: Column, value: str) -> int:
+    def _count_misfits(self, column: SheetColumn, value: str) -> int:
         [(count,)] = self.select(f"count({column.cell}) - count({value})")
         return int(count)
 
-    def _check_agreement(self, column: Column, meaning: Meaning, notations: Mapping[str, str]) -> None:
+    def _check_agreement(self, column: SheetColumn, meaning: CellType, notations: Mapping[str, str]) -> None:
         for file, line, text in self._first_match(column.cell, " <> ".join(notations.values())):
             problem = f"{cite(text)} in the column {cite(column.title)} may be read as {' or '.join(notations)}"
             refuse(BadRow(file, line, f"{problem}; save it as {meaning.example}"))
@@ -150,7 +150,7 @@ def scratch_database() -> Iterator[duckdb.DuckDBPyConnection]:
 
 
 @contextmanager
-def open_sheets(files: Sequence[DataFile], titles: Collection[str]) -> Iterator[list[Sheet]]:
+def open_sheets(files: Sequence[DataFile], titles: Collection[str]) -> Iterator[list[DataSheet]]:
     """Read some columns of files into a database of their own."""
     with scratch_database() as connection:
         yield read_sheets(connection, files, titles)
@@ -162,10 +162,10 @@ def read_sheets(
     titles: Collection[str],
     *,
     keep_others: bool = False,
-    reject: Reject = refuse,
-) -> list[Sheet]:
+    reject: BadRowHandler = refuse,
+) -> list[DataSheet]:
     """Read files that must have columns with these titles. Their other columns are only kept on request."""
-    is_parquet = dict(zip(files, parallel(DataFile.is_parquet, files), strict=True))
+    is_parquet = dict(zip(files, parallel_map(DataFile.is_parquet, files), strict=True))
     parquet = [file for file in files if is_parquet[file]]
     texts = [file for file in files if not is_parquet[file]]
     if bucket := next((file.bucket for file in parquet if file.bucket), None):
@@ -177,7 +177,7 @@ def read_sheets(
             sheets += _load_json(connection, f"sheet_{number}", file, reject)
             continue
         with closing(read_lines(file)) as lines, _translate_errors(file.name):
-            text = Csv(file.name, lines, titles)
+            text = CsvFile(file.name, lines, titles)
             if not text.header:
                 continue
             indexes = {find_column(file.name, title, text.header) for title in titles}
@@ -190,19 +190,19 @@ def read_sheets(
 def find_column(file: str, title: str, header: Sequence[str]) -> int:
     """Return the index of a column; capitals and surrounding spaces matter only if two columns differ in them."""
     exact = [index for index, name in enumerate(header) if name == title]
-    indexes = exact or [index for index, name in enumerate(header) if fold(name) == fold(title)]
+    indexes = exact or [index for index, name in enumerate(header) if normalise_title(name) == normalise_title(title)]
     if len(indexes) > 1:
         raise UnreadableTable(f"{file} has {len(indexes)} columns named {cite(title)}; rename all but one")
     if not indexes:
-        names = shortened(safe(", ".join(header)), MESSAGE_LENGTH)
+        names = shorten(safe_text(", ".join(header)), MAX_MESSAGE_LENGTH)
         raise UnreadableTable(f"{file} has no column {cite(title)}; it has: {names}")
     return indexes[0]
 
 
 def _load_csv(
-    connection: duckdb.DuckDBPyConnection, table: str, csv_file: Csv, indexes: Sequence[int], reject: Reject
-) -> Sheet:
-    columns = [Column(csv_file.header[index].strip(), f"c{index}", "VARCHAR") for index in indexes]
+    connection: duckdb.DuckDBPyConnection, table: str, csv_file: CsvFile, indexes: Sequence[int], reject: BadRowHandler
+) -> DataSheet:
+    columns = [SheetColumn(csv_file.header[index].strip(), f"c{index}", "VARCHAR") for index in indexes]
     names = [column.cell + suffix for column in columns for suffix in _SUFFIXES]
     _create_table(connection, table, csv_file.file, names)
 
@@ -210,21 +210,23 @@ def _load_csv(
     while batch := _next_batch(rows, len(csv_file.header), indexes):
         connection.from_arrow(batch).insert_into(table)
 
-    return Sheet(connection, csv_file.file, table, columns, csv_file.may_group_with_dots)
+    return DataSheet(connection, csv_file.file, table, columns, csv_file.may_group_with_dots)
 
 
-def _load_json(connection: duckdb.DuckDBPyConnection, table: str, file: DataFile, reject: Reject) -> Iterator[Sheet]:
+def _load_json(
+    connection: duckdb.DuckDBPyConnection, table: str, file: DataFile, reject: BadRowHandler
+) -> Iterator[DataSheet]:
     """Yield the sheet of a file that has fields. Each path of a nested field is a column."""
     _create_table(connection, table, file.name, [])
-    columns: dict[str, Column] = {}
+    columns: dict[str, SheetColumn] = {}
     rows = ((row.line, flatten(row.fields)) for row in read_objects(file, reject))
     while batch := [*islice(rows, _BATCH_ROWS // 10)]:
         titles = {title: None for _, cells in batch for title in cells}
-        if len(columns.keys() | titles) > TABLE_COLUMNS:
-            raise UnreadableTable(f"{file.name} has over {TABLE_COLUMNS:,} different fields; export fewer")
+        if len(columns.keys() | titles) > MAX_TABLE_COLUMNS:
+            raise UnreadableTable(f"{file.name} has over {MAX_TABLE_COLUMNS:,} different fields; export fewer")
         for title in titles:
             if title not in columns:
-                columns[title] = Column(title, f"c{len(columns)}", "VARCHAR")
+                columns[title] = SheetColumn(title, f"c{len(columns)}", "VARCHAR")
                 for suffix in _SUFFIXES:
                     connection.execute(f"ALTER TABLE {table} ADD COLUMN {columns[title].cell}{suffix} VARCHAR")
 
@@ -233,7 +235,7 @@ def _load_json(connection: duckdb.DuckDBPyConnection, table: str, file: DataFile
             arrays |= _to_arrays(column.cell, [cells.get(title) for _, cells in batch], has_nulls=True)
         connection.from_arrow(pa.table(arrays)).insert_into(table)
     if columns:
-        yield Sheet(connection, file.name, table, [*columns.values()])
+        yield DataSheet(connection, file.name, table, [*columns.values()])
 
 
 def _create_table(connection: duckdb.DuckDBPyConnection, table: str, file: str, cells: Sequence[str]) -> None:
@@ -259,7 +261,7 @@ def _next_batch(rows: Iterator[tuple[int, list[str]]], width: int, indexes: Sequ
     return pa.table(arrays)
 
 
-def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFile]) -> Iterator[Sheet]:
+def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFile]) -> Iterator[DataSheet]:
     """Yield a sheet for each schema, so that no type is coerced and a missing column is not read as empty."""
     if not files:
         return
@@ -276,24 +278,26 @@ def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFil
             relation = connection.sql(f'SELECT * EXCLUDE ("evidence file") FROM {source}')
 
         stored = zip(relation.columns, relation.types, strict=True)
-        by_title = {title: _parquet_cell(f"stored.{quoted(title)}", str(sql_type)) for title, sql_type in stored}
+        by_title = {
+            title: _parquet_cell(f"stored.{quote_identifier(title)}", str(sql_type)) for title, sql_type in stored
+        }
         # A folder such as day=2026-06-07 adds a column, unless the file already has that column.
         for key in _PARTITION_FOLDER.findall(f"/{names[0]}"):
-            if fold(key) not in map(fold, by_title):
+            if normalise_title(key) not in map(normalise_title, by_title):
                 folder = f"""url_decode(regexp_extract('/' || "evidence file", '.*/{key}=([^/]*)/', 1))"""
-                by_title[key] = trimmed(f"nullif({folder}, '__HIVE_DEFAULT_PARTITION__')"), "VARCHAR"
+                by_title[key] = trim_sql(f"nullif({folder}, '__HIVE_DEFAULT_PARTITION__')"), "VARCHAR"
 
         columns = []
         cells = ['"evidence file" AS file', "file_row_number + 1 AS line"]
         for index, (title, (cell, sql_type)) in enumerate(by_title.items()):
-            column = Column(title, f"c{index}", sql_type)
+            column = SheetColumn(title, f"c{index}", sql_type)
             columns.append(column)
             if sql_type == "VARCHAR":
                 cells += [f"{cell} AS {column.cell}_word", f"{as_value(cell)} AS {column.cell}"]
             else:
                 cells.append(f"{cell} AS {column.cell}")
 
-        sheet = Sheet(connection, names[0], f"(SELECT {', '.join(cells)} FROM {source} AS stored)", columns)
+        sheet = DataSheet(connection, names[0], f"(SELECT {', '.join(cells)} FROM {source} AS stored)", columns)
         if sheet.select("line", "LIMIT 1"):  # an empty file may have an arbitrary schema
             yield sheet
 
@@ -302,9 +306,9 @@ def _parquet_cell(column: str, sql_type: str) -> tuple[str, str]:
     """Return a cell with NULL for no value, and its type."""
     match sql_type:
         case "BLOB":
-            return trimmed(f"decode({column})"), "VARCHAR"
+            return trim_sql(f"decode({column})"), "VARCHAR"
         case "VARCHAR" | '"NULL"':
-            return trimmed(f"{column}::VARCHAR"), "VARCHAR"
+            return trim_sql(f"{column}::VARCHAR"), "VARCHAR"
         case "FLOAT" | "DOUBLE":
             return f"CASE WHEN NOT isnan({column}) THEN {column} END", sql_type
         case _:
@@ -322,10 +326,10 @@ def _translate_errors(file: str) -> Iterator[None]:
     try:
         yield
     except (duckdb.Error, OSError) as error:
-        if full := lack_of_space(error):
+        if full := as_disk_full_error(error):
             raise full from None
         lines = str(error).partition("\nLINE ")[0].strip().splitlines()
         cause = lines[0]
         if cause.startswith("Traceback"):  # raised by a bucket
             cause = lines[-1].partition(": ")[2]
-        raise UnreadableTable(f"{file} cannot be read: {shortened(safe(cause), MESSAGE_LENGTH)}") from None
+        raise UnreadableTable(f"{file} cannot be read: {shorten(safe_text(cause), MAX_MESSAGE_LENGTH)}") from None

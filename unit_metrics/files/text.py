@@ -9,8 +9,8 @@ from typing import Any, Final
 import pyarrow as pa
 
 from contracts.errors import UnreadableTable
-from contracts.limits import LINE_LENGTH, QUOTED_LENGTH
-from contracts.text import shortened
+from contracts.limits import MAX_LINE_LENGTH, MAX_QUOTED_LENGTH
+from contracts.text import shorten
 from unit_metrics.files.listing import DataFile
 
 _BUFFER_BYTES: Final = 1 << 22  # each read from a bucket is a request
@@ -23,10 +23,10 @@ def read_lines(file: DataFile) -> Generator[str, None, None]:
     """Yield the lines, each ending in a line feed except perhaps the last."""
     with file.open() as stream, _decode(file.name, stream) as text:
         try:
-            for number, line in enumerate(iter(partial(text.readline, LINE_LENGTH + 1), ""), 1):
-                if len(line) > LINE_LENGTH:
+            for number, line in enumerate(iter(partial(text.readline, MAX_LINE_LENGTH + 1), ""), 1):
+                if len(line) > MAX_LINE_LENGTH:
                     raise UnreadableTable(
-                        f"{file.name}:{number}: the line has over {LINE_LENGTH:,} characters; shorten it"
+                        f"{file.name}:{number}: the line has over {MAX_LINE_LENGTH:,} characters; shorten it"
                     )
                 yield line.removeprefix("\ufeff")  # concatenated files have several byte order marks
         except UnicodeError:
@@ -38,14 +38,14 @@ def read_pieces(file: DataFile) -> Generator[str, None, None]:
     with file.open() as stream, _decode(file.name, stream) as text:
         try:
             yield text.read(1).removeprefix("\ufeff")
-            yield from iter(partial(text.read, LINE_LENGTH), "")
+            yield from iter(partial(text.read, MAX_LINE_LENGTH), "")
         except UnicodeError:
             raise UnreadableTable(f"{file.name} is not valid {text.encoding.upper()}; save it as UTF-8") from None
 
 
 def cite(value: object) -> str:
     """Return a value for an error message: quoted, escaped and short."""
-    return shortened(repr(str(value)), QUOTED_LENGTH)
+    return shorten(repr(str(value)), MAX_QUOTED_LENGTH)
 
 
 def _decode(name: str, stream: Any) -> io.TextIOWrapper:  # noqa: ANN401 - a file of Python, fsspec or Arrow

@@ -7,16 +7,16 @@ import numpy as np
 import numpy.typing as npt
 
 from sinks.formats.arrays import Booleans
-from unit_metrics.query.metrics import MOST_COUNTED
-from unit_metrics.unit_values.entering import AT_ENTRY, Entering
-from unit_metrics.unit_values.pairs import Events, Pairs, least
+from unit_metrics.query.metrics import MAX_COUNT
+from unit_metrics.unit_values.entering import ENTRY_COLUMN_PATTERN, FirstExposures
+from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, min_by_group
 from unit_metrics.unit_values.requests import find_last_attempts
 
 
 class _AttemptRoles:
     """The role of each exposure in its request. A request is counted at the time of its last attempt."""
 
-    def __init__(self, exposures: Events) -> None:
+    def __init__(self, exposures: NumberedEvents) -> None:
         failed = exposures["failed"]
         cancelled = exposures["cancelled"]
         last_attempts = find_last_attempts(
@@ -36,7 +36,9 @@ class _AttemptRoles:
         self.ends_fallback[last_attempts[exposures["fell_back"]]] = True
 
 
-def describe_calls(entering: Entering, windows: Sequence[int], routes: Iterable[tuple[int, int]]) -> dict[str, Any]:
+def describe_calls(
+    entering: FirstExposures, windows: Sequence[int], routes: Iterable[tuple[int, int]]
+) -> dict[str, Any]:
     """Return the columns of entries that their exposures determine. `calls` counts requests.
 
     `windows` are the lengths of the metric windows in µs. `routes` has the number of a compared variation and a window
@@ -44,14 +46,14 @@ def describe_calls(entering: Entering, windows: Sequence[int], routes: Iterable[
     """
     calls = entering.calls
     roles = _AttemptRoles(calls)
-    pairs = entering.beside(calls, range(max(windows)))
+    pairs = entering.pair_with(calls, range(max(windows)))
     requests = pairs.having(roles.is_last)
 
     has_crossed = calls["variation"].take(pairs.event) != entering.variation.take(pairs.entry)
     fallbacks = requests.having(roles.ends_fallback).counts
     failures = requests.having(calls["failed"]).counts
 
-    at_entry = filter(AT_ENTRY.fullmatch, calls.table.column_names)
+    at_entry = filter(ENTRY_COLUMN_PATTERN.fullmatch, calls.table.column_names)
     columns = {name: calls.table[name].take(entering.rows) for name in at_entry} | {
         "entered_at": entering.time,
         "scopes": entering.scopes,
@@ -68,7 +70,7 @@ def describe_calls(entering: Entering, windows: Sequence[int], routes: Iterable[
         "cancelled": requests.having(calls["cancelled"]).counts > 0,
         "route_drift": pairs.having(calls["has_drifted"]).counts > 0,
         "crossover": pairs.where(has_crossed).counts > 0,
-        "active_seconds": (-least(-pairs.age, pairs.entry, pairs.entry_count) // 1_000_000).astype(np.int32),
+        "active_seconds": (-min_by_group(-pairs.age, pairs.entry, pairs.entry_count) // 1_000_000).astype(np.int32),
     }
 
     within = {window: pairs.where(pairs.age < window) for window in windows}
@@ -83,11 +85,11 @@ def describe_calls(entering: Entering, windows: Sequence[int], routes: Iterable[
     return columns
 
 
-def _small_counts(pairs: Pairs) -> npt.NDArray[np.uint8]:
-    return np.minimum(pairs.counts, MOST_COUNTED).astype(np.uint8)
+def _small_counts(pairs: EntryEventPairs) -> npt.NDArray[np.uint8]:
+    return np.minimum(pairs.counts, MAX_COUNT).astype(np.uint8)
 
 
-def _prefer_marked(pairs: Pairs, is_marked: Booleans) -> Pairs:
+def _prefer_marked(pairs: EntryEventPairs, is_marked: Booleans) -> EntryEventPairs:
     """Return each entry's marked events, or all of its events if none is marked."""
     marked = pairs.having(is_marked)
     if marked.counts.all():

@@ -7,22 +7,22 @@ from typing import Generic, NamedTuple, TypeVar
 
 import numpy as np
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.durations import DAY, HOUR, MINUTE
-from contracts.flags import Metric, Ratio
-from unit_metrics.population.entries import Group
-from unit_metrics.population.history import History
-from unit_metrics.population.horizon import Horizon
-from unit_metrics.population.periods import Minutes, Period, find_periods
-from unit_metrics.population.silences import find_own_silences, find_silences, find_stops
+from contracts.flags import Metric, RatioMetric
+from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.horizon import DataHorizon
+from unit_metrics.population.periods import EntryMinutes, Period, find_periods
+from unit_metrics.population.silences import find_one_sided_silences, find_silences, find_stops
 from unit_metrics.population.threads import map_in_threads
-from unit_metrics.population.traffic import ALWAYS, Span
-from unit_metrics.population.values import Floats, Values, ratio_of, reports_each_step, values_of
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.population.values import Floats, GroupValues, ratio_of, reports_each_step, values_of
 
 _T = TypeVar("_T")
 
 
-class Both(NamedTuple, Generic[_T]):
+class ControlAndCandidate(NamedTuple, Generic[_T]):
     """A pair of values: one for control and one for the candidate."""
 
     control: _T
@@ -30,18 +30,18 @@ class Both(NamedTuple, Generic[_T]):
 
 
 @dataclass(frozen=True, slots=True)
-class Measurement:
+class CohortMeasurement:
     """A metric in a cohort."""
 
-    values: Both[Values]
-    uncovered: Sequence[Span] = ()
+    values: ControlAndCandidate[GroupValues]
+    uncovered: Sequence[TimeSpan] = ()
     """The entry times of units for which the source delivered nothing that joins; their values are unknown."""
     uncovered_units: int = 0
     pending_units: int = 0
     """Units whose window has not ended yet."""
-    stopped_since: Both[int | None] = Both(None, None)  # noqa: RUF009 - immutable
+    stopped_since: ControlAndCandidate[int | None] = ControlAndCandidate(None, None)  # noqa: RUF009 - immutable
     """From which entry time on a variation has had no rows, while the other has."""
-    interrupted: Sequence[Span] = ()
+    interrupted: Sequence[TimeSpan] = ()
     """The entry times of units whose window was cut short; their values are left out."""
 
 
@@ -49,10 +49,10 @@ class Measurement:
 class Cohort:
     """The units that entered control or one candidate in one scope."""
 
-    history: History
-    horizon: Horizon
-    names: Both[str]
-    groups: Both[Group]
+    history: ExperimentHistory
+    horizon: DataHorizon
+    names: ControlAndCandidate[str]
+    groups: ControlAndCandidate[UnitGroup]
 
     @cached_property
     def periods(self) -> list[Period]:
@@ -66,23 +66,25 @@ class Cohort:
         return any(period.weight for period in self.periods)
 
     @cached_property
-    def weights(self) -> Both[Floats]:
+    def weights(self) -> ControlAndCandidate[Floats]:
         """The weight of each unit: in each period, the weights of each variation add up to that of the period."""
         if not self.is_concurrent:
-            return Both(*(np.ones(len(group)) for group in self.groups))
+            return ControlAndCandidate(*(np.ones(len(group)) for group in self.groups))
         weights = np.array([period.weight for period in self.periods])
         units = np.array([[period.control, period.candidate] for period in self.periods]).T
-        return Both(*(np.repeat(weights / np.maximum(counts, 1), counts) for counts in units))
+        return ControlAndCandidate(*(np.repeat(weights / np.maximum(counts, 1), counts) for counts in units))
 
     @cached_property
-    def request_weights(self) -> Both[Floats]:
+    def request_weights(self) -> ControlAndCandidate[Floats]:
         """Like `weights`, but 0 for units that were only assigned, and made no request."""
         if all(group["calls"].all() for group in self.groups):
             return self.weights
-        return Both(*(weights * (group["calls"] > 0) for group, weights in zip(self.groups, self.weights, strict=True)))
+        return ControlAndCandidate(
+            *(weights * (group["calls"] > 0) for group, weights in zip(self.groups, self.weights, strict=True))
+        )
 
     @cached_property
-    def stops(self) -> Both[list[Span]]:
+    def stops(self) -> ControlAndCandidate[list[TimeSpan]]:
         """The times in which each variation got no traffic while others did, as after a rollback or a full rollout."""
         traffic = self.history.traffic
         times = self.history.traffic.slot_times
@@ -92,41 +94,43 @@ class Cohort:
         calls = np.concatenate([group["attempts"] + group["evaluations"] for group in self.groups]).astype(np.float32)
         burst = float(calls @ calls / max(calls.sum(), 1)) or 1.0
 
-        def stops_of(name: str) -> Iterator[Span]:
-            for run in find_stops(all_calls, traffic.by_slot(traffic.of(name)), burst):
-                yield Span(int(times[run.start]), int(times[run.stop]) if run.stop < len(times) else ALWAYS.until)
+        def stops_of(name: str) -> Iterator[TimeSpan]:
+            for run in find_stops(all_calls, traffic.by_slot(traffic.is_variation(name)), burst):
+                yield TimeSpan(int(times[run.start]), int(times[run.stop]) if run.stop < len(times) else ALL_TIME.until)
 
-        return Both(*([*stops_of(name)] for name in self.names))
+        return ControlAndCandidate(*([*stops_of(name)] for name in self.names))
 
-    def map(self, function: Callable[..., _T], *arguments: Iterable[object]) -> Both[_T]:
+    def map(self, function: Callable[..., _T], *arguments: Iterable[object]) -> ControlAndCandidate[_T]:
         """Call a function with control's arguments and with the candidate's, in parallel."""
-        return Both(*map_in_threads(function, *arguments, rows=min(len(group) for group in self.groups)))
+        return ControlAndCandidate(*map_in_threads(function, *arguments, rows=min(len(group) for group in self.groups)))
 
-    def measure(self, metric: Metric | Ratio, *, so_far: bool = False) -> Measurement:
+    def measure(self, metric: Metric | RatioMetric, *, so_far: bool = False) -> CohortMeasurement:
         """Return the values of the units whose window has ended, was not interrupted, and is covered by its source.
 
         With `so_far`, windows need not have ended, and may be interrupted. That serves to look for harm.
         """
-        if isinstance(metric, Ratio):
+        if isinstance(metric, RatioMetric):
             numerator, denominator = (self.measure(part, so_far=so_far) for part in metric.parts)
             worse = max(numerator, denominator, key=lambda part: (part.uncovered_units, part.pending_units))
-            stopped_since = Both(
+            stopped_since = ControlAndCandidate(
                 *(
                     first or second
                     for first, second in zip(numerator.stopped_since, denominator.stopped_since, strict=True)
                 )
             )
             return replace(
-                worse, values=Both(*map(ratio_of, numerator.values, denominator.values)), stopped_since=stopped_since
+                worse,
+                values=ControlAndCandidate(*map(ratio_of, numerator.values, denominator.values)),
+                stopped_since=stopped_since,
             )
 
         duration = _time_to_settle(metric) if so_far else metric.window_us
         interrupted = [] if so_far else self._find_interrupted(metric)
-        left_out = [Span(0, self.horizon.known_since(metric, self.history)), *interrupted]
+        left_out = [TimeSpan(0, self.horizon.known_since(metric, self.history)), *interrupted]
 
         per_step = reports_each_step(self.groups.control, metric)
 
-        def measure_group(group: Group, weights: Floats) -> tuple[Values, int]:
+        def measure_group(group: UnitGroup, weights: Floats) -> tuple[GroupValues, int]:
             is_included = np.ones(len(group), bool)
             for span in left_out:
                 is_included[group.rows_in(span)] = False
@@ -135,7 +139,7 @@ class Cohort:
             return values_of(group, metric, is_included & has_ended, per_step=per_step), pending_units
 
         measured = self.map(measure_group, self.groups, self.weights)
-        values = Both(*(group_values for group_values, _ in measured))
+        values = ControlAndCandidate(*(group_values for group_values, _ in measured))
         pending_units = sum(pending for _, pending in measured)
         uncovered, stopped_since = self._find_uncovered(metric, values)
         uncovered_units = 0
@@ -143,13 +147,13 @@ class Cohort:
             for rows in map(group.rows_in, uncovered):
                 uncovered_units += int(np.count_nonzero(weights[rows][group_values.is_due[rows]]))
                 group_values.is_due[rows] = False
-        return Measurement(values, uncovered, uncovered_units, pending_units, stopped_since, interrupted)
+        return CohortMeasurement(values, uncovered, uncovered_units, pending_units, stopped_since, interrupted)
 
-    def _find_interrupted(self, metric: Metric) -> list[Span]:
+    def _find_interrupted(self, metric: Metric) -> list[TimeSpan]:
         """Return the entry times of windows that a traffic stop cuts short. Both variations drop these units."""
         active_time = min(metric.window_us, self._active_duration)
         times = [self.history.span.until, *(stop.since for stops in self.stops for stop in stops)]
-        return [Span(time - active_time, time) for time in times]
+        return [TimeSpan(time - active_time, time) for time in times]
 
     @cached_property
     def _active_duration(self) -> int:
@@ -160,15 +164,17 @@ class Cohort:
         return int(np.partition(active, rank)[rank]) * 1_000_000 if rank >= 0 else 0
 
     @cached_property
-    def _minutes(self) -> Minutes:
-        return Minutes.of(*(group.entered_at for group in self.groups))
+    def _minutes(self) -> EntryMinutes:
+        return EntryMinutes.of(*(group.entered_at for group in self.groups))
 
-    def _find_uncovered(self, metric: Metric, values: Both[Values]) -> tuple[list[Span], Both[int | None]]:
+    def _find_uncovered(
+        self, metric: Metric, values: ControlAndCandidate[GroupValues]
+    ) -> tuple[list[TimeSpan], ControlAndCandidate[int | None]]:
         """Return the entry times for which a source lacks rows, and since when it has none for one variation."""
         units, rows = np.zeros((2, 2, len(self._minutes.starts)), np.int64)
         for side, (group, group_values) in enumerate(zip(self.groups, values, strict=True)):
             units[side] = self._minutes.count(group.entered_at, group_values.is_due)
-            rows[side] = self._minutes.count(group.entered_at, group_values.is_due & group_values.is_read)
+            rows[side] = self._minutes.count(group.entered_at, group_values.is_due & group_values.has_rows)
 
         has_units = units.any(axis=0)
         starts = self._minutes.starts[has_units]
@@ -177,57 +183,59 @@ class Cohort:
         runs = find_silences(units.sum(axis=0), rows.sum(axis=0))
 
         stopped_since: list[int | None] = [None, None]
-        has_cleared = any((group_values.is_read & (group_values.total == 0)).any() for group_values in values)
-        for side in np.flatnonzero(must_deliver(metric, has_cleared=has_cleared)).tolist():
-            own_runs = find_own_silences(units[side], rows[side], units[1 - side], rows[1 - side])
+        has_cleared = any((group_values.has_rows & (group_values.total == 0)).any() for group_values in values)
+        for side in np.flatnonzero(silence_counts_as_gap(metric, has_cleared=has_cleared)).tolist():
+            own_runs = find_one_sided_silences(units[side], rows[side], units[1 - side], rows[1 - side])
             if metric.missing is not None:  # otherwise, units without rows have no value anyway
                 runs += own_runs
             if own_runs and own_runs[-1].stop == len(starts):
                 stopped_since[side] = int(starts[own_runs[-1].start])
-        spans = [Span(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
+        spans = [TimeSpan(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
 
         # A long window spans missing days. Its value is unknown if those days are over a quarter of the window.
         quarter = metric.window_us // 4
         for days in self.horizon.missing_days.get(metric.name, ()) if len(starts) else ():
-            span = Span(days.since - 3 * quarter, days.until - quarter).within(
-                Span(int(starts[0]), int(starts[-1]) + MINUTE)
+            span = TimeSpan(days.since - 3 * quarter, days.until - quarter).intersection(
+                TimeSpan(int(starts[0]), int(starts[-1]) + MINUTE)
             )
             if days.length > quarter and span.length:
                 spans.append(span)
-        return _merge_overlapping(spans), Both(*stopped_since)
+        return _merge_overlapping(spans), ControlAndCandidate(*stopped_since)
 
 
-def must_deliver(metric: Metric, *, has_cleared: bool) -> Both[bool]:
+def silence_counts_as_gap(metric: Metric, *, has_cleared: bool) -> ControlAndCandidate[bool]:
     """Return for each variation whether a time without rows is missing data, rather than a real result.
 
     `has_cleared` is whether the source has ever reported a 0 or `false`. A guardrail that never did so reports only
     harm, so its silence is a result.
     """
     if metric.missing is None:
-        return Both(control=True, candidate=True)
+        return ControlAndCandidate(control=True, candidate=True)
     if metric.reads == "guardrail" and not has_cleared:
-        return Both(control=False, candidate=False)
-    return Both(metric.goal == "increase", metric.goal == "decrease")  # the silence that would flatter the candidate
+        return ControlAndCandidate(control=False, candidate=False)
+    return ControlAndCandidate(
+        metric.goal == "increase", metric.goal == "decrease"
+    )  # the silence that would flatter the candidate
 
 
-def _merge_overlapping(spans: Sequence[Span]) -> list[Span]:
-    merged: list[Span] = []
+def _merge_overlapping(spans: Sequence[TimeSpan]) -> list[TimeSpan]:
+    merged: list[TimeSpan] = []
     for span in sorted(spans):
         if merged and span.since <= merged[-1].until:
-            merged[-1] = Span(merged[-1].since, max(merged[-1].until, span.until))
+            merged[-1] = TimeSpan(merged[-1].since, max(merged[-1].until, span.until))
         else:
             merged.append(span)
     return merged
 
 
-def is_awaited(metric: Metric) -> bool:
+def is_conversion_rate(metric: Metric) -> bool:
     """Return whether a metric is the share of units with a success.
 
     Until the metric windows end, a variation whose successes come later looks worse than it is.
     """
-    return metric.kind == "proportion" and metric.goal == "increase" and traits(metric.aggregate).grows
+    return metric.kind == "proportion" and metric.goal == "increase" and aggregate_traits(metric.aggregate).grows
 
 
 def _time_to_settle(metric: Metric) -> int:
     """Return how long after its entry a unit's value so far can be compared, in µs."""
-    return min(metric.window_us, metric.after_us + (DAY if is_awaited(metric) else HOUR))
+    return min(metric.window_us, metric.after_us + (DAY if is_conversion_rate(metric) else HOUR))

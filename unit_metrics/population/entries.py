@@ -15,12 +15,12 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from sinks.formats.arrays import Booleans, Coded, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from unit_metrics.population.entry_query import EntryQuery, EntryReader
-from unit_metrics.population.history import History
+from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.progress import Progress, no_progress
 from unit_metrics.population.threads import map_in_threads
-from unit_metrics.population.traffic import Span
+from unit_metrics.population.traffic import TimeSpan
 
 _MIN_ENTRIES_TO_RELEASE: Final = 1_000_000  # entries, which take about 200 MB
 
@@ -28,7 +28,7 @@ Percentages = npt.NDArray[np.uint8]
 
 
 @dataclass(frozen=True)
-class Entries:
+class EntryTable:
     """Columns with one row per entry, ordered by variation and time. `call_counts` and `measuring` define them."""
 
     query: EntryQuery
@@ -45,7 +45,7 @@ class Entries:
     def read(
         cls,
         connection: duckdb.DuckDBPyConnection,
-        history: History,
+        history: ExperimentHistory,
         query: EntryQuery,
         progress: Progress = no_progress,
     ) -> Self:
@@ -53,12 +53,12 @@ class Entries:
         unordered = _collect_columns(reader.read())
         _release_memory(pa.system_memory_pool(), len(unordered["entered_at"]))  # also what DuckDB has freed
 
-        variation = Coded(unordered.pop("variation").to_numpy(), reader.variations)
+        variation = DictionaryColumn(unordered.pop("variation").to_numpy(), reader.variations)
         order, variations = _find_order(variation, unordered["entered_at"].to_numpy())
         names = {column.metric.name: column.name for column in reader.columns}
         return cls(query, _sort_columns(unordered, order), variations, names)
 
-    def group(self, variation: str, scope: str) -> "Group":
+    def group(self, variation: str, scope: str) -> "UnitGroup":
         """Return the units that entered a scope in a variation."""
         bit = 1 << [*self.query.scopes].index(scope)
         rows = self.variations.get(variation, slice(0, 0))
@@ -67,15 +67,15 @@ class Entries:
         count = int(np.count_nonzero(is_member))
         first = int(is_member.argmax()) if count else 0
         if is_member[first : first + count].all():  # a slice copies nothing
-            return Group(self, slice(rows.start + first, rows.start + first + count))
-        return Group(self, (rows.start + np.flatnonzero(is_member)).astype(np.int32))
+            return UnitGroup(self, slice(rows.start + first, rows.start + first + count))
+        return UnitGroup(self, (rows.start + np.flatnonzero(is_member)).astype(np.int32))
 
 
 @dataclass(frozen=True)
-class Group:
+class UnitGroup:
     """The units of one variation in one scope, in order of entry."""
 
-    entries: Entries
+    entries: EntryTable
     rows: Integers | slice
 
     def __len__(self) -> int:
@@ -89,13 +89,13 @@ class Group:
         times: Integers = self["entered_at"]
         return times
 
-    def rows_in(self, span: Span) -> slice:
+    def rows_in(self, span: TimeSpan) -> slice:
         """Return the units that entered in a span."""
         return slice(*np.searchsorted(self.entered_at, span))
 
-    def attribute(self, name: str) -> Coded:
+    def attribute(self, name: str) -> DictionaryColumn:
         """Return an attribute at entry."""
-        values: Coded = self[f"attribute_{self.entries.query.attributes.index(name)}"]
+        values: DictionaryColumn = self[f"attribute_{self.entries.query.attributes.index(name)}"]
         return values
 
     def id_hashes(self, name: str) -> npt.NDArray[np.uint64]:
@@ -108,7 +108,7 @@ class Group:
         is_member: Booleans = self["segment_bits"] & (1 << self.entries.query.segments.index(segment)) > 0
         return is_member
 
-    def summary(self, metric: str, part: str = "") -> Any:  # noqa: ANN401 - the type depends on the column
+    def metric_column(self, metric: str, part: str = "") -> Any:  # noqa: ANN401 - the type depends on the column
         """Return a metric's value, or another of its parts, such as `_size`; None if the metric has no such part."""
         column = self.entries.metric_columns[metric] + part
         return self[column] if column in self.entries.columns else None
@@ -118,7 +118,7 @@ class Group:
         counts: npt.NDArray[np.uint8] = self[f"steps_{window}" if per_step else f"answers_{window}"]
         return counts
 
-    def ran(self, variation: str, window: int) -> Percentages:
+    def route_percentages(self, variation: str, window: int) -> Percentages:
         """Return the percentage of each unit's calls in a metric window that ran a variation's route."""
         percentages: Percentages = self[f"ran_{self.entries.query.variations.index(variation)}_{window}"]
         return percentages
@@ -134,7 +134,7 @@ def _collect_columns(slices: Iterable[pa.Table]) -> dict[str, pa.ChunkedArray]:
     return {name: pa.chunked_array(parts) for name, parts in chunks.items()}
 
 
-def _find_order(variation: Coded, entered_at: Integers) -> tuple[Integers, dict[str, slice]]:
+def _find_order(variation: DictionaryColumn, entered_at: Integers) -> tuple[Integers, dict[str, slice]]:
     """Return the rows in order of variation and time, and where each variation is in that order."""
 
     def rows_by_time(code: int) -> Integers:
@@ -170,16 +170,16 @@ def _release_memory(pool: pa.MemoryPool, entries: int) -> None:
 
 def _as_array(column: pa.ChunkedArray) -> Any:  # noqa: ANN401 - the type depends on the column
     if pa.types.is_dictionary(column.type):
-        coded = Coded.of(column)
-        return Coded(coded.codes.astype(np.min_scalar_type(len(coded.values))), coded.values)
+        coded = DictionaryColumn.encode(column)
+        return DictionaryColumn(coded.codes.astype(np.min_scalar_type(len(coded.values))), coded.values)
     if pa.types.is_list(column.type) or pa.types.is_string(column.type):
         return column.combine_chunks()
     return column.to_numpy()
 
 
 def _take(column: Any, rows: Integers | slice) -> Any:  # noqa: ANN401 - the type depends on the column
-    if isinstance(column, Coded):
-        return column.at(rows)
+    if isinstance(column, DictionaryColumn):
+        return column.take(rows)
     if isinstance(column, pa.Array) and not isinstance(rows, slice):
         return column.take(pa.array(rows))
     return column[rows]

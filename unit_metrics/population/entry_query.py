@@ -14,17 +14,17 @@ import pyarrow as pa
 
 from contracts.flags import Metric, unit_kind
 from unit_metrics.population.call_counts import describe_calls
-from unit_metrics.population.history import History
-from unit_metrics.population.progress import Meter, Progress, no_progress
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.progress import Progress, RowProgress, no_progress
 from unit_metrics.population.routes import reported_routes
-from unit_metrics.population.slices import CALLS_PER_SLICE, Slices, sliced, without_copies
-from unit_metrics.population.traffic import Span
-from unit_metrics.query.metrics import Column, EventName, Source, sources_of
+from unit_metrics.population.slices import CALLS_PER_SLICE, SliceReader, drop_duplicates, slice_by_unit
+from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.query.metrics import EventName, MetricColumn, MetricGroup, group_by_source
 from unit_metrics.query.session import with_threads
 from unit_metrics.query.templates import render
-from unit_metrics.query.together import together
-from unit_metrics.unit_values.aftermaths import Aftermaths
-from unit_metrics.unit_values.entering import Entering, count_members
+from unit_metrics.query.together import run_queries_in_parallel
+from unit_metrics.unit_values.aftermaths import OutageIntervals
+from unit_metrics.unit_values.entering import FirstExposures, count_members
 from unit_metrics.unit_values.measuring import measure
 from unit_metrics.unit_values.pairs import number_units
 
@@ -38,7 +38,7 @@ _SPANS: Final = pa.list_(pa.list_(pa.int64()))
 class EntryQuery:
     """Which entries to read."""
 
-    scopes: Mapping[str, Sequence[Span]]
+    scopes: Mapping[str, Sequence[TimeSpan]]
     """The time spans of at most eight named scopes. A unit has one entry in each scope in which it was exposed."""
     variations: Sequence[str]
     """The compared variations; control is first."""
@@ -49,7 +49,7 @@ class EntryQuery:
     """Attributes with too many values to keep; entries have their hashes."""
     segments: Sequence[str] = ()
     """Names in the `segments` of exposures; at most eight."""
-    by_unit: Collection[EventName] = ()
+    flagless_events: Collection[EventName] = ()
     """The events that may name no flag."""
     with_ids: bool = False
     """Whether entries have the ID of their unit, and the single values of all metrics that compare calls."""
@@ -69,7 +69,7 @@ class EntryReader:
     """Reads the entries of one query."""
 
     connection: duckdb.DuckDBPyConnection
-    history: History
+    history: ExperimentHistory
     query: EntryQuery
     progress: Progress = no_progress
 
@@ -79,22 +79,24 @@ class EntryReader:
         return sorted({*self.history.contract.variations, *filter(None, self.history.traffic.variation.values)})
 
     @property
-    def columns(self) -> list[Column]:
+    def columns(self) -> list[MetricColumn]:
         return [column for source in self._sources for column in source.columns]
 
     def read(self) -> Iterator[pa.Table]:
         """Yield the entries with their metrics, in at least one table."""
         scans = [render(f"population/{name}.sql", **self._template_variables) for name in ("calls", "readings")]
-        meter = Meter(self.progress, "Reading events", 2 * self._call_count)  # there is about one outcome per call
+        meter = RowProgress(
+            self.progress, "Reading events", 2 * self._call_count
+        )  # there is about one outcome per call
 
         # Each scan runs in a thread of ours, and DuckDB's own threads get only the spare cores: to hand rows from one
         # thread to another takes a tenth more CPU time.
         with with_threads(self.connection, lambda cores: cores - len(scans) + 1) as cores, ExitStack() as stack:
 
-            def scan(query: str, cursor: duckdb.DuckDBPyConnection) -> Slices:
-                return stack.enter_context(sliced(meter.watch(self._stream(cursor, query)), self._slice_count))
+            def scan(query: str, cursor: duckdb.DuckDBPyConnection) -> SliceReader:
+                return stack.enter_context(slice_by_unit(meter.watch(self._stream(cursor, query)), self._slice_count))
 
-            calls, readings = together(self.connection, scan, scans)
+            calls, readings = run_queries_in_parallel(self.connection, scan, scans)
             pool = ThreadPoolExecutor(min(cores, _MAX_THREADS))
             stack.callback(pool.shutdown, cancel_futures=True)
             reduced = pool.map(lambda number: self._reduce(calls(number), readings(number)), range(self._slice_count))
@@ -106,14 +108,14 @@ class EntryReader:
         """Return the entries of some units, given all their rows."""
         window = max(self._windows)
         calls, readings = number_units(
-            without_copies(all_calls, ["time", "variation"], window),
-            without_copies(all_readings, ["arrival", "checksum"], window),
+            drop_duplicates(all_calls, ["time", "variation"], window),
+            drop_duplicates(all_readings, ["arrival", "checksum"], window),
         )
-        aftermaths = Aftermaths.of(calls.unit, calls["time"], calls["is_offline"])
+        aftermaths = OutageIntervals.of(calls.unit, calls["time"], calls["is_offline"])
         calls = calls.without(calls["is_offline"])
         readings = readings.without(aftermaths.contain(readings.unit, readings["time"]))
 
-        entering = Entering.among(calls)
+        entering = FirstExposures.among(calls)
         columns = describe_calls(entering, self._windows, self._routes_and_windows)
         columns |= measure(entering, readings, self._sources, window, with_calls=self.query.with_ids)
         if self.query.unit:
@@ -140,7 +142,7 @@ class EntryReader:
         return self._call_count // CALLS_PER_SLICE + 1
 
     @cached_property
-    def _sources(self) -> list[Source]:
+    def _sources(self) -> list[MetricGroup]:
         """The sources of the unit's metrics; the first one has the lake's events."""
         unit = self.query.unit
         metrics = {
@@ -148,10 +150,12 @@ class EntryReader:
             for metric in self.history.contract.all_metrics
             if isinstance(metric, Metric) and metric.unit == unit
         }
-        sources = sources_of(metrics, [version.contract for version in self.history.versions], self.query.by_unit)
+        sources = group_by_source(
+            metrics, [version.contract for version in self.history.versions], self.query.flagless_events
+        )
         unit_sources = [source for source in sources if source.unit == unit]
         events = next(
-            (source for source in unit_sources if source.table is None), Source("events_source", unit, None, ())
+            (source for source in unit_sources if source.table is None), MetricGroup("events_source", unit, None, ())
         )
         return [events, *(source for source in unit_sources if source.table)]
 
@@ -174,7 +178,7 @@ class EntryReader:
             "contract": contract,
             "variations": self.variations,
             "sources": self._sources,
-            "offline": self.history.during(["offline"]),
+            "offline": self.history.spans_of_states(["offline"]),
             "other_units": sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
             "has_old_events": traffic.unit.where(lambda name: name is None).any(),
             "settings": traffic.settings,

@@ -19,7 +19,7 @@ from contracts.flag_files import State
 from contracts.flags import Contract, Route, unit_kind
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.formats.arrays import Booleans
-from unit_metrics.population.traffic import ALWAYS, Span, Traffic
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan, TrafficCounts
 
 Phase = Literal["internal", "canary", "ab"]
 """The states whose units are compared. `decision` and `cleanup` keep the result of `ab`."""
@@ -27,32 +27,32 @@ Phase = Literal["internal", "canary", "ab"]
 _PHASES: Final[Mapping[State, Phase]] = {"internal": "internal", "canary": "canary", "ab": "ab"}
 
 
-class Version(NamedTuple):
+class FlagVersion(NamedTuple):
     """A version of a flag file."""
 
     contract: Contract
     epoch: int
-    used: Span | None
+    used: TimeSpan | None
     """From the first to the last exposure that was read under it; None without any."""
 
 
-class Allocation(NamedTuple):
+class DeclaredSplit(NamedTuple):
     """A declared split, and when it was in force."""
 
     shares: Mapping[str, float]
-    used: Span | None
+    used: TimeSpan | None
     """None if the test never ran under it, as under the split of a canary."""
 
 
 @dataclass(frozen=True)
-class History:
+class ExperimentHistory:
     """One experiment of a flag."""
 
-    versions: Sequence[Version]
+    versions: Sequence[FlagVersion]
     """All versions of the flag file, of any experiment, oldest first."""
     contract: Contract
     """The newest version of this experiment, with its `tested_routes`."""
-    traffic: Traffic
+    traffic: TrafficCounts
 
     @classmethod
     def read(
@@ -77,9 +77,10 @@ class History:
             contracts.append((newer, contracts[-1][1]))
 
         routes = [route for contract, _ in contracts for route in contract.variations.values()]
-        traffic = Traffic.read(connection, flag_key, (name for route in routes for name in route.settings))
+        traffic = TrafficCounts.read(connection, flag_key, (name for route in routes for name in route.settings))
         versions = [
-            Version(contract, epoch, traffic.extent(_read_under(traffic, [contract]))) for contract, epoch in contracts
+            FlagVersion(contract, epoch, traffic.extent(_read_under(traffic, [contract])))
+            for contract, epoch in contracts
         ]
         history = cls(versions, _newest_contract(versions, experiment), traffic)
         return replace(history, contract=replace(history.contract, variations=history.tested_routes()))
@@ -90,27 +91,27 @@ class History:
         return replace(self, contract=contract)
 
     @cached_property
-    def own_versions(self) -> list[Version]:
+    def experiment_versions(self) -> list[FlagVersion]:
         """The versions of this experiment, oldest first."""
         return [version for version in self.versions if version.contract.experiment_key == self.contract.experiment_key]
 
     @property
     def epoch(self) -> int:
         """The epoch of the experiment's latest exposure."""
-        return max(self.own_versions[::-1], key=lambda version: version.used.until if version.used else 0).epoch
+        return max(self.experiment_versions[::-1], key=lambda version: version.used.until if version.used else 0).epoch
 
     @cached_property
-    def span(self) -> Span:
+    def span(self) -> TimeSpan:
         """The time between the flag's previous experiment and its next one."""
         later = [version.contract for version in self.versions[self._position(self.contract) :]]
         following = next((contract for contract in later if _is_other_experiment(contract, self.contract)), None)
-        return Span(self._start_of(self.contract), self._start_of(following) if following else ALWAYS.until)
+        return TimeSpan(self._start_of(self.contract), self._start_of(following) if following else ALL_TIME.until)
 
-    def since(self, candidate: str) -> int:
+    def comparison_start(self, candidate: str) -> int:
         """Return when a candidate's comparison began: after the last call with a replaced route or assignment unit."""
         traffic = self.traffic
         is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
-        is_other_unit = traffic.version.paired(traffic.unit).where(self._is_replaced_unit)
+        is_other_unit = traffic.version.zip_with(traffic.unit).where(self._is_replaced_unit)
         is_outdated = (
             self._ran_route_replaced_in(self._contracts_of_same_test(candidate)) & is_compared
         ) | is_other_unit
@@ -134,7 +135,7 @@ class History:
         routes = dict(self.contract.variations)
         tested = [
             version.contract
-            for version in self.own_versions
+            for version in self.experiment_versions
             if version.used and version.used.since < self._test_span.until
         ]
         has_ended = self.traffic.last.max(initial=0) >= self._test_span.until
@@ -142,7 +143,7 @@ class History:
 
         for contract in reversed(tested):
             for name, route in contract.variations.items():
-                calls = self.traffic.of(name) & is_of_test
+                calls = self.traffic.is_variation(name) & is_of_test
                 was_replaced = has_ended and contract is tested[-1] and (calls & self._ran_replaced_route).any()
                 if was_replaced or (name not in routes and calls.any()):
                     routes[name] = route
@@ -151,11 +152,11 @@ class History:
     def route_since(self, variation: str) -> int:
         """Return when a variation first ran its present route, if it ran another before; else 0."""
         traffic = self.traffic
-        before = traffic.extent(self._ran_replaced_route & traffic.of(variation))
+        before = traffic.extent(self._ran_replaced_route & traffic.is_variation(variation))
         if before is None:
-            return ALWAYS.since
-        after = traffic.extent(traffic.of(variation) & (traffic.first >= before.until))
-        return after.since if after else ALWAYS.until
+            return ALL_TIME.since
+        after = traffic.extent(traffic.is_variation(variation) & (traffic.first >= before.until))
+        return after.since if after else ALL_TIME.until
 
     def phase_at(self, now: int) -> Phase:
         """Return the phase whose units a readout compares at a time."""
@@ -163,18 +164,22 @@ class History:
         begun = [phase for phase, since in states if since <= now]
         return begun[-1] if begun else "ab"
 
-    def during(self, states: Collection[State], since: int = 0) -> list[Span]:
+    def spans_of_states(self, states: Collection[State], since: int = 0) -> list[TimeSpan]:
         """Return the spans of these states from a time on. A flag without states is always in `ab`."""
-        ladder = [*(self.contract.states or [("ab", ALWAYS.since)]), ("offline", ALWAYS.until)]
-        limits = Span(since, ALWAYS.until).within(self.span)
-        spans = (Span(start, end).within(limits) for (state, start), (_, end) in pairwise(ladder) if state in states)
+        ladder = [*(self.contract.states or [("ab", ALL_TIME.since)]), ("offline", ALL_TIME.until)]
+        limits = TimeSpan(since, ALL_TIME.until).intersection(self.span)
+        spans = (
+            TimeSpan(start, end).intersection(limits)
+            for (state, start), (_, end) in pairwise(ladder)
+            if state in states
+        )
         return [span for span in spans if span.length]
 
     @cached_property
-    def allocations(self) -> list[Allocation]:
+    def allocations(self) -> list[DeclaredSplit]:
         """The splits that the experiment has declared, oldest first; none if its flag file has none today."""
-        allocations: list[Allocation] = []
-        for version in self.own_versions if self.contract.allocation else ():
+        allocations: list[DeclaredSplit] = []
+        for version in self.experiment_versions if self.contract.allocation else ():
             shares = version.contract.allocation
             used = version.used
             if version.contract != self.contract and not _was_in_test(version):
@@ -182,7 +187,7 @@ class History:
             if allocations and allocations[-1].shares == shares:
                 used = _enclosing_span(allocations.pop().used, used)
             if shares:
-                allocations.append(Allocation(shares, used))
+                allocations.append(DeclaredSplit(shares, used))
         return allocations
 
     def candidates(self) -> Iterator[str]:
@@ -190,7 +195,7 @@ class History:
         rollback = self.contract.flag.rollback
         is_live = self.span.contains(self.traffic.last)
         for name in self.contract.variations:
-            has_calls = (self.traffic.of(name) & is_live).any()
+            has_calls = (self.traffic.is_variation(name) & is_live).any()
             if self.allocations:
                 was_allotted = any(allocation.shares.get(name) for allocation in self.allocations)
                 takes_part = name in self.contract.allocation or (was_allotted and has_calls)
@@ -201,17 +206,17 @@ class History:
                 yield name
 
     @cached_property
-    def _test_span(self) -> Span:
+    def _test_span(self) -> TimeSpan:
         """The time of the experiment, up to the end of its A/B test."""
-        tests = self.during(["ab"])
+        tests = self.spans_of_states(["ab"])
         is_over = bool(tests) and self.contract.state_at(tests[-1].until) in {"decision", "cleanup"}
-        return Span(self.span.since, tests[-1].until) if is_over else self.span
+        return TimeSpan(self.span.since, tests[-1].until) if is_over else self.span
 
     def _contracts_of_same_test(self, candidate: str) -> list[Contract]:
         """Return a copy of the current contract with the routes before each shared change, then the contract itself."""
         today = self.contract
         contracts = []
-        for version in self.own_versions:
+        for version in self.experiment_versions:
             if is_shared_change(version.contract, today, candidate):
                 routes = dict(today.variations)
                 for name in filter(None, (candidate, today.control)):
@@ -222,7 +227,7 @@ class History:
     def _switched_at(self, before: Contract, after: Contract) -> int | None:
         """Return the time that best divides the calls of old routes from those of new ones, despite stragglers."""
         traffic = self.traffic
-        ran = traffic.variation.paired(traffic.route)
+        ran = traffic.variation.zip_with(traffic.route)
         answers = traffic.calls * (~traffic.is_incident & self.span.contains(traffic.last))
         old = answers * ran.where(partial(_is_planned_route, before))
         new = answers * ran.where(partial(_is_planned_route, after))
@@ -239,7 +244,7 @@ class History:
         others = [previous for previous in earlier if _is_other_experiment(previous, contract)]
         used = self.traffic.extent(_read_under(self.traffic, others))
         if used is None:
-            return ALWAYS.since
+            return ALL_TIME.since
         # If the file was edited late, its own states say when the experiment began.
         inherited = {since for other in others for _, since in other.states}
         declared = [since for _, since in contract.states if since > used.since and since not in inherited]
@@ -252,7 +257,7 @@ class History:
     def _ran_route_replaced_in(self, current: Sequence[Contract]) -> Booleans:
         """Return which calls ran a route that only an earlier flag file planned. Correcting a name replaces nothing."""
         traffic = self.traffic
-        ran = traffic.variation.paired(traffic.route)
+        ran = traffic.variation.zip_with(traffic.route)
         is_current = np.logical_or.reduce([ran.where(partial(_is_planned_route, contract)) for contract in current])
         is_replaced = np.zeros(len(is_current), bool)
         was_ever_planned = np.zeros(len(is_current), bool)
@@ -264,10 +269,10 @@ class History:
         # If the file was edited early, the old route goes on until the new one first runs.
         shows_route = ~traffic.is_incident & ~traffic.is_evaluation
         for name in self.contract.variations:
-            is_variation = traffic.of(name)
+            is_variation = traffic.is_variation(name)
             if old := traffic.extent(is_replaced & is_variation):
                 new = traffic.extent(is_current & is_variation & shows_route & (traffic.first >= old.until))
-                is_replaced |= was_ever_planned & is_variation & (traffic.last < (new.since if new else ALWAYS.until))
+                is_replaced |= was_ever_planned & is_variation & (traffic.last < (new.since if new else ALL_TIME.until))
         return is_replaced & traffic.variation.where(self.contract.variations.__contains__)
 
     def _is_replaced_unit(self, version: str, reported_unit: str | None) -> bool:
@@ -289,7 +294,7 @@ def flag_keys(connection: duckdb.DuckDBPyConnection) -> list[str]:
     return [key for (key,) in connection.sql("SELECT DISTINCT flag_key FROM source.contracts ORDER BY ALL").fetchall()]
 
 
-def _newest_contract(versions: Sequence[Version], experiment: str | None) -> Contract:
+def _newest_contract(versions: Sequence[FlagVersion], experiment: str | None) -> Contract:
     experiments = [version.contract for version in versions if version.contract.experiment_key]
     if experiment is None:
         return experiments[-1] if experiments else versions[-1].contract
@@ -310,7 +315,7 @@ def _is_planned_route(contract: Contract, variation: str, report: tuple[str, str
     return route is not None and not route.drift(*report)
 
 
-def _was_in_test(version: Version) -> bool:
+def _was_in_test(version: FlagVersion) -> bool:
     """Return whether a version was in force while its own states said `ab`; others may declare a canary's split."""
     contract = version.contract
     used = version.used
@@ -320,12 +325,12 @@ def _was_in_test(version: Version) -> bool:
     return any(contract.state_at(time) == "ab" for time in (used.since, *changes))
 
 
-def _read_under(traffic: Traffic, contracts: Collection[Contract]) -> Booleans:
+def _read_under(traffic: TrafficCounts, contracts: Collection[Contract]) -> Booleans:
     versions = {contract.version for contract in contracts}
     return traffic.version.where(versions.__contains__)
 
 
-def _enclosing_span(first: Span | None, second: Span | None) -> Span | None:
+def _enclosing_span(first: TimeSpan | None, second: TimeSpan | None) -> TimeSpan | None:
     if first is None or second is None:
         return first or second
-    return Span(min(first.since, second.since), max(first.until, second.until))
+    return TimeSpan(min(first.since, second.since), max(first.until, second.until))

@@ -10,11 +10,11 @@ import numpy as np
 from contracts.durations import DAY
 from contracts.flags import Metric
 from sinks.formats.arrays import Integers
-from unit_metrics.population.history import History
+from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.silences import find_silences
-from unit_metrics.population.traffic import ALWAYS, Span
-from unit_metrics.query.metrics import EventName, is_same_question, names_alone
-from unit_metrics.warehouse.views import read_tables, relation
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.query.metrics import EventName, flagless_event_names_sql, has_same_definition
+from unit_metrics.warehouse.views import read_tables, relation_name
 
 _PARTITIONS: Final = """
     WITH closed AS (
@@ -50,7 +50,7 @@ _WEEKEND: Final = {2, 3}  # of days since 1970, modulo 7
 
 
 @dataclass(frozen=True, slots=True)
-class Horizon:
+class DataHorizon:
     """The time range in which the data of a flag's metrics is complete. Times are in µs."""
 
     by_partition: Integers
@@ -59,18 +59,18 @@ class Horizon:
     """The watermark of the slowest partition. Windows that were closed early do not advance it."""
     by_table: Mapping[str, int]
     """The time of the newest row of each metric's table, which may be from last night."""
-    unread: Mapping[str, str]
+    table_errors: Mapping[str, str]
     """Why the tables of some metrics cannot be read."""
     events_since: int
     facts_since: int
     """Older events and facts were deleted because of their age."""
-    by_unit: Collection[EventName]
+    flagless_events: Collection[EventName]
     """The events that have come without a flag."""
-    missing_days: Mapping[str, Sequence[Span]]
+    missing_days: Mapping[str, Sequence[TimeSpan]]
     """By metric with a window of over a day: the days on which its source has no row at all."""
 
     @classmethod
-    def read(cls, connection: duckdb.DuckDBPyConnection, history: History) -> Self:
+    def read(cls, connection: duckdb.DuckDBPyConnection, history: ExperimentHistory) -> Self:
         """Read the limits, and the tables of the experiment's metrics."""
         flag_key = history.contract.flag_key
         metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric) and metric.table]
@@ -81,15 +81,15 @@ class Horizon:
             "SELECT epoch_us(max(events_since)), epoch_us(max(facts_since)) FROM retention WHERE flag_key = ?",
             [flag_key],
         ).fetchall()
-        by_unit = {*connection.sql(names_alone("unit_events")).fetchall()}
+        by_unit = {*connection.sql(flagless_event_names_sql("unit_events")).fetchall()}
         return cls(
             by_partition=_complete_until(connection, history),
             watermark=connection.sql("SELECT epoch_us(min(watermark)) FROM manifests").fetchall()[0][0] or 0,
             by_table=by_table,
-            unread=unread,
+            table_errors=unread,
             events_since=events_since or 0,
             facts_since=facts_since or 0,
-            by_unit=by_unit,
+            flagless_events=by_unit,
             missing_days={name: _find_missing_days(rows, history) for name, rows in _rows_by_day(connection, history)},
         )
 
@@ -107,22 +107,22 @@ class Horizon:
         """Return up to when a metric's rows are complete for all units."""
         return self.by_table[metric.name] if metric.table else int(self.by_partition.min())
 
-    def known_since(self, metric: Metric, history: History) -> int:
+    def known_since(self, metric: Metric, history: ExperimentHistory) -> int:
         """Return from when on units can have a metric: their events are still there, or their facts hold it."""
         if metric.table:
             return self.events_since if metric.table.traces_of else 0
-        if metric.per_call or metric.unit or (metric.reads, metric.event) in self.by_unit:
+        if metric.per_call or metric.unit or (metric.reads, metric.event) in self.flagless_events:
             return self.events_since
 
         ends_of_versions_without_metric = [
             version.used.until
             for version in history.versions
-            if version.used and not any(is_same_question(metric, stored) for stored in version.contract.fact_metrics)
+            if version.used and not any(has_same_definition(metric, stored) for stored in version.contract.fact_metrics)
         ]
         return min(self.events_since, max(ends_of_versions_without_metric, default=0))
 
 
-def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> Integers:
+def _complete_until(connection: duckdb.DuckDBPyConnection, history: ExperimentHistory) -> Integers:
     rows = connection.execute(_PARTITIONS, {"flag_key": history.contract.flag_key}).fetchall()
     partitions, watermarks, closed_until, last_calls = np.array(rows or [(0, 0, 0, 0)], np.int64).T
     until = np.full(partitions.max() + 2, watermarks.min())
@@ -133,13 +133,15 @@ def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> 
         until = np.maximum(until, closed_until.max())
 
     # An outage that has not ended leaves all later rows out.
-    outages = history.during(["offline"])
-    if outages and outages[-1].until == ALWAYS.until:
+    outages = history.spans_of_states(["offline"])
+    if outages and outages[-1].until == ALL_TIME.until:
         return np.minimum(until, outages[-1].since)
     return until
 
 
-def _rows_by_day(connection: duckdb.DuckDBPyConnection, history: History) -> Iterator[tuple[str, dict[int, int]]]:
+def _rows_by_day(
+    connection: duckdb.DuckDBPyConnection, history: ExperimentHistory
+) -> Iterator[tuple[str, dict[int, int]]]:
     """Yield each metric with a window of over a day, and how many rows its source has on each day since 1970."""
     metrics = [
         metric for metric in history.contract.all_metrics if isinstance(metric, Metric) and metric.window_us > DAY
@@ -150,13 +152,13 @@ def _rows_by_day(connection: duckdb.DuckDBPyConnection, history: History) -> Ite
 
     for metric in metrics:
         if metric.table:
-            query = f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {relation(metric)} GROUP BY 1"  # noqa: S608 - our own name
+            query = f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {relation_name(metric)} GROUP BY 1"  # noqa: S608 - our own name
             yield metric.name, dict(connection.sql(query).fetchall())
         elif metric.reads == "outcome":
             yield metric.name, {day: rows for event, day, rows in event_counts if event == metric.event}
 
 
-def _find_missing_days(by_day: Mapping[int, int], history: History) -> list[Span]:
+def _find_missing_days(by_day: Mapping[int, int], history: ExperimentHistory) -> list[TimeSpan]:
     """Return the days with traffic but without rows, of a source that delivers daily. Weekends may have none."""
     days, day_of_row = np.unique(history.traffic.first // DAY, return_inverse=True)
     calls = np.bincount(day_of_row, history.traffic.calls).astype(np.int64)
@@ -165,9 +167,9 @@ def _find_missing_days(by_day: Mapping[int, int], history: History) -> list[Span
         return []
 
     runs = [days[run].tolist() for run in find_silences(calls, rows) if run.start > 0]
-    return [Span(run[0] * DAY, (run[-1] + 1) * DAY) for run in runs if not {day % 7 for day in run} <= _WEEKEND]
+    return [TimeSpan(run[0] * DAY, (run[-1] + 1) * DAY) for run in runs if not {day % 7 for day in run} <= _WEEKEND]
 
 
 def _newest_row(connection: duckdb.DuckDBPyConnection, metric: Metric) -> int:
-    query = f"SELECT epoch_us(max(event_time)) FROM {relation(metric)} WHERE event_time <= now()"  # noqa: S608 - our own name
+    query = f"SELECT epoch_us(max(event_time)) FROM {relation_name(metric)} WHERE event_time <= now()"  # noqa: S608 - our own name
     return connection.sql(query).fetchall()[0][0] or 0

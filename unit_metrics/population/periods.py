@@ -13,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.durations import MINUTE
-from sinks.formats.arrays import Booleans, Integers, is_first
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.population.silences import find_silences
 
 _MIN_LIKELIHOOD_GAIN: Final = 12.0
@@ -38,17 +38,17 @@ class Period:
 
 
 @dataclass(frozen=True, slots=True)
-class Minutes:
+class EntryMinutes:
     """The minutes in which any unit of two variations entered."""
 
     starts: Integers
     """In µs."""
 
     @classmethod
-    def of(cls, *entry_times: Integers) -> "Minutes":
+    def of(cls, *entry_times: Integers) -> "EntryMinutes":
         """Collect the minutes from arrays of ascending entry times."""
         minutes = [times // MINUTE for times in entry_times]
-        return cls(np.unique(np.concatenate([ascending[is_first(ascending)] for ascending in minutes])) * MINUTE)
+        return cls(np.unique(np.concatenate([ascending[is_run_start(ascending)] for ascending in minutes])) * MINUTE)
 
     def count(self, entry_times: Integers, is_counted: Booleans | None = None) -> Integers:
         """Return how many of these ascending times are in each minute."""
@@ -61,7 +61,7 @@ class Minutes:
 
 def find_periods(control: Integers, candidate: Integers, edits: Iterable[int] = ()) -> list[Period]:
     """Return the periods, given the ascending entry times of both variations, and of edits that start a period."""
-    minutes = Minutes.of(control, candidate)
+    minutes = EntryMinutes.of(control, candidate)
     counts = np.array([minutes.count(control), minutes.count(candidate)])
 
     cuts = {0, len(minutes.starts), *np.searchsorted(minutes.starts, [*edits]).tolist()}

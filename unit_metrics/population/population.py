@@ -11,24 +11,24 @@ import numpy as np
 from contracts.durations import DAY
 from contracts.flag_files import State
 from sinks.formats.arrays import Booleans
-from unit_metrics.population.cohort import Both, Cohort
-from unit_metrics.population.entries import Entries, Group
+from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.entries import EntryTable, UnitGroup
 from unit_metrics.population.entry_query import EntryQuery
-from unit_metrics.population.history import History, Phase
-from unit_metrics.population.horizon import Horizon
+from unit_metrics.population.history import ExperimentHistory, Phase
+from unit_metrics.population.horizon import DataHorizon
 from unit_metrics.population.progress import Progress, no_progress
-from unit_metrics.population.traffic import Span
+from unit_metrics.population.traffic import TimeSpan
 
-PHASE: Final = "phase"
+PHASE_SCOPE: Final = "phase"
 """The scope of the units that decide who wins."""
 
-RELEASE: Final = "release"
+RELEASE_SCOPE: Final = "release"
 """The scope of all units, in any state."""
 
-RECENT: Final = {"last day": 1, "last 3 days": 3, "last 7 days": 7}
+RECENT_SCOPES: Final = {"last day": 1, "last 3 days": 3, "last 7 days": 7}
 """The scopes of recent traffic, with their days. Units that return enter these again."""
 
-LATEST: Final = "latest"
+LATEST_SCOPE: Final = "latest"
 """The scope of the last day in which a candidate had calls, even if control had none."""
 
 _PUBLIC_STATES: Final[Sequence[State]] = ("canary", "ab", "decision", "cleanup")
@@ -36,11 +36,11 @@ _PUBLIC_STATES: Final[Sequence[State]] = ("canary", "ab", "decision", "cleanup")
 
 
 @dataclass(frozen=True)
-class Population:
+class ExperimentPopulation:
     """Reads the entries of an experiment on demand, and caches them."""
 
     connection: duckdb.DuckDBPyConnection
-    history: History
+    history: ExperimentHistory
     phase: Phase
     control: str
     attributes: Sequence[str] = ()
@@ -49,7 +49,7 @@ class Population:
     """`attributes`, `ids` and `segments` are read from each unit's entry; see `EntryQuery`."""
     with_ids: bool = False
     progress: Progress = no_progress
-    _entries: dict[tuple[int, str | None, str | None], Entries] = field(default_factory=dict)
+    _entries: dict[tuple[int, str | None, str | None], EntryTable] = field(default_factory=dict)
 
     @property
     def is_provisional(self) -> bool:
@@ -57,26 +57,28 @@ class Population:
         return self.phase != "ab"
 
     @cached_property
-    def horizon(self) -> Horizon:
-        return Horizon.read(self.connection, self.history)
+    def horizon(self) -> DataHorizon:
+        return DataHorizon.read(self.connection, self.history)
 
     @cached_property
     def candidates(self) -> Mapping[str, int]:
         """The variations that are compared with control, and when each comparison began."""
-        return {name: self.history.since(name) for name in self.history.candidates()}
+        return {name: self.history.comparison_start(name) for name in self.history.candidates()}
 
-    def cohort(self, candidate: str, scope: str = PHASE, unit: str | None = None) -> Cohort:
+    def cohort(self, candidate: str, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
         """Return a candidate beside control. `unit` is the attribute that names another unit than the assigned one."""
-        names = Both(self.control, candidate)
+        names = ControlAndCandidate(self.control, candidate)
         entries = self.entries(self.candidates[candidate], unit)
-        return Cohort(self.history, self.horizon, names, Both(*(entries.group(name, scope) for name in names)))
+        return Cohort(
+            self.history, self.horizon, names, ControlAndCandidate(*(entries.group(name, scope) for name in names))
+        )
 
-    def groups(self, unit: str | None = None, only: str | None = None) -> dict[str, Group]:
+    def groups(self, unit: str | None = None, only: str | None = None) -> dict[str, UnitGroup]:
         """Return the units of each variation in the compared phase; control is first."""
         since = {self.control: min(self.candidates.values(), default=0), **self.candidates}
-        return {name: self.entries(time, unit, only).group(name, PHASE) for name, time in since.items()}
+        return {name: self.entries(time, unit, only).group(name, PHASE_SCOPE) for name, time in since.items()}
 
-    def entries(self, since: int, unit: str | None = None, only: str | None = None) -> Entries:
+    def entries(self, since: int, unit: str | None = None, only: str | None = None) -> EntryTable:
         """Return the entries of the comparisons that began at a time. With the ID of a unit, no others are read."""
         if (since, unit, only) not in self._entries:
             query = EntryQuery(
@@ -86,22 +88,22 @@ class Population:
                 attributes=self.attributes,
                 ids=[name for name in self.ids if name != unit],
                 segments=self.segments,
-                by_unit=self.horizon.by_unit,
+                flagless_events=self.horizon.flagless_events,
                 with_ids=self.with_ids,
                 only=only,
             )
-            self._entries[since, unit, only] = Entries.read(self.connection, self.history, query, self.progress)
+            self._entries[since, unit, only] = EntryTable.read(self.connection, self.history, query, self.progress)
         return self._entries[since, unit, only]
 
     def traffic_of(self, candidate: str) -> Booleans:
         """Return which rows of the traffic are a candidate's attempts in the compared phase."""
         traffic = self.history.traffic
         is_compared = np.zeros(len(traffic.calls), bool)
-        for span in self.history.during([self.phase], self.candidates[candidate]):
+        for span in self.history.spans_of_states([self.phase], self.candidates[candidate]):
             is_compared |= span.contains(traffic.last)
-        return is_compared & traffic.of(candidate) & ~traffic.is_evaluation
+        return is_compared & traffic.is_variation(candidate) & ~traffic.is_evaluation
 
-    def why_not_at(self, time: int) -> str:
+    def explain_no_entry(self, time: int) -> str:
         """Explain why an exposure at this time did not become an entry."""
         history = self.history
         state = history.contract.state_at(time) if history.contract.states else "ab"
@@ -115,18 +117,18 @@ class Population:
             return "before the route or the assignment unit changed"
         return "in an excluded segment, for another assignment unit, or to a variation outside the test"
 
-    def _scopes(self, since: int) -> dict[str, list[Span]]:
+    def _scopes(self, since: int) -> dict[str, list[TimeSpan]]:
         history = self.history
         scopes = {
-            PHASE: history.during([self.phase], since),
-            RELEASE: history.during(["internal", *_PUBLIC_STATES]),
+            PHASE_SCOPE: history.spans_of_states([self.phase], since),
+            RELEASE_SCOPE: history.spans_of_states(["internal", *_PUBLIC_STATES]),
         }
 
         candidates_until = self._ran_until(self.candidates)
         both_until = min(self._ran_until([self.control]), candidates_until)
-        for name, days in RECENT.items():
-            scopes[name] = history.during(_PUBLIC_STATES, max(since, both_until - days * DAY))
-        scopes[LATEST] = history.during(_PUBLIC_STATES, max(since, candidates_until - DAY))
+        for name, days in RECENT_SCOPES.items():
+            scopes[name] = history.spans_of_states(_PUBLIC_STATES, max(since, both_until - days * DAY))
+        scopes[LATEST_SCOPE] = history.spans_of_states(_PUBLIC_STATES, max(since, candidates_until - DAY))
         return scopes
 
     def _ran_until(self, variations: Collection[str]) -> int:

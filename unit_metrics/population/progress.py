@@ -13,7 +13,7 @@ def no_progress(step: str, share: float | None) -> None:
     """Report nothing."""
 
 
-class Meter:
+class RowProgress:
     """Reports the progress of a step by the rows that it has read, of one query or of several at the same time."""
 
     def __init__(self, progress: Progress, step: str, expected_rows: int) -> None:

@@ -12,10 +12,10 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.flags import Route
-from contracts.models import pins
-from unit_metrics.population.history import History
+from contracts.models import is_snapshot_of
+from unit_metrics.population.history import ExperimentHistory
 
-Report = tuple[str | None, str | None, str | None, str | None]
+RouteReport = tuple[str | None, str | None, str | None, str | None]
 """The model, prompt version, retrieval profile and settings of a call; None for what it does not say."""
 
 _CACHE: Final = re.compile(r"(.*[\W_])?cache", re.IGNORECASE)
@@ -35,7 +35,7 @@ _SCHEMA: Final = pa.schema(
 )
 
 
-def reported_routes(history: History, variations: Sequence[str], numbered: Sequence[str]) -> pa.Table:
+def reported_routes(history: ExperimentHistory, variations: Sequence[str], numbered: Sequence[str]) -> pa.Table:
     """Return a row for each variation and report in the traffic.
 
     Control is the first of the compared `variations`. `numbered` has all variations, in the order of their numbers.
@@ -43,7 +43,7 @@ def reported_routes(history: History, variations: Sequence[str], numbered: Seque
     contract = history.contract
     traffic = history.traffic
     test = _ComparedRoutes({name: contract.variations[name] for name in variations}, variations[0])
-    reports = traffic.variation.paired(traffic.route)
+    reports = traffic.variation.zip_with(traffic.route)
 
     def bits(names: Iterable[str]) -> int:
         return sum(1 << variations.index(name) for name in names)
@@ -80,7 +80,7 @@ class _ComparedRoutes:
     routes: Mapping[str, Route]
     control: str
 
-    def has_run(self, variation: str, assigned: str, report: Report) -> bool:
+    def has_run(self, variation: str, assigned: str, report: RouteReport) -> bool:
         """Return whether an answer to a unit of the variation `assigned` came from the route of `variation`.
 
         If both routes accept the answer, the more specific route has run. In a tie, the assigned route has run.
@@ -112,7 +112,7 @@ class _ComparedRoutes:
         differences = [self.routes[variation].conflicts(self.routes[other]) for other in others]
         return set().union(*differences) if all(differences) else set()
 
-    def _is_more_specific(self, variation: str, other: str, report: Report) -> bool:
+    def _is_more_specific(self, variation: str, other: str, report: RouteReport) -> bool:
         """Return whether a variation pins the reported model, while the other has its alias at the same provider."""
         route = self.routes[variation]
         alias = self.routes[other]
@@ -120,4 +120,4 @@ class _ComparedRoutes:
             return False
         if route.conflicts(alias).keys() & route.drift(*report):
             return False
-        return pins(route.model_route, alias.model_route)
+        return is_snapshot_of(route.model_route, alias.model_route)

@@ -12,7 +12,7 @@ import numpy.typing as npt
 
 from sinks.formats.arrays import Booleans, Integers
 
-SURELY_SOME: Final = 20
+MIN_EXPECTED_HITS: Final = 20
 """If the usual rate predicts this many hits, the probability of getting none is e^-20.
 
 The test is repeated every few seconds for weeks, and the usual rate is only an estimate.
@@ -24,17 +24,17 @@ _MAX_STRAY_SHARE: Final = 0.02
 _Counts = npt.NDArray[np.float64] | Integers | float
 
 
-def has_stopped(expected: _Counts, came: _Counts = 0, burst: float = 1) -> Booleans:
+def has_stopped(expected: _Counts, observed: _Counts = 0, burst: float = 1) -> Booleans:
     """Return where almost no hits were observed, although too many were expected for that to be chance.
 
     Hits come `burst` at a time, like the calls of a unit, and a burst counts once.
     """
-    return np.asarray((expected >= SURELY_SOME * burst) & is_next_to_none(came, expected))
+    return np.asarray((expected >= MIN_EXPECTED_HITS * burst) & is_negligible(observed, expected))
 
 
-def is_next_to_none(came: _Counts, expected: _Counts) -> Booleans:
+def is_negligible(observed: _Counts, expected: _Counts) -> Booleans:
     """Return where the observed hits are a negligible share of the expected hits."""
-    return np.asarray(came <= _MAX_STRAY_SHARE * expected)
+    return np.asarray(observed <= _MAX_STRAY_SHARE * expected)
 
 
 def find_silences(trials: Integers, hits: Integers) -> list[slice]:
@@ -47,7 +47,9 @@ def find_silences(trials: Integers, hits: Integers) -> list[slice]:
     return [*map(slice, starts[is_silence].tolist(), ends[is_silence].tolist())]
 
 
-def find_own_silences(trials: Integers, hits: Integers, other_trials: Integers, other_hits: Integers) -> list[slice]:
+def find_one_sided_silences(
+    trials: Integers, hits: Integers, other_trials: Integers, other_hits: Integers
+) -> list[slice]:
     """Return the silences of one variation during which the other's rate predicts many hits too."""
 
     def is_one_sided(run: slice) -> bool:

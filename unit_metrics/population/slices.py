@@ -19,12 +19,12 @@ from unit_metrics.unit_values.duplicates import find_duplicates
 CALLS_PER_SLICE: Final = 200_000
 """Larger slices leave the processor's cache. Smaller ones save no time."""
 
-Slices = Callable[[int], pa.Table]
+SliceReader = Callable[[int], pa.Table]
 """Returns the rows of a slice, given its number. Threads may call it at the same time."""
 
 
 @contextmanager
-def sliced(rows: pa.RecordBatchReader, count: int) -> Iterator[Slices]:
+def slice_by_unit(rows: pa.RecordBatchReader, count: int) -> Iterator[SliceReader]:
     """Divide rows by their column `unit`, which is a hash. Several slices are kept in a scratch file."""
     if count == 1:
         only_slice = rows.read_all().combine_chunks()
@@ -47,7 +47,7 @@ def sliced(rows: pa.RecordBatchReader, count: int) -> Iterator[Slices]:
         yield read
 
 
-def without_copies(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:
+def drop_duplicates(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:
     """Return each event once: of rows with the same `copy`, the first in the order of these columns."""
     is_duplicate = find_duplicates(
         rows["copy"].to_numpy(),

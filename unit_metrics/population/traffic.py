@@ -9,9 +9,9 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.durations import MINUTE
-from contracts.flags import REPORTED
+from contracts.flags import ROUTE_COLUMNS
 from contracts.route_settings import HELPER_MODELS, STEP_MODELS
-from sinks.formats.arrays import Booleans, Coded, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from unit_metrics.query.templates import render
 from unit_metrics.unit_values.observations import NEVER
 from unit_metrics.unit_values.requests import find_evaluations
@@ -23,7 +23,7 @@ _EVENTS_SINCE: Final = """
 """
 
 
-class Span(NamedTuple):
+class TimeSpan(NamedTuple):
     """A time span in µs. It includes `since` and excludes `until`."""
 
     since: int
@@ -32,20 +32,20 @@ class Span(NamedTuple):
     def contains(self, times: Integers) -> Booleans:
         return (times >= self.since) & (times < self.until)
 
-    def within(self, other: "Span") -> "Span":
+    def intersection(self, other: "TimeSpan") -> "TimeSpan":
         """Return the part of this span that is in the other one; it may be empty."""
-        return Span(max(self.since, other.since), min(self.until, other.until))
+        return TimeSpan(max(self.since, other.since), min(self.until, other.until))
 
     @property
     def length(self) -> int:
         return max(self.until - self.since, 0)
 
 
-ALWAYS: Final = Span(0, NEVER)
+ALL_TIME: Final = TimeSpan(0, NEVER)
 
 
 @dataclass(frozen=True, slots=True)
-class Traffic:
+class TrafficCounts:
     """Columns with one row per time slot and kind of call, in order of time."""
 
     slot: Integers
@@ -53,15 +53,15 @@ class Traffic:
     first: Integers
     last: Integers
     """The times of the row's first and last call, in µs."""
-    version: Coded
-    variation: Coded
-    unit: Coded
+    version: DictionaryColumn
+    variation: DictionaryColumn
+    unit: DictionaryColumn
     """The assignment unit that the calls name; None in formats 1 and 2."""
-    route: Coded
+    route: DictionaryColumn
     """The model, prompt version, retrieval profile and settings that ran; None for what the calls do not say."""
     settings: Sequence[str]
     """The names of the settings that `route` keeps."""
-    event: Coded
+    event: DictionaryColumn
     is_evaluation: Booleans
     """Whether the exposures only assign their units."""
     is_incident: Booleans
@@ -82,10 +82,10 @@ class Traffic:
             "population/traffic.sql", flag_key=flag_key, slot=_SLOT, events_since=events_since, settings=settings
         )
         rows = connection.sql(query).to_arrow_table()
-        model, *others = (Coded.of(rows[dimension]) for dimension in REPORTED)
-        route = model.paired(*others)
-        variation = Coded.of(rows["variation"])
-        event = Coded.of(rows["event"])
+        model, *others = (DictionaryColumn.encode(rows[dimension]) for dimension in ROUTE_COLUMNS)
+        route = model.zip_with(*others)
+        variation = DictionaryColumn.encode(rows["variation"])
+        event = DictionaryColumn.encode(rows["event"])
         is_evaluation = find_evaluations(
             variation.codes,
             event.codes,
@@ -98,9 +98,9 @@ class Traffic:
             calls=rows["calls"].to_numpy(),
             first=rows["first"].to_numpy(),
             last=rows["last"].to_numpy(),
-            version=Coded.of(rows["contract_version"]),
+            version=DictionaryColumn.encode(rows["contract_version"]),
             variation=variation,
-            unit=Coded.of(rows["assignment_unit"]),
+            unit=DictionaryColumn.encode(rows["assignment_unit"]),
             route=route,
             settings=settings,
             event=event,
@@ -111,15 +111,15 @@ class Traffic:
             events_since=events_since,
         )
 
-    def of(self, variation: str) -> Booleans:
+    def is_variation(self, variation: str) -> Booleans:
         """Return which rows are of a variation."""
         return self.variation.where(lambda name: name == variation)
 
-    def extent(self, rows: Booleans) -> Span | None:
+    def extent(self, rows: Booleans) -> TimeSpan | None:
         """Return the span from the first to the last call of these rows; None without any."""
         if not rows.any():
             return None
-        return Span(int(self.first[rows].min()), int(self.last[rows].max()) + 1)
+        return TimeSpan(int(self.first[rows].min()), int(self.last[rows].max()) + 1)
 
     def by_slot(self, rows: Booleans) -> Integers:
         """Return the calls of these rows in each slot that has any traffic."""

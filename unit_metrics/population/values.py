@@ -10,20 +10,20 @@ import pyarrow as pa
 
 from contracts.flags import Metric
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.population.entries import Group
+from unit_metrics.population.entries import UnitGroup
 from unit_metrics.unit_values.measuring import ONLY_UNREADABLE
 
 Floats = npt.NDArray[np.float64]
 
 
-class Failures(NamedTuple):
+class RequestFailures(NamedTuple):
     """How many of each unit's requests failed or were cancelled, and how many it made."""
 
     unanswered: Integers
     calls: Integers
 
 
-class Reports(NamedTuple):
+class ReportingCounts(NamedTuple):
     """How many events each unit has in a metric's window, and how many answered requests."""
 
     events: npt.NDArray[np.uint8]
@@ -31,12 +31,12 @@ class Reports(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Values:
+class GroupValues:
     """A metric for the units of a group. It is the sum of their `total` divided by the sum of their `size`."""
 
     is_due: Booleans
     """Whether each unit's value is known, or known to be absent."""
-    is_read: Booleans
+    has_rows: Booleans
     """Whether the source has any row for each unit."""
     total: Floats
     """NaN without a value."""
@@ -45,14 +45,14 @@ class Values:
     calls: pa.ListArray | None = None
     """The single values of a metric that compares calls, if a quantile or a view needs them."""
     is_per_call: bool = False
-    lacking: npt.NDArray[np.float32] | None = None
+    share_without_field: npt.NDArray[np.float32] | None = None
     """The share of the unit's events that lack the metric's field. None if that does not matter."""
-    reports: Reports | None = None
+    reports: ReportingCounts | None = None
     """None unless the events may come once per request."""
-    failures: Failures | None = None
+    failures: RequestFailures | None = None
     identified: tuple[int, int] = (0, 0)
     """For a metric per customer: the assigned units that name a customer at entry, and all assigned units."""
-    parts: Sequence["Values"] = ()
+    parts: Sequence["GroupValues"] = ()
     """The numerator and the denominator of a ratio."""
 
     @property
@@ -61,28 +61,28 @@ class Values:
         return self.total / np.maximum(self.size, 1) if self.is_per_call and self.size is not None else self.total
 
 
-def values_of(group: Group, metric: Metric, is_due: Booleans, *, per_step: bool = False) -> Values:
+def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: bool = False) -> GroupValues:
     """Return a metric for the units of a group. With `per_step`, each step of a request should have an event."""
-    total = group.summary(metric.name)
-    events = group.summary(metric.name, "_events")
+    total = group.metric_column(metric.name)
+    events = group.metric_column(metric.name, "_events")
     is_unreadable = total == ONLY_UNREADABLE
     if is_unreadable.any():
         total = np.where(is_unreadable, np.nan, total)
     is_read = ~np.isnan(total)
-    values = Values(
+    values = GroupValues(
         is_due,
         is_read,
         total,
-        lacking=group.summary(metric.name, "_lacking"),
-        reports=None if events is None else Reports(events, group.answers(metric.window_us, per_step=per_step)),
-        failures=Failures(group["unanswered"], group["calls"]),
+        share_without_field=group.metric_column(metric.name, "_lacking"),
+        reports=None if events is None else ReportingCounts(events, group.answers(metric.window_us, per_step=per_step)),
+        failures=RequestFailures(group["unanswered"], group["calls"]),
     )
     values = _excuse_fields(values, group, "retries")
     if is_expense(metric) and group["cache_hits"].any():
         values = _excuse_cache_hits(values, group, metric)
     if metric.per_call:
-        size = group.summary(metric.name, "_size").astype(float)
-        return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
+        size = group.metric_column(metric.name, "_size").astype(float)
+        return replace(values, size=size, is_per_call=True, calls=group.metric_column(metric.name, "_calls"))
     if metric.missing is None:
         return values
     return replace(values, total=np.where(is_read | is_unreadable, total, metric.missing))
@@ -94,9 +94,9 @@ def is_expense(metric: Metric) -> bool:
     return is_amount and metric.reads == "outcome" and metric.goal == "decrease"
 
 
-def reports_each_step(group: Group, metric: Metric) -> bool:
+def reports_each_step(group: UnitGroup, metric: Metric) -> bool:
     """Return whether a metric's events come about once per step, rather than once per request."""
-    events = group.summary(metric.name, "_events")
+    events = group.metric_column(metric.name, "_events")
     if events is None:
         return False
     requests = int(group.answers(metric.window_us).sum())
@@ -104,12 +104,12 @@ def reports_each_step(group: Group, metric: Metric) -> bool:
     return steps > requests and int(events.sum()) > (steps + requests) / 2
 
 
-def ratio_of(numerator: Values, denominator: Values) -> Values:
+def ratio_of(numerator: GroupValues, denominator: GroupValues) -> GroupValues:
     """Return the ratio of two metrics. Only a unit that has both has a value."""
     total = np.where(np.isnan(denominator.total), np.nan, numerator.total)
-    return Values(
+    return GroupValues(
         is_due=numerator.is_due & denominator.is_due,
-        is_read=~np.isnan(total),
+        has_rows=~np.isnan(total),
         total=total,
         size=denominator.total,
         failures=numerator.failures,
@@ -117,22 +117,22 @@ def ratio_of(numerator: Values, denominator: Values) -> Values:
     )
 
 
-def _excuse_fields(values: Values, group: Group, count_column: str) -> Values:
+def _excuse_fields(values: GroupValues, group: UnitGroup, count_column: str) -> GroupValues:
     """Do not treat a field as missing for the attempts in `count_column`: no model answered, so they have no price."""
-    if values.lacking is None or not group[count_column].any():
+    if values.share_without_field is None or not group[count_column].any():
         return values
     excused = np.divide(group[count_column], np.maximum(group["attempts"], 1), dtype=np.float32)
-    return replace(values, lacking=np.maximum(values.lacking - excused, 0))
+    return replace(values, share_without_field=np.maximum(values.share_without_field - excused, 0))
 
 
-def _excuse_cache_hits(values: Values, group: Group, metric: Metric) -> Values:
+def _excuse_cache_hits(values: GroupValues, group: UnitGroup, metric: Metric) -> GroupValues:
     """Do not treat the cost or time of a cache hit as missing. Cache hits without a value are left out."""
     hits = group["cache_hits"]
     if metric.missing is None:
         has_only_hits = (hits > 0) & (hits + group["retries"] == group["attempts"])
-        values = replace(values, is_due=values.is_due & (values.is_read | ~has_only_hits))
+        values = replace(values, is_due=values.is_due & (values.has_rows | ~has_only_hits))
     if values.reports:
         events, answers = values.reports
         with_hits = np.maximum(events, np.minimum(events + hits, answers))
-        values = replace(values, reports=Reports(with_hits.astype(np.uint8), answers))
+        values = replace(values, reports=ReportingCounts(with_hits.astype(np.uint8), answers))
     return _excuse_fields(values, group, "cache_hits")

@@ -16,13 +16,13 @@ import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
 from contracts.flags import Contract, Metric
-from contracts.quantiles import Distribution
+from contracts.quantiles import WeightedDistribution
 from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.history import History
-from unit_metrics.population.population import Population
-from unit_metrics.population.values import Values
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.population import ExperimentPopulation
+from unit_metrics.population.values import GroupValues
 from unit_metrics.query.flag_views import metric_columns, view_name
-from unit_metrics.query.lazy import Lazy
+from unit_metrics.query.lazy import LazyTable
 from unit_metrics.query.session import configure_for_entries
 
 _FIELDS: Final = pa.schema(
@@ -54,7 +54,7 @@ def create_comparison_views(
     connection.create_function("weighted_quantile", _quantile_of_lists, [numbers, numbers, "DOUBLE"], "DOUBLE")
     for flag_key, versions in flags.items():
         schema = _schema(versions)
-        rows = Lazy(schema, partial(_read_rows, reconnect, versions, schema))
+        rows = LazyTable(schema, partial(_read_rows, reconnect, versions, schema))
         connection.from_arrow(rows).create_view(view_name("comparison", flag_key))
 
 
@@ -63,7 +63,7 @@ def _quantile_of_lists(values: list[float | None], weights: list[float], quantil
     if not known:
         return float("nan")
     columns = np.array(known)
-    return float(Distribution(columns[:, 0], columns[:, 1]).quantiles(np.array(quantile)))
+    return float(WeightedDistribution(columns[:, 0], columns[:, 1]).quantiles(np.array(quantile)))
 
 
 def _metrics(versions: Sequence[Contract]) -> list[Metric]:
@@ -84,10 +84,10 @@ def _read_rows(
     with closing(reconnect()) as connection:
         configure_for_entries(connection)
         for key in dict.fromkeys(version.experiment_key for version in versions if version.experiment_key):
-            history = History.read(connection, versions[0].flag_key, key)
+            history = ExperimentHistory.read(connection, versions[0].flag_key, key)
             if history.contract.control is None:
                 continue
-            population = Population(
+            population = ExperimentPopulation(
                 connection, history, history.phase_at(time.time_ns() // 1_000), history.contract.control, with_ids=True
             )
             units = dict.fromkeys([None, *(metric.unit for metric in history.contract.all_metrics)])
@@ -97,7 +97,7 @@ def _read_rows(
 
 
 def _rows_of(
-    cohort: Cohort, population: Population, columns: Mapping[str, str], schema: pa.Schema
+    cohort: Cohort, population: ExperimentPopulation, columns: Mapping[str, str], schema: pa.Schema
 ) -> Iterator[pa.RecordBatch]:
     contract = population.history.contract
     unit = cohort.groups.control.entries.query.unit
@@ -129,11 +129,11 @@ def _rows_of(
         yield pa.RecordBatch.from_arrays(_align_to_fields(rows, [*schema], len(group)), schema=schema)
 
 
-def _numbers(values: Values) -> pa.Array:
+def _numbers(values: GroupValues) -> pa.Array:
     return pa.array(values.means, mask=~values.is_due | np.isnan(values.total))
 
 
-def _lists(values: Values) -> pa.Array:
+def _lists(values: GroupValues) -> pa.Array:
     return pc.if_else(pa.array(values.is_due), values.calls, None)
 
 

@@ -8,8 +8,8 @@ from typing import Final
 import duckdb
 
 from contracts.flags import Contract, Metric
-from contracts.versions import RESERVED
-from sinks.sql_text import literal, quoted
+from contracts.versions import MARKER_PREFIX
+from sinks.sql_text import literal, quote_identifier
 from unit_metrics.query.flag_views import metric_columns
 from unit_metrics.query.templates import render
 
@@ -43,7 +43,7 @@ def read_calls(connection: duckdb.DuckDBPyConnection, contract: Contract) -> duc
     )
 
     values = connection.sql('SELECT DISTINCT event, unnest("values").key FROM call_outcomes ORDER BY 2, 1').fetchall()
-    values = [(event, field) for event, field in values if not field.startswith(RESERVED)]
+    values = [(event, field) for event, field in values if not field.startswith(MARKER_PREFIX)]
     columns = _value_columns(values, {(metric.event, metric.field or "") for metric in metrics})
     totals = ["count(*) AS outcomes"]
     selected = [f"{expression} AS {name}" for name, expression in _COLUMNS.items()]
@@ -51,7 +51,7 @@ def read_calls(connection: duckdb.DuckDBPyConnection, contract: Contract) -> duc
         totals.append(
             f'sum(source.value_of("values", {literal(field)})) FILTER (event = {literal(event)}) AS v{number}'
         )
-        selected.append(f"v{number} AS {quoted(column)}")
+        selected.append(f"v{number} AS {quote_identifier(column)}")
 
     return connection.sql(f"""
         SELECT {", ".join(selected)}

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from contracts.conditions import BOOLEAN_WORDS, OF_GUARDRAILS, Condition
+from contracts.conditions import BOOLEAN_WORDS, GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.flags import Metric
-from sinks.sql_text import literal, quoted
+from sinks.sql_text import literal, quote_identifier
 
 _MAX_EXACT_INT: Final = 2**53  # doubles skip whole numbers beyond it
 
@@ -22,12 +22,12 @@ def in_entries(column: str, name: str) -> str:
     return f"source.value_of({column}, {name})"
 
 
-def meets(metric: Metric, lookup: Lookup = in_map) -> str:
+def conditions_sql(metric: Metric, lookup: Lookup = in_map) -> str:
     """Return whether an event meets all conditions of a metric; NULL if that is unknown, because it lacks a field."""
     tests = []
     for condition in metric.where:
-        if metric.reads == "guardrail" and condition.field in OF_GUARDRAILS:
-            tests.append(is_among(quoted(condition.field), condition))
+        if metric.reads == "guardrail" and condition.field in GUARDRAIL_CONDITION_FIELDS:
+            tests.append(cell_matches_sql(quote_identifier(condition.field), condition))
             continue
         text = lookup("attributes", literal(condition.field))
         number = lookup('"values"', literal(condition.field))
@@ -39,7 +39,7 @@ def meets(metric: Metric, lookup: Lookup = in_map) -> str:
     return " AND ".join(tests) or "true"
 
 
-def is_among(cell: str, condition: Condition) -> str:
+def cell_matches_sql(cell: str, condition: Condition) -> str:
     """Return whether a cell of any type meets a condition; NULL if it is empty, and the condition needs a value."""
     text = f"{cell}::VARCHAR"
     is_listed = _is_text_listed(text, condition)

@@ -7,12 +7,12 @@ from typing import Final
 
 import duckdb
 
-from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, StorageUnavailable, lack_of_space
+from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, StorageUnavailable, as_disk_full_error
 from sinks.committing.archives import table_files
-from sinks.committing.commit import MARKER
+from sinks.committing.commit import COMPACTION_MARKER
 from sinks.committing.lineage import newest_manifests
 from sinks.snapshot import missing_error
-from sinks.storage import WAY_OUT, is_bucket, location_of, open_storage
+from sinks.storage import DAMAGED_FILE_FIX, is_bucket, location_of, open_storage
 from sinks.storage.file_cache import cache_of
 
 _LAKE_FILE: Final = re.compile(r"(tables/\w+/dt=[\d-]+|staging/\w+|segments/\w+)/[\w.-]+\.(parquet|arrow)")
@@ -21,7 +21,7 @@ _EXCEPTION_LINE: Final = re.compile(r"^(?:\w+\.)*(\w+): (.*)$", re.MULTILINE)
 """The line of a traceback with the class of an exception, and its message."""
 
 
-def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
+def translate_query_error(lake: str | Path, error: duckdb.Error) -> EvidenceError:
     """Return the error as one line: `FilesReplaced`, `DamagedFile`, `StorageUnavailable`, or DuckDB's own message."""
     location = location_of(lake)
     text = " ".join(str(error).replace("^", "").split())
@@ -36,11 +36,11 @@ def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
     file_match = _LAKE_FILE.search(text)
     if file_match and ("No such file" in text or "No files found" in text):
         return missing_error(open_storage(location), [file_match[0]])
-    if "No such file" in text or MARKER in text:
+    if "No such file" in text or COMPACTION_MARKER in text:
         return FilesReplaced(f"{text}; table files were merged while the query ran, run it again")
     if (file_match and isinstance(error, duckdb.InvalidInputException)) or "TProtocolException" in text:
         return _diagnose_decode_error(location, file_match[0] if file_match else None, text.partition(" LINE 1:")[0])
-    return lack_of_space(error) or EvidenceError(text)
+    return as_disk_full_error(error) or EvidenceError(text)
 
 
 def _diagnose_decode_error(location: str, name: str | None, message: str) -> EvidenceError:
@@ -48,7 +48,7 @@ def _diagnose_decode_error(location: str, name: str | None, message: str) -> Evi
     storage = open_storage(location)
     files = [file for manifest in newest_manifests(storage) for file in table_files(storage, manifest)]
     if is_bucket(location):
-        cache_of(location).forget_pieces()  # so that a restored file is downloaded again
+        cache_of(location).evict_pieces()  # so that a restored file is downloaded again
     if name or is_bucket(location):  # a whole bucket is too much to download
         files = [file for file in files if file.name == name]
 
@@ -57,5 +57,5 @@ def _diagnose_decode_error(location: str, name: str | None, message: str) -> Evi
             with suppress(FileNotFoundError):
                 storage.source(file)
         except DamagedFile:
-            return DamagedFile(f"{location}/{file.name} is damaged; {WAY_OUT}")
+            return DamagedFile(f"{location}/{file.name} is damaged; {DAMAGED_FILE_FIX}")
     return EvidenceError(f"{message}; try again, or check all files: evidence verify --lake-only")

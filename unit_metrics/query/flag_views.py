@@ -14,7 +14,7 @@ from typing import Final
 
 from contracts.flags import Contract, Metric
 from sinks.formats.tables import FACTS
-from sinks.sql_text import literal, quoted
+from sinks.sql_text import literal, quote_identifier
 from unit_metrics.query.metrics import EventName
 from unit_metrics.query.unit_views import units_query
 
@@ -37,7 +37,7 @@ def view_name(kind: str, flag_key: str) -> str:
     return f"{kind}_{flag_key if plain else _add_hash_suffix(flag_key)}"
 
 
-def flag_views(flags: Mapping[str, Sequence[Contract]], by_unit: Collection[EventName] | None) -> Iterator[str]:
+def flag_views(flags: Mapping[str, Sequence[Contract]], flagless_events: Collection[EventName] | None) -> Iterator[str]:
     """Yield the statements that create the views of each flag, given all versions of its contract, the newest last.
 
     A metric is defined by the newest version that has it. `flagless_events` are the events that may name no flag; None
@@ -52,14 +52,14 @@ def flag_views(flags: Mapping[str, Sequence[Contract]], by_unit: Collection[Even
             if isinstance(metric, Metric)
         }
         columns = metric_columns(measured)
-        values = "".join(f", metrics[{literal(name)}] AS {quoted(columns[name])}" for name in in_facts)
+        values = "".join(f", metrics[{literal(name)}] AS {quote_identifier(columns[name])}" for name in in_facts)
         yield (
-            f"CREATE VIEW {quoted(view_name('metrics', flag_key))} AS "
+            f"CREATE VIEW {quote_identifier(view_name('metrics', flag_key))} AS "
             f"SELECT *{values} FROM facts WHERE flag_key = {literal(flag_key)}"
         )
         metrics = {columns[name]: metric for name, metric in measured.items()}
-        query = units_query(flag_key, versions, metrics, by_unit)
-        yield f"CREATE VIEW {quoted(view_name('units', flag_key))} AS {query}"
+        query = units_query(flag_key, versions, metrics, flagless_events)
+        yield f"CREATE VIEW {quote_identifier(view_name('units', flag_key))} AS {query}"
 
 
 def metric_columns(metrics: Collection[str], taken: Collection[str] = _RESERVED_COLUMNS) -> dict[str, str]:

@@ -10,7 +10,7 @@ import pyarrow.dataset as ds
 
 
 @dataclass(frozen=True, slots=True)
-class Lazy:
+class LazyTable:
     """A table whose `batches` are computed for each query. Pass it to `connection.from_arrow`."""
 
     schema: pa.Schema
@@ -24,7 +24,7 @@ class Lazy:
         return reader.__arrow_c_stream__(requested_schema)
 
 
-class Scannable(ds.InMemoryDataset):  # type: ignore[misc]
+class LazyDataset(ds.InMemoryDataset):  # type: ignore[misc]
     """Like `LazyTable`, but it reads only the columns that a query needs; `batches` takes their schema.
 
     It relies on DuckDB calling `scanner(columns=, filter=).to_reader()` on any subclass of a data set. A batch is read

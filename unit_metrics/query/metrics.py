@@ -4,21 +4,21 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
-from contracts.versions import UNREADABLE
-from unit_metrics.query.conditions import in_entries, in_map, meets
+from contracts.versions import UNREADABLE_PREFIX
+from unit_metrics.query.conditions import conditions_sql, in_entries, in_map
 from unit_metrics.unit_values.aggregating import aggregate_sql, as_counted_sql
 
 EventName = tuple[str, str]
 """The kind of an event, and its `event` or `guardrail`."""
 
-MOST_COUNTED: Final = 255
+MAX_COUNT: Final = 255
 """A unit's counts of answers and of events are capped at this number, so that each count fits into one byte."""
 
 
 @dataclass(frozen=True, slots=True)
-class Column:
+class MetricColumn:
     """A metric as a column of a query."""
 
     name: str
@@ -38,11 +38,11 @@ class Column:
 
     @property
     def reads_values(self) -> bool:
-        return traits(self.metric.aggregate).reads_values
+        return aggregate_traits(self.metric.aggregate).reads_values
 
     @property
     def counts_events(self) -> bool:
-        return traits(self.metric.aggregate).counts_events
+        return aggregate_traits(self.metric.aggregate).counts_events
 
     @property
     def unreadable_mark(self) -> str | None:
@@ -50,11 +50,11 @@ class Column:
         metric = self.metric
         if metric.reads != "outcome" or metric.table or metric.field is None or metric.missing is None:
             return None
-        return UNREADABLE + metric.field
+        return UNREADABLE_PREFIX + metric.field
 
     def meets(self, *, has_maps: bool) -> str:
         """Return the SQL for whether an event meets the metric's conditions, in a view with maps or with entries."""
-        return meets(self.metric, in_map if has_maps else in_entries)
+        return conditions_sql(self.metric, in_map if has_maps else in_entries)
 
     @property
     def counted(self) -> str:
@@ -64,12 +64,12 @@ class Column:
     @property
     def may_report_calls(self) -> bool:
         """Whether the metric's events may come once per request, so that fewer events than requests reveal a loss."""
-        is_counted = is_owed_per_request(self.metric) or self.metric.per_call
+        is_counted = is_expected_per_request(self.metric) or self.metric.per_call
         return is_counted and _reads_every_value(self.metric) and not (self.metric.where or self.metric.table)
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class MetricGroup:
     """Metrics that read the same rows."""
 
     name: str
@@ -77,36 +77,38 @@ class Source:
     """The attribute that names the metrics' unit, such as `customer_id`; None for the assigned unit."""
     table: str | None
     """The relation of a warehouse table; None for the lake's events."""
-    columns: Sequence[Column]
+    columns: Sequence[MetricColumn]
 
     @property
     def longest_window(self) -> int:
         return max((column.metric.window_us for column in self.columns), default=DEFAULT_WINDOW)
 
 
-def sources_of(
-    metrics: Mapping[str, Metric], versions: Sequence[Contract], by_unit: Collection[EventName] | None
-) -> list[Source]:
+def group_by_source(
+    metrics: Mapping[str, Metric], versions: Sequence[Contract], flagless_events: Collection[EventName] | None
+) -> list[MetricGroup]:
     """Group metrics, given by title. The first source has the events of the assigned unit, even without any metric.
 
     `flagless_events` are the events that may name no flag; None if any event may.
     """
-    from unit_metrics.warehouse.views import relation  # noqa: PLC0415 - loads DuckDB, which a worker may not need
+    from unit_metrics.warehouse.views import relation_name  # noqa: PLC0415 - loads DuckDB, which a worker may not need
 
-    groups: dict[tuple[str | None, str | None], list[Column]] = {(None, None): []}
+    groups: dict[tuple[str | None, str | None], list[MetricColumn]] = {(None, None): []}
     for number, (title, metric) in enumerate(metrics.items()):
-        is_by_unit = by_unit is None or metric.unit is not None or (metric.reads, metric.event) in by_unit
-        column = Column(f"m{number}", title, metric, _versions_with_metric(metric, versions), is_by_unit)
-        table = relation(metric) if metric.table else None
+        is_by_unit = (
+            flagless_events is None or metric.unit is not None or (metric.reads, metric.event) in flagless_events
+        )
+        column = MetricColumn(f"m{number}", title, metric, _versions_with_metric(metric, versions), is_by_unit)
+        table = relation_name(metric) if metric.table else None
         groups.setdefault((metric.unit, table), []).append(column)
 
     return [
-        Source(f"source_{number}", unit, table, columns)
+        MetricGroup(f"source_{number}", unit, table, columns)
         for number, ((unit, table), columns) in enumerate(groups.items())
     ]
 
 
-def is_owed_per_request(metric: Metric) -> bool:
+def is_expected_per_request(metric: Metric) -> bool:
     """Return whether a request without an event may be a missing value: a term of a sum, or a safety check."""
     return metric.aggregate == "sum" or metric.reads == "guardrail"
 
@@ -117,10 +119,10 @@ def needs_every_value(metric: Metric) -> bool:
 
 
 def _reads_every_value(metric: Metric) -> bool:
-    return traits(metric.aggregate).reads_values and not traits(metric.aggregate).is_ordered
+    return aggregate_traits(metric.aggregate).reads_values and not aggregate_traits(metric.aggregate).is_ordered
 
 
-def names_alone(unit_events: str) -> str:
+def flagless_event_names_sql(unit_events: str) -> str:
     """Return a query for the `EventName` of events without a flag, given the relation that has them."""
     return f"""
         SELECT kind, CASE kind WHEN 'guardrail' THEN guardrail ELSE event END FROM {unit_events}
@@ -129,7 +131,7 @@ def names_alone(unit_events: str) -> str:
     """  # noqa: S608 - our own names
 
 
-def is_same_question(metric: Metric, other: Metric) -> bool:
+def has_same_definition(metric: Metric, other: Metric) -> bool:
     """Return whether two metrics have the same value for the same events."""
     return all(
         getattr(metric, name) == getattr(other, name)
@@ -141,6 +143,6 @@ def _versions_with_metric(metric: Metric, versions: Sequence[Contract]) -> list[
     carriers = [
         contract.version
         for contract in versions
-        if any(is_same_question(metric, carried) for carried in contract.fact_metrics)
+        if any(has_same_definition(metric, carried) for carried in contract.fact_metrics)
     ]
     return None if len(carriers) == len(versions) else carriers

@@ -10,7 +10,7 @@ they count, and `readings` lists them with their values. metrics.py defines `sou
 
 {# Whether a reading is in a metric's window. `age` is its time since the unit's entry, in µs. #}
 {% macro in_window(column) -%}
-age BETWEEN {{ column.metric.least_age }} AND {{ column.metric.window_us - 1 }}
+age BETWEEN {{ column.metric.min_event_age }} AND {{ column.metric.window_us - 1 }}
 {%- endmacro %}
 
 {# What a row adds to a metric, given the value of the metric's field; NaN if the row lacks the field. #}

@@ -13,10 +13,10 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from sinks.formats.arrays import Booleans, Coded, Integers
-from sinks.snapshot import Snapshot
-from unit_metrics.query.lazy import Scannable
-from unit_metrics.query.segment_rows import COLUMNS, Segment, SegmentRows
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from sinks.snapshot import LakeSnapshot
+from unit_metrics.query.lazy import LazyDataset
+from unit_metrics.query.segment_rows import COLUMNS, QueryableSegment, SegmentRows
 
 DECIDED_TABLES: Final = ("events", "unjoined")
 
@@ -45,7 +45,7 @@ _Log = tuple[str, int, int]
 _IS_OPEN: Final = pa.field("is_open", pa.bool_())
 
 
-def read_decided(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot) -> pa.Table:
+def read_decided(connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot) -> pa.Table:
     """Return the offsets of decided events, given a connection that has the `DECIDED_TABLES`."""
     # No event before this offset or this time is open, so that no older files are read.
     segments = [segment for _, segment in snapshot.segments]
@@ -63,13 +63,13 @@ class OpenEvents:
         self._read_decided = decided
         self._marks: dict[str, pa.BooleanArray] = {}
 
-    def look_up(self, decided: pa.Table) -> None:
+    def preload_decided(self, decided: pa.Table) -> None:
         """Use this result of `read_decided`, instead of calling `decided` later."""
         self._read_decided = lambda: decided
 
-    def marked(self) -> Scannable:
+    def with_is_open(self) -> LazyDataset:
         """Return the rows of the segments with the column `is_open`."""
-        return Scannable(COLUMNS.append(_IS_OPEN), self._read)
+        return LazyDataset(COLUMNS.append(_IS_OPEN), self._read)
 
     def _read(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
         for segment in self._rows.segments():
@@ -81,11 +81,13 @@ class OpenEvents:
                 yield rows.append_column(_IS_OPEN, is_open[: len(rows)]).select(schema.names)
                 is_open = is_open[len(rows) :]
 
-    def _find_open(self, segment: Segment) -> Iterator[Booleans]:
+    def _find_open(self, segment: QueryableSegment) -> Iterator[Booleans]:
         origins = ["generation", "record_partition"] if segment.file.has_carried else []
         for rows in segment.read(["offset", "topic", *origins]):
             offsets = rows["offset"].to_numpy()
-            logs = Coded.of(rows["topic"]).paired(*(Coded.of(rows[name]) for name in origins))
+            logs = DictionaryColumn.encode(rows["topic"]).zip_with(
+                *(DictionaryColumn.encode(rows[name]) for name in origins)
+            )
 
             is_open = np.ones(len(rows), bool)
             for code, key in enumerate(logs.values):

@@ -29,7 +29,7 @@ _FILE_NAME_OPTIONS: Final = frozenset({"filename_pattern", "file_extension"})
 """Options of COPY that become part of a path; with `../` in them the path is outside of the target."""
 
 
-def lock(connection: duckdb.DuckDBPyConnection) -> None:
+def lock_settings(connection: duckdb.DuckDBPyConnection) -> None:
     """Lock the settings of the connection: some of them name files that DuckDB writes."""
     connection.execute("SET python_enable_replacements = false")  # `FROM rows` must not read a Python variable
     connection.execute("SET lock_configuration = true")

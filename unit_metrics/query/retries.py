@@ -19,7 +19,7 @@ PATIENCE_S: Final = 900.0
 _T = TypeVar("_T")
 
 
-class Retries:
+class CompactionRetries:
     """Tracks the failed attempts of one read. Retrying continues as long as the attempts fail on different files."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -36,9 +36,9 @@ class Retries:
         time.sleep(PAUSE_S)
 
 
-def again(read: Callable[[], _T], clock: Callable[[], float] = time.monotonic) -> _T:
+def retry_on_compaction(read: Callable[[], _T], clock: Callable[[], float] = time.monotonic) -> _T:
     """Return the result of `read`, calling it again whenever it raises `FilesReplaced`."""
-    retries = Retries(clock)
+    retries = CompactionRetries(clock)
     while True:
         try:
             return read()

@@ -9,11 +9,11 @@ import pyarrow.compute as pc
 
 from contracts.columns import EVENT
 from sinks.committing.manifest import SegmentRef
-from sinks.formats.parquet import gathered
-from sinks.formats.segments import Source, stored
-from sinks.snapshot import Snapshot, missing_error
-from sinks.storage import Storage, parallel
-from unit_metrics.query.lazy import Scannable
+from sinks.formats.parquet import coalesce_tables
+from sinks.formats.segments import SegmentReader, open_segment
+from sinks.snapshot import LakeSnapshot, missing_error
+from sinks.storage import Storage, parallel_map
+from unit_metrics.query.lazy import LazyDataset
 
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 
@@ -43,11 +43,11 @@ COLUMNS: Final = pa.schema(
 
 
 @dataclass(frozen=True, slots=True)
-class Segment:
+class QueryableSegment:
     """A segment of a partition, with its rows."""
 
     file: SegmentRef
-    source: Source
+    source: SegmentReader
     generation: int
     partition: int
 
@@ -66,7 +66,7 @@ class Segment:
                 return _to_array(rows[origins[field.name]]).fill_null(value)
             return pa.repeat(value, len(rows))
 
-        for rows in gathered(self.source.tables(in_file), _MAX_BATCH_ROWS, _MAX_BATCH_BYTES):
+        for rows in coalesce_tables(self.source.tables(in_file), _MAX_BATCH_ROWS, _MAX_BATCH_BYTES):
             yield pa.RecordBatch.from_arrays([column(rows, field) for field in schema], schema=schema)
 
 
@@ -77,39 +77,39 @@ def _to_array(column: pa.ChunkedArray) -> pa.Array:
 class SegmentRows:
     """The rows of a snapshot's segments. Some may be of other flags."""
 
-    def __init__(self, storage: Storage, snapshot: Snapshot) -> None:
+    def __init__(self, storage: Storage, snapshot: LakeSnapshot) -> None:
         self._storage = storage
         self._snapshot = snapshot
         self._extracts = _extract_flag(storage, snapshot)
 
-    def all(self) -> Scannable:
+    def all(self) -> LazyDataset:
         def read(schema: pa.Schema) -> Iterator[pa.RecordBatch]:
             for segment in self.segments():
                 yield from segment.read(schema.names)
 
-        return Scannable(COLUMNS, read)
+        return LazyDataset(COLUMNS, read)
 
-    def segments(self) -> Iterator[Segment]:
+    def segments(self) -> Iterator[QueryableSegment]:
         """Yield the segments; each file is open while its segment is used."""
         listed = self._snapshot.segments
         for first in range(0, len(listed), _PARALLEL_DOWNLOADS):
             batch = listed[first : first + _PARALLEL_DOWNLOADS]
-            sources = parallel(self._locate, (file for _, file in batch))
+            sources = parallel_map(self._locate, (file for _, file in batch))
             for (manifest, file), source in zip(batch, sources, strict=True):
-                yield Segment(file, stored(file, source), self._snapshot.generation, manifest.partition)
+                yield QueryableSegment(file, open_segment(file, source), self._snapshot.generation, manifest.partition)
 
     def _locate(self, segment: SegmentRef) -> str | pa.BufferReader:
         extract = self._extracts.get(segment.name)
         return self._storage.source(segment) if extract is None else pa.BufferReader(extract)
 
 
-def _extract_flag(storage: Storage, snapshot: Snapshot) -> dict[str, pa.Buffer | None]:
+def _extract_flag(storage: Storage, snapshot: LakeSnapshot) -> dict[str, pa.Buffer | None]:
     """Extract the flag's rows from each segment that also has other flags. The keys are the segments' names."""
     if snapshot.flag is None:
         return {}
     shared = [segment for _, segment in snapshot.segments if len(segment.flags) > 1]
     try:
-        paths = parallel(storage.source, shared)
+        paths = parallel_map(storage.source, shared)
     except FileNotFoundError:
         raise missing_error(storage, [segment.name for segment in shared]) from None
     return {segment.name: _extract(segment, path, snapshot.flag) for segment, path in zip(shared, paths, strict=True)}
@@ -120,7 +120,7 @@ def _extract(segment: SegmentRef, path: str, flag: str) -> pa.Buffer | None:
 
     Every query would otherwise decompress the events of all flags again.
     """
-    batches = stored(segment, path).batches
+    batches = open_segment(segment, path).batches
     masks = [pc.is_in(read(["flag_key"])["flag_key"], pa.array([flag])) for read in batches]
     if 4 * sum(mask.true_count for mask in masks) > segment.rows:
         return None

@@ -6,7 +6,7 @@ from typing import Final
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from contracts.flags import ALLOWED_EARLINESS
-from sinks.sql_text import literal, quoted, texts
+from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.query.duplicates import UNIT_EVENT_KEY
 
 _ENVIRONMENT: Final = Environment(
@@ -18,7 +18,7 @@ _ENVIRONMENT: Final = Environment(
     trim_blocks=True,
     lstrip_blocks=True,
 )
-_ENVIRONMENT.filters |= {"literal": literal, "quoted": quoted, "texts": texts}
+_ENVIRONMENT.filters |= {"literal": literal, "quoted": quote_identifier, "texts": string_list}
 _ENVIRONMENT.globals |= {"EARLINESS": ALLOWED_EARLINESS, "UNIT_EVENT_KEY": UNIT_EVENT_KEY}
 
 

@@ -12,7 +12,7 @@ from unit_metrics.query.session import configure
 _T = TypeVar("_T")
 
 
-def together(
+def run_queries_in_parallel(
     connection: duckdb.DuckDBPyConnection, run: Callable[[str, duckdb.DuckDBPyConnection], _T], queries: Sequence[str]
 ) -> list[_T]:
     """Call `run` for each query with its own cursor, and return the results.

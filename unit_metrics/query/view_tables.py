@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from contracts.flags import DIMENSIONS, UNUSED_STATES, Contract
-from sinks.committing.archives import Ranges, ranges, removals
+from contracts.flags import ROUTE_DIMENSIONS, UNUSED_STATES, Contract
+from sinks.committing.archives import RangeListName, read_ranges, read_removals
 from sinks.committing.manifest import Manifest
-from sinks.snapshot import Snapshot
-from sinks.storage import Storage, parallel
+from sinks.snapshot import LakeSnapshot
+from sinks.storage import Storage, parallel_map
 
 Rows = list[dict[str, Any]]
 """A row may have keys that are not columns of its table."""
@@ -23,7 +23,7 @@ _BEGINNING: Final = -(2**62)  # µs; before and after all event times
 _END: Final = 2**62
 
 
-def manifest_tables(storage: Storage, snapshot: Snapshot) -> dict[str, Rows]:
+def manifest_tables(storage: Storage, snapshot: LakeSnapshot) -> dict[str, Rows]:
     """Return the rows about partitions."""
     manifests = snapshot.manifests
     unpublished = {file.name for file in snapshot.files if file.staged}
@@ -33,13 +33,13 @@ def manifest_tables(storage: Storage, snapshot: Snapshot) -> dict[str, Rows]:
         counts = {
             "segments": len(manifest.segments),
             "segment_rows": sum(file.rows for file in manifest.segments),
-            "unpublished": sum(file.name in unpublished for file in manifest.unpublished()),
+            "unpublished": sum(file.name in unpublished for file in manifest.unpublished_files()),
         }
         tables["manifests"].append(dict(manifest) | counts)
 
         for kind, topic in manifest.topics.items():
             tables["topics"].append(dict(topic) | manifest.log(topic.name)._asdict() | {"kind": kind})
-        for removal in removals(storage, manifest):
+        for removal in read_removals(storage, manifest):
             shared = {"removed_at": removal.at, "rule": removal.rule, "partition": manifest.partition}
             tables["removals"] += [shared | {"fate": fate, "rows": count} for fate, count in removal.rows.items()]
 
@@ -51,9 +51,9 @@ def manifest_tables(storage: Storage, snapshot: Snapshot) -> dict[str, Rows]:
     return tables
 
 
-def range_table(storage: Storage, manifests: Sequence[Manifest], holds: Ranges) -> pa.Table:
+def range_table(storage: Storage, manifests: Sequence[Manifest], holds: RangeListName) -> pa.Table:
     """Return the undelivered, removed or lost ranges of all partitions; there may be millions."""
-    return pa.concat_tables(parallel(partial(ranges, storage, holds=holds), manifests))
+    return pa.concat_tables(parallel_map(partial(read_ranges, storage, holds=holds), manifests))
 
 
 def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) -> dict[str, Rows]:
@@ -65,7 +65,7 @@ def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) ->
         fields = {name: getattr(contract, name) for name in names}
         tables["source.contracts"].append(version | fields | {"epoch": epochs[contract.version]})
         for name, route in contract.variations.items():
-            parts = {dimension: getattr(route, dimension) for dimension in DIMENSIONS}
+            parts = {dimension: getattr(route, dimension) for dimension in ROUTE_DIMENSIONS}
             parts["settings"] = json.dumps(route.settings)
             tables["source.routes"].append(version | parts | {"variation": name, "model_pattern": route.model_pattern})
         entries = [(None, _BEGINNING), *contract.states, (None, _END)] if contract.states else []

@@ -11,11 +11,11 @@ import numpy as np
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.unit_values.observations import NEVER
-from unit_metrics.unit_values.readings import as_places
+from unit_metrics.unit_values.readings import unit_time_keys
 
 
 @dataclass(frozen=True, slots=True)
-class Aftermaths:
+class OutageIntervals:
     """A row is a call during an outage, in order of unit and time."""
 
     unit: Integers
@@ -42,6 +42,6 @@ class Aftermaths:
         unit = unit[rows]
         time = time[rows]
 
-        latest = np.searchsorted(as_places(self.unit, self.since), as_places(unit, time), "right") - 1
+        latest = np.searchsorted(unit_time_keys(self.unit, self.since), unit_time_keys(unit, time), "right") - 1
         is_contained[rows] = (latest >= 0) & (self.unit[latest] == unit) & (time < self.until[latest])
         return is_contained

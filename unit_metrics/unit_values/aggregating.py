@@ -3,7 +3,7 @@
 import numpy as np
 import numpy.typing as npt
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.flags import Metric
 from sinks.formats.arrays import Integers
 
@@ -17,7 +17,7 @@ def aggregate_groups(metric: Metric, values: Numbers, group: Integers, sizes: np
     """
     if metric.per_call:
         values = as_counted(metric, values)
-    reduced = traits(metric.aggregate).reduction.of_groups(values, group, sizes)
+    reduced = aggregate_traits(metric.aggregate).reduction.of_groups(values, group, sizes)
     return np.where(sizes > 0, as_counted(metric, reduced), np.nan)
 
 
@@ -26,7 +26,7 @@ def aggregate_ranges(metric: Metric, values: Numbers, start: Integers, stop: Int
     filled = np.flatnonzero(stop > start)
     result = np.full(len(start), np.nan)
     result[filled] = as_counted(
-        metric, traits(metric.aggregate).reduction.of_ranges(values, start[filled], stop[filled])
+        metric, aggregate_traits(metric.aggregate).reduction.of_ranges(values, start[filled], stop[filled])
     )
     return result
 
@@ -35,18 +35,18 @@ def aggregate_sql(metric: Metric, column: str) -> str:
     """Return the metric of a column of readings, in rows that have `event_time` and `checksum`."""
     if metric.per_call:
         return f"avg({as_counted_sql(metric, column)})"
-    return as_counted_sql(metric, traits(metric.aggregate).reduction.sql.format(value=column))
+    return as_counted_sql(metric, aggregate_traits(metric.aggregate).reduction.sql.format(value=column))
 
 
 def as_counted(metric: Metric, values: Numbers) -> Numbers:
     """Return values as the metric counts them. A proportion clips them to the range from 0 to 1."""
-    if traits(metric.aggregate).is_boolean:
+    if aggregate_traits(metric.aggregate).is_boolean:
         return (values > 0).astype(float)
     return values.clip(0, 1) if metric.kind == "proportion" else values
 
 
 def as_counted_sql(metric: Metric, value: str) -> str:
-    if traits(metric.aggregate).is_boolean:
+    if aggregate_traits(metric.aggregate).is_boolean:
         return f"({value} > 0)::DOUBLE"
     if metric.kind == "proportion":  # DuckDB's `greatest` would turn NULL into 0
         return f"CASE WHEN {value} < 0 THEN 0 WHEN {value} > 1 THEN 1 ELSE {value} END"

@@ -8,9 +8,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.flags import REPORTED, Contract, Metric
+from contracts.flags import ROUTE_COLUMNS, Contract, Metric
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.unit_values.observations import NEVER, Floats, Observations
+from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats
 from unit_metrics.unit_values.observing import duplicate_keys, hash_texts, is_excluded, observe_rows
 from unit_metrics.unit_values.query import is_excluded_sql
 from unit_metrics.unit_values.requests import NO_TRACE, find_evaluations, find_last_attempts
@@ -18,7 +18,7 @@ from unit_metrics.unit_values.sliding import SlidingUnits
 
 FAILURE_RATE: Final = Metric("failed", "", "failed", "proportion", "mean", NEVER, "decrease")
 
-ATTEMPT_COLUMNS: Final = {"event", "segments", "fallback_used", "failed", "cancelled", *REPORTED}
+ATTEMPT_COLUMNS: Final = {"event", "segments", "fallback_used", "failed", "cancelled", *ROUTE_COLUMNS}
 FAILURE_COLUMNS: Final = ATTEMPT_COLUMNS | {"trace_id", "event_id", "checksum", "values"}
 
 _ATTEMPTS: Final = """\
@@ -55,18 +55,18 @@ class _Mark(IntEnum):
     CANCELLED = 8
 
 
-def observe_attempts(contract: Contract, exposures: pa.Table, values: Floats, keys: Integers | int = 0) -> Observations:
+def observe_attempts(contract: Contract, exposures: pa.Table, values: Floats, keys: Integers | int = 0) -> EventArrays:
     """Return the exposures that are not excluded, with their marks as label, and the name of their event as rank."""
     attempts = replace(observe_rows(contract, exposures), value=values, rank=hash_texts(exposures["event"]))
     attempts.key[:] = keys
-    for column in REPORTED:
+    for column in ROUTE_COLUMNS:
         attempts.label[np.asarray(exposures[column].is_valid())] = _Mark.NAMES_ROUTE
     for mark in (_Mark.FALLBACK_USED, _Mark.FAILED, _Mark.CANCELLED):
         attempts.label[is_set(exposures[mark.name.lower()])] |= mark.value
     return attempts.at((attempts.variation >= 0) & ~is_excluded(contract, exposures))
 
 
-def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled: bool) -> Observations:
+def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled: bool) -> EventArrays:
     """Return the attempts with the value 1 for a failure, and their request as key."""
     has_failed = ~is_answered(exposures) if with_cancelled else is_set(exposures["failed"])
     trace = hash_texts(exposures["trace_id"])
@@ -74,7 +74,7 @@ def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled:
     return observe_attempts(contract, exposures, has_failed.astype(float), request)
 
 
-def without_evaluations(attempts: Observations, since: int) -> Observations:
+def without_evaluations(attempts: EventArrays, since: int) -> EventArrays:
     """Return the attempts from a time on that are no flag evaluations."""
     is_evaluation = find_evaluations(
         attempts.variation,
@@ -86,7 +86,7 @@ def without_evaluations(attempts: Observations, since: int) -> Observations:
     return attempts.at(~is_evaluation & (attempts.time >= since))
 
 
-def failure_rates(attempts: Observations, since: int) -> SlidingUnits:
+def failure_rates(attempts: EventArrays, since: int) -> SlidingUnits:
     """Return each unit's share of failed requests, in the spans that begin at a time or later."""
     rows = without_evaluations(attempts, since)
     failed = _has_any_mark(rows, _Mark.FAILED)
@@ -98,7 +98,7 @@ def failure_rates(attempts: Observations, since: int) -> SlidingUnits:
 
 def attempts_sql(contract: Contract, exposures: str) -> str:
     """Return the start of a query that defines `attempts`, given the condition that selects exposures."""
-    return _ATTEMPTS.format(route=", ".join(REPORTED), exposures=exposures, is_excluded=is_excluded_sql(contract))
+    return _ATTEMPTS.format(route=", ".join(ROUTE_COLUMNS), exposures=exposures, is_excluded=is_excluded_sql(contract))
 
 
 def failure_rates_sql(span: str, *, with_cancelled: bool) -> str:
@@ -116,5 +116,5 @@ def is_set(column: pa.ChunkedArray) -> Booleans:
     return np.asarray(pc.fill_null(column, fill_value=False))
 
 
-def _has_any_mark(attempts: Observations, marks: int) -> Booleans:
+def _has_any_mark(attempts: EventArrays, marks: int) -> Booleans:
     return attempts.label & int(marks) > 0

@@ -5,13 +5,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.flags import Contract, unit_kind
-from sinks.formats.arrays import Booleans, Coded
+from sinks.formats.arrays import Booleans, DictionaryColumn
 
 
-def find_excluded(contract: Coded, segments: pa.ListArray) -> Booleans:
+def find_excluded(contract: DictionaryColumn, segments: pa.ListArray) -> Booleans:
     """Return which exposures are of an excluded segment, or name segments without the eligible one."""
     row = pc.list_parent_indices(segments).to_numpy()
-    named = contract.at(row).paired(Coded.of(segments.flatten()))
+    named = contract.take(row).zip_with(DictionaryColumn.encode(segments.flatten()))
     is_excluded = np.zeros(len(segments), bool)
     is_excluded[row[named.where(lambda contract, _: contract.eligible_segment is not None)]] = True
     is_excluded[row[named.where(lambda contract, segment: segment == contract.eligible_segment)]] = False

@@ -13,9 +13,11 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from sinks.formats.arrays import Integers
-from unit_metrics.unit_values.pairs import Events, Pairs, first_rows
+from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, first_rows
 
-AT_ENTRY: Final = re.compile(r"unit|variation|partition|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id")
+ENTRY_COLUMN_PATTERN: Final = re.compile(
+    r"unit|variation|partition|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id"
+)
 """The columns that an entry takes from its call."""
 
 
@@ -27,16 +29,16 @@ def first_calls(
 
 
 @dataclass(frozen=True)
-class Entering:
+class FirstExposures:
     """The calls at which units enter, in order of unit."""
 
-    calls: Events
+    calls: NumberedEvents
     rows: Integers
     scopes: npt.NDArray[np.uint8]
     """A bit for each scope that the unit enters then."""
 
     @classmethod
-    def among(cls, calls: Events) -> Self:
+    def among(cls, calls: NumberedEvents) -> Self:
         """Find the first exposures, given all calls of their units without duplicates."""
         # Only a unit's first call in each combination of scopes may enter any.
         occurs = np.bincount(calls["scopes"]) > 0
@@ -65,12 +67,12 @@ class Entering:
     def variation(self) -> npt.NDArray[np.uint16]:
         return self.calls["variation"][self.rows]
 
-    def beside(self, events: Events, ages: range) -> Pairs:
+    def pair_with(self, events: NumberedEvents, ages: range) -> EntryEventPairs:
         """Pair each entry with its unit's events whose time since the entry, in µs, is in `ages`."""
-        return Pairs.of(self.unit, self.time, events, ages)
+        return EntryEventPairs.of(self.unit, self.time, events, ages)
 
 
-def count_members(entering: Entering) -> Integers:
+def count_members(entering: FirstExposures) -> Integers:
     """Return how many assigned units each entry's unit has, such as the users of a customer."""
     calls = entering.calls
     members = pa.table({"unit": calls.unit, "member": calls.table["assigned_id"]})

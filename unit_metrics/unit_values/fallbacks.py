@@ -20,7 +20,7 @@ import pyarrow as pa
 
 from contracts.flags import Contract, Metric, Route
 from contracts.route_settings import STEP_MODELS, step_models
-from sinks.formats.arrays import Booleans, Coded
+from sinks.formats.arrays import Booleans, DictionaryColumn
 from sinks.sql_text import literal
 from unit_metrics.unit_values.attempts import (
     ATTEMPT_COLUMNS,
@@ -29,7 +29,7 @@ from unit_metrics.unit_values.attempts import (
     observe_attempts,
     without_evaluations,
 )
-from unit_metrics.unit_values.observations import NEVER, Observations
+from unit_metrics.unit_values.observations import NEVER, EventArrays
 from unit_metrics.unit_values.sliding import SlidingUnits
 
 GOT_FALLBACK: Final = Metric("fallback", "", "fallback_used", "proportion", "any", NEVER, "decrease")
@@ -58,23 +58,23 @@ class _Answer(IntEnum):
     UNKNOWN_NAME = 4
 
 
-def observe_answers(contract: Contract, exposures: pa.Table) -> Observations:
+def observe_answers(contract: Contract, exposures: pa.Table) -> EventArrays:
     """Return the attempts, with what they say about the model as value."""
-    variation, *others = (Coded.of(exposures[name]) for name in _CLASSIFIED)
-    answers = variation.paired(*others).numbers(partial(_classify, contract))
+    variation, *others = (DictionaryColumn.encode(exposures[name]) for name in _CLASSIFIED)
+    answers = variation.zip_with(*others).map_to_integers(partial(_classify, contract))
     answers[~is_answered(exposures)] = _Answer.NONE
     answers[is_set(exposures["fallback_used"])] = _Answer.FALLBACK
     return observe_attempts(contract, exposures, answers.astype(float))
 
 
-def fallback_units(answers: Observations, since: int) -> SlidingUnits:
+def fallback_units(answers: EventArrays, since: int) -> SlidingUnits:
     """Return whether each unit got a fallback, in the spans that begin at a time or later."""
     fell_back = is_other_model(answers) | (answers.value == _Answer.FALLBACK)
     attempts = without_evaluations(replace(answers, value=fell_back.astype(float)), since)
     return SlidingUnits.of_readings(GOT_FALLBACK, attempts.by_unit())
 
 
-def is_other_model(answers: Observations) -> Booleans:
+def is_other_model(answers: EventArrays) -> Booleans:
     is_other: Booleans = answers.value == _Answer.OTHER_MODEL
     is_unknown = answers.value == _Answer.UNKNOWN_NAME
     if is_unknown.any():
@@ -85,7 +85,7 @@ def is_other_model(answers: Observations) -> Booleans:
     return is_other
 
 
-def is_familiar(contract: Contract, model: str) -> bool:
+def is_declared_model(contract: Contract, model: str) -> bool:
     """Return whether a reported name is that of a model in the flag file."""
     return any(route.accepts_model(model) for route in _named_routes(contract))
 
@@ -113,7 +113,7 @@ def _classify(contract: Contract, variation: str, model: str | None, settings: s
     others = [name for name in (model, *step_models(settings)) if not route.accepts_model(name)]
     if not others:
         return _Answer.PLANNED
-    if version == contract.version and any(is_familiar(contract, name) for name in others):
+    if version == contract.version and any(is_declared_model(contract, name) for name in others):
         return _Answer.OTHER_MODEL
     return _Answer.UNKNOWN_NAME
 

@@ -7,13 +7,13 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.flags import ALLOWED_EARLINESS, Metric
 from sinks.formats.arrays import Booleans
-from unit_metrics.query.metrics import MOST_COUNTED, Column, Source, needs_every_value
+from unit_metrics.query.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
 from unit_metrics.unit_values.aggregating import Numbers, aggregate_groups, as_counted
-from unit_metrics.unit_values.entering import Entering
-from unit_metrics.unit_values.pairs import Events, Pairs, first_rows, least
+from unit_metrics.unit_values.entering import FirstExposures
+from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, first_rows, min_by_group
 
 ONLY_UNREADABLE: Final = -np.inf
 """The total of a unit whose values could not be read. `missing` does not stand in for it."""
@@ -22,14 +22,19 @@ _UNNAMED: Final = -1  # the variation of a reading without a flag
 
 
 def measure(
-    entering: Entering, readings: Events, sources: Sequence[Source], longest_window: int, *, with_calls: bool
+    entering: FirstExposures,
+    readings: NumberedEvents,
+    sources: Sequence[MetricGroup],
+    longest_window: int,
+    *,
+    with_calls: bool,
 ) -> dict[str, Any]:
     """Return the columns of entries that their readings determine, given each reading once.
 
     The first source has the lake's events. `with_calls` adds the single values of all metrics that compare calls, even
     if no quantile needs them.
     """
-    pairs = entering.beside(readings, range(-ALLOWED_EARLINESS, longest_window))
+    pairs = entering.pair_with(readings, range(-ALLOWED_EARLINESS, longest_window))
     is_mismatched = _find_mismatched(entering, readings, pairs, longest_window)
     is_within = pairs.age < sources[0].longest_window
     measured: dict[str, Any] = {
@@ -44,7 +49,9 @@ def measure(
     return measured
 
 
-def _find_mismatched(entering: Entering, readings: Events, pairs: Pairs, window: int) -> Booleans:
+def _find_mismatched(
+    entering: FirstExposures, readings: NumberedEvents, pairs: EntryEventPairs, window: int
+) -> Booleans:
     """Return which readings name a variation that their unit was not exposed to by the end of the entry's window."""
     calls = entering.calls
     named = readings["named"].take(pairs.event)
@@ -53,21 +60,23 @@ def _find_mismatched(entering: Entering, readings: Events, pairs: Pairs, window:
     is_mismatched = np.zeros(len(named), bool)
     for variation in np.flatnonzero(np.bincount(named[suspects])):
         is_variation = calls["variation"] == variation
-        first_exposed_at = least(calls["time"][is_variation], calls.unit[is_variation], calls.unit_count)
+        first_exposed_at = min_by_group(calls["time"][is_variation], calls.unit[is_variation], calls.unit_count)
         is_unexposed = first_exposed_at[entering.unit] >= entering.time + window
         rows = suspects[named[suspects] == variation]
         is_mismatched[rows] = is_unexposed[pairs.entry[rows]]
     return is_mismatched
 
 
-def _summarise(column: Column, pairs: Pairs, readings: Events, *, with_calls: bool) -> Iterator[tuple[str, Any]]:
+def _summarise(
+    column: MetricColumn, pairs: EntryEventPairs, readings: NumberedEvents, *, with_calls: bool
+) -> Iterator[tuple[str, Any]]:
     """Yield the suffix and the values of each column of a metric.
 
     A reading is null if the metric does not read its event, and NaN if the event lacks the field.
     """
     metric = column.metric
     values = readings[column.name]
-    within = pairs.where((pairs.age >= metric.least_age) & (pairs.age < metric.window_us))
+    within = pairs.where((pairs.age >= metric.min_event_age) & (pairs.age < metric.window_us))
     read = within.having(readings.table[column.name].is_valid().to_numpy())
     known = read.having(~np.isnan(values))
 
@@ -88,20 +97,20 @@ def _summarise(column: Column, pairs: Pairs, readings: Events, *, with_calls: bo
     if needs_every_value(metric):
         yield "_lacking", np.divide(read.counts - known.counts, np.maximum(read.counts, 1), dtype=np.float32)
     if column.may_report_calls:
-        yield "_events", np.minimum(read.counts, MOST_COUNTED).astype(np.uint8)
+        yield "_events", np.minimum(read.counts, MAX_COUNT).astype(np.uint8)
 
 
-def _select_deciding_pairs(metric: Metric, pairs: Pairs, readings: Events) -> Pairs:
+def _select_deciding_pairs(metric: Metric, pairs: EntryEventPairs, readings: NumberedEvents) -> EntryEventPairs:
     """Return the pairs that an aggregate depends on. The checksum breaks ties in time, which favours no value."""
-    if not traits(metric.aggregate).is_ordered:
+    if not aggregate_traits(metric.aggregate).is_ordered:
         return pairs
     order: list[npt.NDArray[np.integer]] = [pairs.age, readings["checksum"].take(pairs.event)]
-    if traits(metric.aggregate).reduction.picks == "last":
+    if aggregate_traits(metric.aggregate).reduction.picks == "last":
         order = [~column for column in order]
     return pairs.at(first_rows(pairs.entry, pairs.entry_count, *order))
 
 
-def _as_lists(values: Numbers, pairs: Pairs) -> pa.ListArray:
+def _as_lists(values: Numbers, pairs: EntryEventPairs) -> pa.ListArray:
     """Group the values of the pairs into a list per entry; null for an entry without pairs."""
     by_entry = np.argsort(pairs.entry.astype(np.min_scalar_type(pairs.entry_count)), kind="stable")  # a radix sort
     starts = np.append(0, np.cumsum(pairs.counts)).astype(np.int32)

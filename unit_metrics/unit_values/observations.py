@@ -14,7 +14,7 @@ Floats = npt.NDArray[np.float64]
 NEVER: Final = 2**62
 """An infinitely late time or long duration, in µs."""
 
-HASHES: Final = 2**31
+UNIT_HASH_COUNT: Final = 2**31
 """The number of distinct unit hashes."""
 
 EXPOSED: Final = np.nan
@@ -26,7 +26,7 @@ IGNORED: Final = np.inf
 UNREADABLE_VALUE: Final = -np.inf
 """The value of an event whose field was no number. `missing` does not stand in for it."""
 
-EVERY_SAMPLE: Final = 0
+ALWAYS_SAMPLED_UNIT: Final = 0
 """The unit of an event that no selection of units may drop."""
 
 ANY_VARIATION: Final = -1
@@ -41,7 +41,7 @@ _MIXER: Final = np.uint64(0x9E3779B97F4A7C15)  # of Fibonacci hashing
 
 
 @dataclass(slots=True)
-class Observations:
+class EventArrays:
     """Events in any order. Columns that are not given are 0."""
 
     time: Integers
@@ -93,16 +93,16 @@ class Observations:
         return self.at(np.argsort(self.variation.astype(np.int16), kind="stable"))
 
 
-_COLUMNS: Final = [column.name for column in fields(Observations)]
-_EMPTY: Final = Observations(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0))
+_COLUMNS: Final = [column.name for column in fields(EventArrays)]
+_EMPTY: Final = EventArrays(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0))
 
 
-def together(parts: Sequence[Observations]) -> Observations:
+def concatenate(parts: Sequence[EventArrays]) -> EventArrays:
     """Return the events of all parts."""
     filled = [*filter(len, parts)]
     if len(filled) == 1:
         return filled[0]
-    return Observations(*(np.concatenate([getattr(part, name) for part in (_EMPTY, *parts)]) for name in _COLUMNS))
+    return EventArrays(*(np.concatenate([getattr(part, name) for part in (_EMPTY, *parts)]) for name in _COLUMNS))
 
 
 def hash_rows(*columns: Integers | Floats) -> Integers:

@@ -21,31 +21,40 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.columns import Kind
-from contracts.conditions import OF_GUARDRAILS
-from contracts.flags import Contract, Metric, Ratio
+from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
+from contracts.flags import Contract, Metric, RatioMetric
 from contracts.placement import unit_hashes
-from contracts.versions import DELETED, SEQUENCE, UNREADABLE, VERSION
-from sinks.formats.arrays import Booleans, Coded, Integers, as_array, entries, lookup, meet, times
+from contracts.versions import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from sinks.formats.arrays import (
+    Booleans,
+    DictionaryColumn,
+    Integers,
+    as_array,
+    map_entries,
+    map_lookup,
+    meet_conditions,
+    to_microseconds,
+)
 from unit_metrics.unit_values.eligibility import find_excluded, is_other_unit
 from unit_metrics.unit_values.observations import (
+    ALWAYS_SAMPLED_UNIT,
     ANY_VARIATION,
-    EVERY_SAMPLE,
     EXCLUDED,
     EXPOSED,
-    HASHES,
     IGNORED,
     OFFLINE,
+    UNIT_HASH_COUNT,
     UNREADABLE_VALUE,
     UNTESTED,
+    EventArrays,
     Floats,
-    Observations,
+    concatenate,
     hash_rows,
-    together,
 )
 
-RANDOMISED: Final = frozenset({"canary", "ab", "decision"})
+RANDOMISED_STATES: Final = frozenset({"canary", "ab", "decision"})
 """The states in which units get their variation at random."""
 
 BASIC_COLUMNS: Final = frozenset({"kind", "event_time", "unit_id", "variation"})
@@ -53,82 +62,89 @@ BASIC_COLUMNS: Final = frozenset({"kind", "event_time", "unit_id", "variation"})
 _GENERATION_SHIFT: Final = 48  # more bits than any offset has
 
 
-def columns_of(metric: Metric | Ratio) -> set[str]:
+def required_columns(metric: Metric | RatioMetric) -> set[str]:
     """Return the columns that a metric needs of events with a flag, beside `BASIC_COLUMNS`."""
     columns = {"event", "segments", "assignment_unit", "values", "event_id", "checksum"}
     for part in metric.parts:
         if part.where or part.unit:
             columns.add("attributes")
         if part.reads == "guardrail":
-            columns |= {"guardrail", *OF_GUARDRAILS}
+            columns |= {"guardrail", *GUARDRAIL_CONDITION_FIELDS}
         if part.table:
             columns.add("trace_id")
     return columns
 
 
-def of_kind(events: pa.Table, kind: Kind) -> pa.Table:
+def filter_by_kind(events: pa.Table, kind: Kind) -> pa.Table:
     is_of_kind = _equals(events["kind"], kind)
     if not is_of_kind.any():
         return events.slice(0, 0)
     return events if is_of_kind.all() else events.filter(pa.array(is_of_kind))
 
 
-def observe_rows(contract: Contract, events: pa.Table) -> Observations:
+def observe_rows(contract: Contract, events: pa.Table) -> EventArrays:
     """Return the time, unit and variation of each event. An absent or undeclared variation is `ANY_VARIATION`."""
     variation = np.full(len(events), ANY_VARIATION)
     if _has_flag(events):
         numbers = {name: number for number, name in enumerate(sorted(contract.variations))}
-        variation = Coded.of(events["variation"]).numbers(lambda name: numbers.get(name, ANY_VARIATION))
+        variation = DictionaryColumn.encode(events["variation"]).map_to_integers(
+            lambda name: numbers.get(name, ANY_VARIATION)
+        )
 
     is_hashed = "unit_hash" in events.column_names
     hashes = events["unit_hash"].to_numpy().view(np.int64) if is_hashed else hash_texts(events["unit_id"])
-    return Observations(
-        times(events["event_time"]), _truncate_unit_hashes(hashes), variation, np.full(len(events), EXPOSED)
+    return EventArrays(
+        to_microseconds(events["event_time"]), _truncate_unit_hashes(hashes), variation, np.full(len(events), EXPOSED)
     )
 
 
 def observe_metric(
     contract: Contract,
-    metric: Metric | Ratio,
+    metric: Metric | RatioMetric,
     events: pa.Table,
     segment_of: Callable[[pa.Table], Integers | int] = lambda _: 0,
-) -> Observations:
+) -> EventArrays:
     """Return the exposures and the metric's readings among a flag's events, or among rows of `unit_events`."""
     exposures = _observe_exposures(contract, metric, events, segment_of)
-    return together([exposures, _observe_readings(contract, metric, events)])
+    return concatenate([exposures, _observe_readings(contract, metric, events)])
 
 
-def observe_table(part: Metric, rows: pa.RecordBatch, exposures: Observations) -> Observations:
+def observe_table(part: Metric, rows: pa.RecordBatch, exposures: EventArrays) -> EventArrays:
     """Return the readings in rows of a warehouse table.
 
     If the table is keyed by trace, each row gets the unit and time of its trace's first exposure.
     """
     values = rows["value"].fill_null(IGNORED).to_numpy()
-    if part.field and traits(part.aggregate).counts_events:
+    if part.field and aggregate_traits(part.aggregate).counts_events:
         values = np.where(values == IGNORED, IGNORED, 1.0)
     hashes = hash_texts(rows["unit_id"])
     if part.table is None or part.table.traces_of is None:
-        return Observations(
-            times(rows["event_time"]), _truncate_unit_hashes(hashes), np.full(len(rows), ANY_VARIATION), values
+        return EventArrays(
+            to_microseconds(rows["event_time"]),
+            _truncate_unit_hashes(hashes),
+            np.full(len(rows), ANY_VARIATION),
+            values,
         )
 
     by_time = np.argsort(exposures.time)
     exposure_index = pc.index_in(hashes, pa.array(exposures.key[by_time])).fill_null(-1).to_numpy()
     has_exposure = exposure_index >= 0
     traced = exposures.at(by_time[exposure_index[has_exposure]])
-    return Observations(traced.time, traced.unit, np.full(len(traced), ANY_VARIATION), values[has_exposure])
+    return EventArrays(traced.time, traced.unit, np.full(len(traced), ANY_VARIATION), values[has_exposure])
 
 
-def states_at(contract: Contract, time: Integers) -> Coded:
+def states_at(contract: Contract, time: Integers) -> DictionaryColumn:
     """Return the state at each time: None before the first, and always `ab` for a flag without states."""
     names = [None if contract.states else "ab", *(state for state, _ in contract.states)]
-    return Coded(np.searchsorted([since for _, since in contract.states], time, side="right"), names)
+    return DictionaryColumn(np.searchsorted([since for _, since in contract.states], time, side="right"), names)
 
 
 def is_excluded(contract: Contract, events: pa.Table) -> Booleans:
     if not contract.exclusions and contract.eligible_segment is None:
         return np.zeros(len(events), bool)
-    return find_excluded(Coded(np.zeros(len(events), np.int64), [contract]), events["segments"].combine_chunks())
+    return find_excluded(
+        DictionaryColumn(np.zeros(len(events), np.int64), [contract]), events["segments"].combine_chunks()
+    )
 
 
 def duplicate_keys(events: pa.Table) -> Integers:
@@ -139,7 +155,7 @@ def duplicate_keys(events: pa.Table) -> Integers:
 
     has_checksum = "checksum" in events.column_names
     content = _integers(events["checksum"]) if has_checksum else _hash_maps(events["attributes"])
-    content_keys = hash_rows(times(events["event_time"]), content, _hash_maps(events["values"]))
+    content_keys = hash_rows(to_microseconds(events["event_time"]), content, _hash_maps(events["values"]))
     return np.where(keys != 0, keys, content_keys)
 
 
@@ -156,34 +172,36 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
 
 
 def _observe_exposures(
-    contract: Contract, metric: Metric | Ratio, events: pa.Table, segment_of: Callable[[pa.Table], Integers | int]
-) -> Observations:
+    contract: Contract, metric: Metric | RatioMetric, events: pa.Table, segment_of: Callable[[pa.Table], Integers | int]
+) -> EventArrays:
     """Return the exposures among a flag's events, labelled with their segment or with why they are outside the test."""
     is_exposure = _equals(events["kind"], "exposure")
     if not is_exposure.any():
-        return together([])
+        return concatenate([])
 
     rows = observe_rows(contract, events)
     is_exposure &= rows.variation >= 0
     if metric.unit:
-        owners = lookup(events["attributes"], metric.unit)
+        owners = map_lookup(events["attributes"], metric.unit)
         is_exposure &= np.asarray(owners.is_valid())
         rows.unit = _truncate_unit_hashes(hash_texts(owners))
     if any(part.table and part.table.traces_of for part in metric.parts):
         rows.key = hash_texts(events["trace_id"])
 
     state = states_at(contract, rows.time)
-    has_other_unit = Coded.of(events["assignment_unit"]).where(lambda name: is_other_unit(contract, name))
+    has_other_unit = DictionaryColumn.encode(events["assignment_unit"]).where(
+        lambda name: is_other_unit(contract, name)
+    )
 
     # Later labels take precedence.
     rows.label[:] = segment_of(events)
-    rows.label[state.where(lambda name: name not in RANDOMISED) | has_other_unit] = UNTESTED
+    rows.label[state.where(lambda name: name not in RANDOMISED_STATES) | has_other_unit] = UNTESTED
     rows.label[is_excluded(contract, events)] = EXCLUDED
     rows.label[state.where(lambda name: name == "offline")] = OFFLINE
     return rows.at(is_exposure)
 
 
-def _observe_readings(contract: Contract, metric: Metric | Ratio, events: pa.Table) -> Observations:
+def _observe_readings(contract: Contract, metric: Metric | RatioMetric, events: pa.Table) -> EventArrays:
     """Return the readings of each part of a metric, labelled with the index of the part."""
     readings = []
     for index, part in enumerate(metric.parts):
@@ -195,10 +213,10 @@ def _observe_readings(contract: Contract, metric: Metric | Ratio, events: pa.Tab
         if is_read.any():
             part_events = events if is_read.all() else events.filter(pa.array(is_read))
             readings.append(_observe_part(contract, part, part_events, label=index))
-    return together(readings)
+    return concatenate(readings)
 
 
-def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int) -> Observations:
+def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int) -> EventArrays:
     """Turn the events that a part reads into readings, with the key, version and rank that deduplication needs."""
     has_flag = _has_flag(events)
     rows = observe_rows(contract, events)
@@ -207,7 +225,7 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
 
     # Adding `has_flag` keeps an event with a flag from being a duplicate of an event without a flag.
     rows.key = hash_rows(rows.unit, duplicate_keys(events) + has_flag)
-    rows.version = _integers(lookup(events["values"], VERSION))
+    rows.version = _integers(map_lookup(events["values"], VERSION_MARKER))
 
     if has_flag:
         rows.rank = _integers(events["checksum"])
@@ -217,21 +235,21 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
     return _rank_latest_version_first(rows, events) if rows.version.any() else rows
 
 
-def _rank_latest_version_first(rows: Observations, events: pa.Table) -> Observations:
+def _rank_latest_version_first(rows: EventArrays, events: pa.Table) -> EventArrays:
     """Prepare relayed events without a flag so that deduplication keeps only the latest version of each event.
 
     For example, a database row is inserted with the rating 2, updated to 5, and deleted. All three changes get the same
     key. The deletion wins and has the value `IGNORED`, so no rating counts.
     """
-    sequence = lookup(events["values"], SEQUENCE)
+    sequence = map_lookup(events["values"], SEQUENCE_MARKER)
     is_row_change = np.asarray(sequence.is_valid())
-    is_deleted = np.asarray(lookup(events["values"], DELETED).is_valid())
+    is_deleted = np.asarray(map_lookup(events["values"], DELETED_MARKER).is_valid())
 
     # The lowest rank wins, so negating a rank prefers the latest event.
     arrival_rank = np.where(rows.version > 0, -rows.rank, rows.rank)
     versions = replace(
         rows,
-        unit=np.where(is_deleted, EVERY_SAMPLE, rows.unit),
+        unit=np.where(is_deleted, ALWAYS_SAMPLED_UNIT, rows.unit),
         value=np.where(is_deleted, IGNORED, rows.value),
         key=np.where(is_row_change, hash_texts(events["event_id"]), rows.key),  # a row keeps its ID across units
         rank=np.where(is_row_change, -_integers(sequence), arrival_rank),
@@ -239,27 +257,27 @@ def _rank_latest_version_first(rows: Observations, events: pa.Table) -> Observat
 
     # A change also replaces any copy that came without a version. Such a copy has the key that includes the unit.
     tombstones = replace(rows, value=np.full(len(rows), IGNORED)).at(is_row_change)
-    return together([versions, tombstones])
+    return concatenate([versions, tombstones])
 
 
 def _read_values(metric: Metric, events: pa.Table) -> Floats:
     """Return the number that each event contributes to a metric, or `IGNORED`, or `UNREADABLE_VALUE`."""
     values = np.ones(len(events))
     if metric.field is not None:
-        values = lookup(events["values"], metric.field).fill_null(IGNORED).to_numpy()
+        values = map_lookup(events["values"], metric.field).fill_null(IGNORED).to_numpy()
 
-    if traits(metric.aggregate).counts_events:
+    if aggregate_traits(metric.aggregate).counts_events:
         values = np.where(values == IGNORED, IGNORED, 1.0)
     if metric.field is not None and metric.missing is not None:
-        is_unreadable = lookup(events["values"], UNREADABLE + metric.field).is_valid()
+        is_unreadable = map_lookup(events["values"], UNREADABLE_PREFIX + metric.field).is_valid()
         values = np.where(is_unreadable, UNREADABLE_VALUE, values)
 
     meets_conditions = np.ones(len(events), bool)
     for condition in metric.where:
-        if metric.reads == "guardrail" and condition.field in OF_GUARDRAILS:
-            meets_conditions &= Coded.of(events[condition.field]).where(condition.matches)
+        if metric.reads == "guardrail" and condition.field in GUARDRAIL_CONDITION_FIELDS:
+            meets_conditions &= DictionaryColumn.encode(events[condition.field]).where(condition.matches)
         else:
-            meets_conditions &= meet([condition], events)
+            meets_conditions &= meet_conditions([condition], events)
     return np.where(meets_conditions, values, IGNORED)
 
 
@@ -269,12 +287,12 @@ def _has_flag(events: pa.Table) -> bool:
 
 
 def _equals(column: pa.ChunkedArray, expected: str | None) -> Booleans:
-    return Coded.of(column).where(lambda text: text == expected)
+    return DictionaryColumn.encode(column).where(lambda text: text == expected)
 
 
 def _hash_maps(maps: pa.ChunkedArray) -> Integers:
     """Return a hash of each map that does not depend on the order of its keys."""
-    keys, values, row = entries(maps)
+    keys, values, row = map_entries(maps)
     numbers = hash_texts(values) if pa.types.is_string(values.type) else values.to_numpy()
     hashes = np.zeros(len(maps), np.int64)
     np.add.at(hashes, row, hash_rows(hash_texts(keys), numbers))
@@ -286,4 +304,4 @@ def _integers(column: pa.ChunkedArray | pa.Array) -> Integers:
 
 
 def _truncate_unit_hashes(hashes: Integers) -> Integers:
-    return (hashes >> 32) & (HASHES - 1)
+    return (hashes >> 32) & (UNIT_HASH_COUNT - 1)

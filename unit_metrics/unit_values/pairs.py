@@ -16,7 +16,7 @@ from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.unit_values.observations import NEVER
 
 
-class Events:
+class NumberedEvents:
     """Rows of `calls.sql` or `readings.sql`, whose columns are read as arrays."""
 
     def __init__(self, table: pa.Table, unit: Integers, unit_count: int) -> None:
@@ -31,23 +31,23 @@ class Events:
             self._arrays[name] = self.table[name].to_numpy()
         return self._arrays[name]
 
-    def without(self, is_dropped: Booleans) -> "Events":
+    def without(self, is_dropped: Booleans) -> "NumberedEvents":
         if not is_dropped.any():
             return self
-        return Events(self.table.filter(pa.array(~is_dropped)), self.unit[~is_dropped], self.unit_count)
+        return NumberedEvents(self.table.filter(pa.array(~is_dropped)), self.unit[~is_dropped], self.unit_count)
 
 
-def number_units(calls: pa.Table, readings: pa.Table) -> tuple[Events, Events]:
+def number_units(calls: pa.Table, readings: pa.Table) -> tuple[NumberedEvents, NumberedEvents]:
     """Give each unit a number, which is the same in its calls and its readings."""
     units = pa.chunked_array([*calls["unit"].chunks, *readings["unit"].chunks], pa.uint64())
     coded = pc.dictionary_encode(units.combine_chunks())
     numbers = coded.indices.to_numpy().astype(np.int64)
     count = len(coded.dictionary)
-    return Events(calls, numbers[: len(calls)], count), Events(readings, numbers[len(calls) :], count)
+    return NumberedEvents(calls, numbers[: len(calls)], count), NumberedEvents(readings, numbers[len(calls) :], count)
 
 
 @dataclass(frozen=True)
-class Pairs:
+class EntryEventPairs:
     """A row pairs an entry with one event of its unit."""
 
     entry_count: int
@@ -57,7 +57,7 @@ class Pairs:
     """The time from the entry to the event, in µs."""
 
     @classmethod
-    def of(cls, unit: Integers, entered_at: Integers, events: Events, ages: range) -> Self:
+    def of(cls, unit: Integers, entered_at: Integers, events: NumberedEvents, ages: range) -> Self:
         """Pair entries, which are in order of unit, with the events of these ages."""
         first_entry = np.searchsorted(unit, np.arange(events.unit_count))
         place = np.arange(len(unit)) - first_entry[unit]  # among the entries of its unit
@@ -77,20 +77,20 @@ class Pairs:
         """How many pairs each entry has."""
         return np.bincount(self.entry, minlength=self.entry_count).astype(np.int32)
 
-    def at(self, rows: Integers) -> "Pairs":
-        return Pairs(self.entry_count, self.entry.take(rows), self.event.take(rows), self.age.take(rows))
+    def at(self, rows: Integers) -> "EntryEventPairs":
+        return EntryEventPairs(self.entry_count, self.entry.take(rows), self.event.take(rows), self.age.take(rows))
 
-    def where(self, is_kept: Booleans) -> "Pairs":
+    def where(self, is_kept: Booleans) -> "EntryEventPairs":
         return self if is_kept.all() else self.at(np.flatnonzero(is_kept))
 
-    def having(self, is_marked: Booleans) -> "Pairs":
+    def having(self, is_marked: Booleans) -> "EntryEventPairs":
         """Return the pairs whose events have a mark. Most marks are on all events or on none."""
         if is_marked.all():
             return self
         return self.where(is_marked.take(self.event)) if is_marked.any() else self.at(self.event[:0])
 
 
-def least(values: npt.NDArray[np.integer], groups: Integers, count: int) -> npt.NDArray[Any]:
+def min_by_group(values: npt.NDArray[np.integer], groups: Integers, count: int) -> npt.NDArray[Any]:
     """Return the minimum of each group; the largest value of the type for an empty group."""
     minima = np.full(count, np.iinfo(values.dtype).max, values.dtype)
     np.minimum.at(minima, groups, values)
@@ -99,11 +99,11 @@ def least(values: npt.NDArray[np.integer], groups: Integers, count: int) -> npt.
 
 def first_rows(groups: Integers, count: int, *order: npt.NDArray[np.integer]) -> Integers:
     """Return for each group that has rows, in order of groups, the row that comes first by these columns."""
-    rows = np.flatnonzero(order[0] == least(order[0], groups, count).take(groups))
+    rows = np.flatnonzero(order[0] == min_by_group(order[0], groups, count).take(groups))
     for column in order[1:]:
         values = column.take(rows)
         row_groups = groups.take(rows)
-        rows = rows[values == least(values, row_groups, count).take(row_groups)]
+        rows = rows[values == min_by_group(values, row_groups, count).take(row_groups)]
 
     first = np.full(count, -1)
     first[groups.take(rows)] = rows

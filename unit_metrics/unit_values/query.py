@@ -8,16 +8,16 @@ from collections.abc import Collection
 from itertools import pairwise
 from typing import Literal, NamedTuple
 
-from contracts.aggregates import traits
-from contracts.flags import Contract, Metric, Ratio
+from contracts.aggregates import aggregate_traits
+from contracts.flags import Contract, Metric, RatioMetric
 from contracts.times import format_time
-from sinks.sql_text import literal, texts
-from unit_metrics.query.metrics import sources_of
-from unit_metrics.unit_values.observing import RANDOMISED
+from sinks.sql_text import literal, string_list
+from unit_metrics.query.metrics import group_by_source
+from unit_metrics.unit_values.observing import RANDOMISED_STATES
 from unit_metrics.unit_values.sliding import LOOKBACK
 
 
-class Question(NamedTuple):
+class UnitSelection(NamedTuple):
     """Which units to show. Times are in µs."""
 
     units: Literal["entries", "outcomes", "exposures", "ended windows"]
@@ -30,10 +30,10 @@ class Question(NamedTuple):
     """An attribute, and its value at entry."""
 
 
-def units_sql(contract: Contract, metric: Metric | Ratio, question: Question) -> str:
+def units_sql(contract: Contract, metric: Metric | RatioMetric, question: UnitSelection) -> str:
     from unit_metrics.query.templates import render  # noqa: PLC0415 - loads DuckDB, which a worker does not need
 
-    sources = [sources_of({part.name: part}, [contract], None)[-1] for part in metric.parts]
+    sources = [group_by_source({part.name: part}, [contract], None)[-1] for part in metric.parts]
     sql = render(
         "unit_values/query.sql",
         contract=contract,
@@ -41,9 +41,9 @@ def units_sql(contract: Contract, metric: Metric | Ratio, question: Question) ->
         question=question,
         sources=sources,
         is_excluded=is_excluded_sql(contract),
-        is_tested=_is_during(contract, RANDOMISED) if contract.states else "true",
+        is_tested=_is_during(contract, RANDOMISED_STATES) if contract.states else "true",
         is_offline=_is_during(contract, {"offline"}),
-        picks_first=traits(metric.parts[0].aggregate).reduction.picks == "first",
+        picks_first=aggregate_traits(metric.parts[0].aggregate).reduction.picks == "first",
         lookback=LOOKBACK,
         pause=min(metric.window_us, LOOKBACK),
         time=format_time,
@@ -51,9 +51,9 @@ def units_sql(contract: Contract, metric: Metric | Ratio, question: Question) ->
     return "\n".join(line for line in sql.splitlines() if line.strip())
 
 
-def overall_sql(metric: Metric | Ratio) -> str:
+def overall_sql(metric: Metric | RatioMetric) -> str:
     """Return the aggregate that gives the metric of some rows of `units`."""
-    if isinstance(metric, Ratio):
+    if isinstance(metric, RatioMetric):
         return "sum(value) / sum(denominator)"
     return "avg(value)" if metric.quantile is None else f"quantile_cont(value, {metric.quantile})"
 
@@ -62,7 +62,7 @@ def is_excluded_sql(contract: Contract) -> str:
     """Return whether the flag file excludes an exposure by its `segments`."""
     tests = []
     if contract.exclusions:
-        tests.append(f"list_has_any(segments, {texts(contract.exclusions)})")
+        tests.append(f"list_has_any(segments, {string_list(contract.exclusions)})")
     if contract.eligible_segment is not None:
         tests.append(f"len(segments) > 0 AND NOT list_contains(segments, {literal(contract.eligible_segment)})")
     return f"({' OR '.join(tests)}) IS TRUE" if tests else "false"

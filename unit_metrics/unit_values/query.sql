@@ -70,7 +70,7 @@ WITH exposures AS (
   {% if question.units == "outcomes" %}
     AND served = variation AND event_time >= entered_at
   {% else %}
-    AND event_time >= entered_at + {{ span(part.least_age) }}
+    AND event_time >= entered_at + {{ span(part.min_event_age) }}
   {% endif %}
   {% if question.units != "outcomes" or not part.per_call %}
     AND event_time < entered_at + {{ span(part.window_us) }}

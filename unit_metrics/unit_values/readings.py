@@ -8,8 +8,8 @@ from typing import Final, Self
 import numpy as np
 import numpy.typing as npt
 
-from contracts.flags import Metric, Ratio
-from sinks.formats.arrays import Booleans, Integers, is_first, is_shared
+from contracts.flags import Metric, RatioMetric
+from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
 from unit_metrics.unit_values.aggregating import aggregate_ranges, as_counted
 from unit_metrics.unit_values.duplicates import find_duplicates
 from unit_metrics.unit_values.observations import (
@@ -17,8 +17,8 @@ from unit_metrics.unit_values.observations import (
     IGNORED,
     NEVER,
     UNREADABLE_VALUE,
+    EventArrays,
     Floats,
-    Observations,
     hash_rows,
 )
 
@@ -29,7 +29,7 @@ _BY_UNIT: Final = ("total", "size", "start", "latest")
 class UnitValues:
     """A metric for some units. Unless it is a quantile, it is the sum of `total` divided by the sum of `size`."""
 
-    metric: Metric | Ratio
+    metric: Metric | RatioMetric
     total: Floats
     """NaN without a value."""
     size: Floats
@@ -50,14 +50,14 @@ class UnitValues:
     def where(self, is_kept: Booleans) -> Self:
         return self.at(np.flatnonzero(is_kept))
 
-    def updated(self, rows: Integers, values: Self) -> Self:
+    def with_values(self, rows: Integers, values: Self) -> Self:
         """Return a copy in which some units have other values."""
         columns = {name: getattr(self, name).copy() for name in _BY_UNIT}
         for name, column in columns.items():
             column[rows] = getattr(values, name)
         return replace(self, **columns)
 
-    def singles(self) -> tuple[Integers, Floats]:
+    def compared_values(self) -> tuple[Integers, Floats]:
         """Return the unit and value of each call if the metric compares calls, and otherwise of each unit."""
         known = np.flatnonzero(self.is_known)
         if not self.metric.per_call:
@@ -79,11 +79,11 @@ class UnitValues:
         if not is_known.any():
             return math.nan
         if self.metric.quantile is not None:
-            return float(np.quantile(self.singles()[1], self.metric.quantile))
+            return float(np.quantile(self.compared_values()[1], self.metric.quantile))
         with np.errstate(divide="ignore", invalid="ignore"):
             return float(self.total[is_known].sum() / self.size[is_known].sum())
 
-    def divided_by(self, denominator: Self, ratio: Ratio) -> Self:
+    def divided_by(self, denominator: Self, ratio: RatioMetric) -> Self:
         """Return a ratio. Only a unit that has both parts has a value."""
         total = np.where(denominator.is_known, self.total, np.nan)
         latest = np.maximum(self.latest, denominator.latest)
@@ -91,15 +91,15 @@ class UnitValues:
 
 
 @dataclass(frozen=True)
-class Readings:
+class MetricReadings:
     """The readings that a metric counts, in order of unit and time."""
 
     metric: Metric
-    rows: Observations
-    unreadable: "Readings | None" = None
+    rows: EventArrays
+    unreadable: "MetricReadings | None" = None
 
     @classmethod
-    def of(cls, metric: Metric, rows: Observations) -> Self:
+    def of(cls, metric: Metric, rows: EventArrays) -> Self:
         """Set the rows apart whose value could not be read."""
         is_unreadable = rows.value == UNREADABLE_VALUE
         unreadable = cls(metric, rows.at(is_unreadable)) if is_unreadable.any() else None
@@ -107,7 +107,7 @@ class Readings:
 
     def find(self, unit: Integers, time: Integers | int) -> Integers:
         """Return the row of each unit's first reading from a time on."""
-        return np.searchsorted(self._sort_keys, as_places(unit, time))
+        return np.searchsorted(self._sort_keys, unit_time_keys(unit, time))
 
     def between(self, unit: Integers, since: Integers, until: Integers) -> UnitValues:
         """Return the value of each unit by its readings in a span of time."""
@@ -129,18 +129,18 @@ class Readings:
     def after_entry(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
         """Return the value of each unit by the readings in its metric window, as far as they are before a time."""
         end = np.minimum(entered_at + self.metric.window_us, until)
-        return self.between(unit, entered_at + self.metric.least_age, end)
+        return self.between(unit, entered_at + self.metric.min_event_age, end)
 
     @cached_property
     def _sort_keys(self) -> npt.NDArray[np.complex128]:
-        return as_places(self.rows.unit, self.rows.time)
+        return unit_time_keys(self.rows.unit, self.rows.time)
 
     @cached_property
     def _values(self) -> Floats:
         return as_counted(self.metric, self.rows.value) if self.metric.per_call else self.rows.value
 
 
-def each_once(readings: Observations, within: int) -> Observations:
+def deduplicate_readings(readings: EventArrays, within: int) -> EventArrays:
     """Return the readings that count, without duplicates, in order of unit, time and checksum.
 
     Of the copies of an event, the highest version counts; then the earliest, or without a flag the first by rank. A
@@ -159,15 +159,15 @@ def each_once(readings: Observations, within: int) -> Observations:
     return _break_ties(readings.at(is_counted).by_unit())
 
 
-def follows_within(events: Observations, length: int) -> Booleans:
+def follows_within(events: EventArrays, length: int) -> Booleans:
     """Return which events follow another event of their unit within `length` µs.
 
     The events must be in order of unit and time.
     """
-    return ~is_first(events.unit) & (np.diff(events.time, prepend=0) < length)
+    return ~is_run_start(events.unit) & (np.diff(events.time, prepend=0) < length)
 
 
-def as_places(unit: Integers, time: Integers | int) -> npt.NDArray[np.complex128]:
+def unit_time_keys(unit: Integers, time: Integers | int) -> npt.NDArray[np.complex128]:
     """Return numbers that sort by unit and time: complex ones sort by their real part first, and hold µs exactly."""
     keys = np.empty(len(unit), np.complex128)
     keys.real = unit
@@ -181,9 +181,9 @@ def expand_ranges(start: Integers, length: Integers) -> tuple[Integers, Integers
     return owner, np.arange(len(owner)) + (start + length - np.cumsum(length))[owner]
 
 
-def _break_ties(readings: Observations) -> Observations:
+def _break_ties(readings: EventArrays) -> EventArrays:
     """Order the readings of one unit and time without favouring a value. Those without a flag have no checksum."""
-    rows = np.flatnonzero(is_shared(readings.unit, readings.time))
+    rows = np.flatnonzero(equals_neighbour(readings.unit, readings.time))
     if not len(rows):
         return readings
     tied = readings.at(rows)

@@ -15,7 +15,7 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from sinks.formats.arrays import Booleans, Integers, is_first
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 
 Codes = npt.NDArray[np.integer]
 """Numbers or hashes that stand for texts."""
@@ -51,7 +51,7 @@ def find_last_attempts(  # noqa: PLR0913 - columns
     newest_first = np.lexsort([cancelled[rows], failed[rows], -time[rows], *request])
 
     rows = rows[newest_first]
-    is_last = is_first(*(column[newest_first] for column in request))
+    is_last = is_run_start(*(column[newest_first] for column in request))
     last_attempts[rows] = rows[is_last][np.cumsum(is_last) - 1]
     return last_attempts
 
@@ -66,4 +66,4 @@ def shares_of_requests(marked: Codes, requests: Codes) -> npt.NDArray[np.float64
 def _rows_with_shared_trace(trace: Codes) -> Integers:
     """Return the rows that need sorting. Most services have none."""
     traces = np.sort(trace[trace != NO_TRACE])
-    return np.flatnonzero(np.isin(trace, traces[~is_first(traces)]))
+    return np.flatnonzero(np.isin(trace, traces[~is_run_start(traces)]))

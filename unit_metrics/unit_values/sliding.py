@@ -5,13 +5,13 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
-from contracts.aggregates import traits
+from contracts.aggregates import aggregate_traits
 from contracts.durations import HOUR
 from contracts.flags import ALLOWED_EARLINESS, Metric
-from sinks.formats.arrays import Integers, is_first
-from unit_metrics.unit_values.observations import ANY_VARIATION, EXCLUDED, HASHES, UNTESTED, Observations
-from unit_metrics.unit_values.readings import Readings, UnitValues, expand_ranges, follows_within
-from unit_metrics.unit_values.timeline import Timeline
+from sinks.formats.arrays import Integers, is_run_start
+from unit_metrics.unit_values.observations import ANY_VARIATION, EXCLUDED, UNIT_HASH_COUNT, UNTESTED, EventArrays
+from unit_metrics.unit_values.readings import MetricReadings, UnitValues, expand_ranges, follows_within
+from unit_metrics.unit_values.timeline import MetricTimeline
 
 LOOKBACK: Final = 3 * HOUR
 """How far before an event its unit's earlier events are known, in µs."""
@@ -19,10 +19,10 @@ LOOKBACK: Final = 3 * HOUR
 _FILTER_SIZE: Final = 2**19
 
 
-class Stays(NamedTuple):
+class ConstantValueRanges(NamedTuple):
     """A row is a range of consecutive windows in which a unit's value does not change."""
 
-    firsts: Observations
+    first_events: EventArrays
     """Its first event in these windows."""
     begin: Integers
     end: Integers
@@ -33,32 +33,32 @@ class Stays(NamedTuple):
 class SlidingUnits:
     """The events that put units into windows, and the readings that give their values."""
 
-    events: Observations
+    events: EventArrays
     """In order of variation, unit and time."""
-    readings: Readings
+    readings: MetricReadings
     delay: int = 0
     """How long after its event a unit enters the windows, in µs."""
 
     @classmethod
-    def of_readings(cls, metric: Metric, readings: Observations) -> Self:
+    def of_readings(cls, metric: Metric, readings: EventArrays) -> Self:
         """Return the units that have readings in a window.
 
         The readings must have variations, and be in order of unit and time.
         """
         rows = readings.by_variation()
-        rows = replace(rows, unit=rows.variation * HASHES + rows.unit)
-        if traits(metric.aggregate).reduction.picks == "first":
+        rows = replace(rows, unit=rows.variation * UNIT_HASH_COUNT + rows.unit)
+        if aggregate_traits(metric.aggregate).reduction.picks == "first":
             rows = rows.at(~follows_within(rows, min(metric.window_us, LOOKBACK)))
-        return cls(rows, Readings(metric, rows))
+        return cls(rows, MetricReadings(metric, rows))
 
     @classmethod
-    def of_outcomes(cls, timeline: Timeline) -> Self:
+    def of_outcomes(cls, timeline: MetricTimeline) -> Self:
         """Return the units that have a metric's events in a window.
 
         The exposure before an event decides whether the event counts, and for which variation.
         """
         [metric] = timeline.metric.parts
-        [readings] = timeline.distinct
+        [readings] = timeline.distinct_readings
         rows, exposures = timeline.last_exposures(readings)
         age = readings.time[rows] - exposures.time
         is_known = age < LOOKBACK
@@ -71,13 +71,13 @@ class SlidingUnits:
         return cls.of_readings(metric, replace(readings, variation=variation).at(is_counted))
 
     @classmethod
-    def of_exposures(cls, timeline: Timeline) -> Self:
+    def of_exposures(cls, timeline: MetricTimeline) -> Self:
         """Return the units that are exposed in a window, with their values so far."""
         exposures = timeline.exposures.at(timeline.exposures.label >= UNTESTED)
         return cls(exposures.by_variation(), timeline.readings[0])
 
     @classmethod
-    def of_ended_windows(cls, timeline: Timeline) -> Self:
+    def of_ended_windows(cls, timeline: MetricTimeline) -> Self:
         """Return the units whose metric window ends in a sliding window.
 
         Only an exposure after a pause begins a metric window.
@@ -92,15 +92,15 @@ class SlidingUnits:
         return self.events is not self.readings.rows
 
     @property
-    def arrivals(self) -> Observations:
+    def arrivals(self) -> EventArrays:
         """The events at the times at which they enter the windows."""
         return replace(self.events, time=self.events.time + self.delay)
 
-    def stays(self, ends: Integers, length: int) -> Stays:
+    def constant_value_ranges(self, ends: Integers, length: int) -> ConstantValueRanges:
         """Return the units of the windows with these evenly spaced ends and this length. A window excludes its end."""
         limits = ends - self.delay
         events = self.events.at((self.events.time >= limits[0] - length) & (self.events.time < limits[-1]))
-        is_new = is_first(events.variation, events.unit)
+        is_new = is_run_start(events.variation, events.unit)
 
         # A slot is one window of one unit. The unit's value changes in the slots in which an event enters or leaves.
         slots = len(ends) + 1
@@ -113,11 +113,11 @@ class SlidingUnits:
             owner, rows = expand_ranges(start, readings.find(events.unit[is_new], int(ends[-1])) - start)
             changes.append(owner * slots + _next_window(ends, readings.rows.time[rows]))
         slot = np.sort(np.concatenate(changes))
-        slot = slot[is_first(slot)]
+        slot = slot[is_run_start(slot)]
 
         first = np.searchsorted(leaves, slot, "right")
         present = np.flatnonzero(np.searchsorted(enters, slot, "right") > first)
-        return Stays(events.at(first[present]), slot[present] % slots, slot[present + 1] % slots)
+        return ConstantValueRanges(events.at(first[present]), slot[present] % slots, slot[present + 1] % slots)
 
     def values(self, unit: Integers, since: Integers, until: Integers) -> UnitValues:
         """Return the values of units, given their first event in a window and the window's end."""
@@ -129,11 +129,11 @@ class SlidingUnits:
         return self.readings.between(unit, since, until)
 
 
-def select_recent(metric: Metric, events: Observations, since: int) -> Observations:
+def select_recent(metric: Metric, events: EventArrays, since: int) -> EventArrays:
     """Return the events that the spans from a time on depend on. Sorting all of `LOOKBACK` takes five times as long."""
     is_recent = events.time >= since - ALLOWED_EARLINESS
     is_context = (events.time >= since - LOOKBACK) & (
-        events.is_exposure | (traits(metric.aggregate).reduction.picks == "first")
+        events.is_exposure | (aggregate_traits(metric.aggregate).reduction.picks == "first")
     )
     has_readings = np.zeros(_FILTER_SIZE, bool)  # units that share a slot only cost time
     has_readings[events.unit[is_recent & ~events.is_exposure] & _FILTER_SIZE - 1] = True

@@ -2,17 +2,17 @@
 
 import numpy as np
 
-from contracts.flags import Metric, Ratio
-from unit_metrics.unit_values.observations import NEVER, Observations, together
+from contracts.flags import Metric, RatioMetric
+from unit_metrics.unit_values.observations import NEVER, EventArrays, concatenate
 from unit_metrics.unit_values.observing import observe_table
 
 
-def add_table_rows(lake: str, metric: Metric | Ratio, events: Observations, now: int) -> tuple[Observations, int]:
+def add_table_rows(lake: str, metric: Metric | RatioMetric, events: EventArrays, now: int) -> tuple[EventArrays, int]:
     """Add the table rows of the exposed units to the events; also return the time up to which all tables are complete.
 
     Raises UnreadableTable.
     """
-    from unit_metrics.warehouse.rows import rows_of  # noqa: PLC0415 - DuckDB takes a quarter of a worker's start
+    from unit_metrics.warehouse.rows import read_table_rows  # noqa: PLC0415 - DuckDB takes a quarter of a worker's start
 
     exposures = events.at(events.is_exposure)
     parts = [events]
@@ -21,10 +21,10 @@ def add_table_rows(lake: str, metric: Metric | Ratio, events: Observations, now:
         if part.table is None:
             continue
         newest = 0
-        for batch in rows_of(part.table, part.field, lake, part.where):
+        for batch in read_table_rows(part.table, part.field, lake, part.where):
             rows = observe_table(part, batch, exposures)
             rows.label[:] = number
             newest = int(rows.time[rows.time <= now].max(initial=newest))  # the table may be from last night
             parts.append(rows.at(np.isin(rows.unit, exposures.unit)))
         known_until = min(known_until, newest)
-    return together(parts), known_until
+    return concatenate(parts), known_until

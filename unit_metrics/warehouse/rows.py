@@ -14,13 +14,13 @@ from contracts.flags import Table
 from sinks.storage import is_bucket, location_of
 from unit_metrics.files.cells import END_OF_DAY, ID, NUMBER, TIME, is_date, is_midnight
 from unit_metrics.files.listing import find_files
-from unit_metrics.files.sheets import Sheet, open_sheets
-from unit_metrics.query.conditions import is_among
+from unit_metrics.files.sheets import DataSheet, open_sheets
+from unit_metrics.query.conditions import cell_matches_sql
 
-ROWS: Final = pa.schema([("unit_id", pa.string()), ("event_time", TIMESTAMP), ("value", pa.float64())])
+ROW_SCHEMA: Final = pa.schema([("unit_id", pa.string()), ("event_time", TIMESTAMP), ("value", pa.float64())])
 
 
-def rows_of(
+def read_table_rows(
     table: Table, value: str | None, lake: str | Path, where: Sequence[Condition] = ()
 ) -> Iterator[pa.RecordBatch]:
     """Yield the rows that have a unit and a time, or a trace in place of the unit, and that meet the conditions.
@@ -52,9 +52,9 @@ def rows_of(
             )
 
 
-def _interpret(sheet: Sheet, table: Table, value: str | None, where: Sequence[Condition]) -> Sheet:
+def _interpret(sheet: DataSheet, table: Table, value: str | None, where: Sequence[Condition]) -> DataSheet:
     """Return the sheet with the columns unit_id, time, number, is_date and is_midnight."""
-    tests = [is_among(sheet.column(condition.field).cell, condition) for condition in where]
+    tests = [cell_matches_sql(sheet.column(condition.field).cell, condition) for condition in where]
     is_wanted = f"({' AND '.join(tests) or 'true'}) IS TRUE"
     needed = [f"{sheet.column(title).cell} IS NOT NULL" for title in (table.unit, table.time) if title is not None]
     if value is not None:  # filter before parsing, because unwanted rows may have values of another type

@@ -10,8 +10,8 @@ import pyarrow as pa
 from contracts.errors import UnreadableTable
 from contracts.flags import Metric
 from sinks.sql_text import literal
-from unit_metrics.query.lazy import Lazy
-from unit_metrics.warehouse.rows import ROWS, rows_of
+from unit_metrics.query.lazy import LazyTable
+from unit_metrics.warehouse.rows import ROW_SCHEMA, read_table_rows
 
 _UNREAD = pa.schema([("relation", pa.string()), ("problem", pa.string())])
 
@@ -30,7 +30,7 @@ _TRACED = """
 """
 
 
-def relation(metric: Metric) -> str:
+def relation_name(metric: Metric) -> str:
     """Return the name of the relation that has the rows of a metric's table.
 
     The queries of signals contain this name. It depends on the class and field names of `Table` and `Condition`.
@@ -47,7 +47,7 @@ def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterab
 
     def read(name: str, metric: Metric) -> Iterator[pa.RecordBatch]:
         try:
-            yield from rows_of(metric.table, metric.field, lake, metric.where) if metric.table else ()
+            yield from read_table_rows(metric.table, metric.field, lake, metric.where) if metric.table else ()
         except UnreadableTable as error:
             unreadable[name] = str(error)
 
@@ -55,14 +55,14 @@ def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterab
         yield pa.RecordBatch.from_arrays([[*unreadable], [*unreadable.values()]], schema=_UNREAD)
 
     connection.execute("USE source")
-    for name, metric in {relation(metric): metric for metric in metrics}.items():
-        rows = connection.from_arrow(Lazy(ROWS, partial(read, name, metric)))
+    for name, metric in {relation_name(metric): metric for metric in metrics}.items():
+        rows = connection.from_arrow(LazyTable(ROW_SCHEMA, partial(read, name, metric)))
         if metric.table and metric.table.traces_of:
             rows.create_view(f"{name.removeprefix('source.')}_by_trace")
             connection.execute(_TRACED.format(name=name, flag_key=literal(metric.table.traces_of)))
         else:
             rows.create_view(name.removeprefix("source."))
-    connection.from_arrow(Lazy(_UNREAD, unread)).create_view("unread")
+    connection.from_arrow(LazyTable(_UNREAD, unread)).create_view("unread")
     connection.execute("USE memory.main")
 
 
@@ -71,7 +71,7 @@ def read_tables(connection: duckdb.DuckDBPyConnection, metrics: Iterable[Metric]
 
     Return the error for each unreadable table's metric.
     """
-    names = {metric.name: relation(metric) for metric in metrics if metric.table}
+    names = {metric.name: relation_name(metric) for metric in metrics if metric.table}
     for name in dict.fromkeys(names.values()):
         connection.execute(f"CREATE TABLE IF NOT EXISTS {name}_read AS FROM {name}")
         connection.execute(f"CREATE OR REPLACE VIEW {name} AS FROM {name}_read")
@@ -79,6 +79,6 @@ def read_tables(connection: duckdb.DuckDBPyConnection, metrics: Iterable[Metric]
     return {metric: errors[name] for metric, name in names.items() if name in errors}
 
 
-def problems(connection: duckdb.DuckDBPyConnection) -> list[str]:
+def table_errors(connection: duckdb.DuckDBPyConnection) -> list[str]:
     """Return the errors of the tables that this connection's queries needed, but could not read."""
     return [problem for (problem,) in connection.sql("SELECT DISTINCT problem FROM source.unread").fetchall()]

@@ -3,19 +3,19 @@
 from typing import Final, Protocol
 
 from evidence_client.protocols import chat, converse, gemini, langchain, messages, ollama, pydantic_ai, responses
-from evidence_client.responses import Part, Reply
+from evidence_client.responses import ModelReply, PayloadKind
 
 
 class ModelProtocol(Protocol):
     """The functions that each protocol module defines. A payload is an SDK's object or its JSON."""
 
-    def classify(self, payload: object) -> Part | None:
+    def classify(self, payload: object) -> PayloadKind | None:
         """Return whether the payload is a response or a chunk; None if it belongs to another protocol."""
 
-    def read_response(self, response: object, reply: Reply) -> None:
+    def read_response(self, response: object, reply: ModelReply) -> None:
         """Read a whole response, or what an SDK has accumulated of a stream."""
 
-    def read_chunk(self, chunk: object, reply: Reply) -> None:
+    def read_chunk(self, chunk: object, reply: ModelReply) -> None:
         """Read one item of a stream. This runs for every token, so it reads few fields of an ordinary chunk."""
 
 
@@ -31,7 +31,7 @@ _PROTOCOLS: Final[tuple[ModelProtocol, ...]] = (
 )
 
 
-def recognise(payload: object) -> tuple[ModelProtocol, Part] | tuple[None, None]:
+def recognise(payload: object) -> tuple[ModelProtocol, PayloadKind] | tuple[None, None]:
     """Return the protocol of a response or chunk, and which of them it is."""
     if not isinstance(payload, (str, bytes)):
         for protocol in _PROTOCOLS:

@@ -3,13 +3,13 @@
 from typing import Final
 
 from evidence_client.fields import Json, as_json, count, get
-from evidence_client.responses import Part, Reply
+from evidence_client.responses import ModelReply, PayloadKind
 
 _CONTENT: Final = ("content", "tool_calls", "function_call", "refusal", "reasoning_content", "reasoning", "audio")
 _TICKS_PER_DOLLAR: Final = 1e10
 
 
-def classify(payload: object) -> Part | None:
+def classify(payload: object) -> PayloadKind | None:
     kind = get(payload, "object")
     choices = get(payload, "choices")
     if isinstance(choices, list) and choices:
@@ -22,7 +22,7 @@ def classify(payload: object) -> Part | None:
     return "chunk" if choices == [] else None  # Azure begins a stream with its filter results
 
 
-def read_response(response: object, reply: Reply) -> None:
+def read_response(response: object, reply: ModelReply) -> None:
     _read_head(response, reply)
     for choice in get(response, "choices") or ():
         if get(get(choice, "message"), "refusal"):
@@ -32,7 +32,7 @@ def read_response(response: object, reply: Reply) -> None:
         reply.finish(get(choice, "finish_reason"))
 
 
-def read_chunk(chunk: object, reply: Reply) -> None:
+def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     choices = get(chunk, "choices")
     if choices is None:  # an event of the SDK's `.stream()` helper, or an error
@@ -54,7 +54,7 @@ def read_chunk(chunk: object, reply: Reply) -> None:
         reply.is_complete |= reply.usage.output_tokens is not None
 
 
-def read_usage(reported: object, reply: Reply) -> None:
+def read_usage(reported: object, reply: ModelReply) -> None:
     """Read the `usage` of a completion."""
     report = as_json(reported)
     inputs = count(report, "prompt_tokens")
@@ -94,7 +94,7 @@ def stated_cost(report: Json) -> float | None:
     return cost
 
 
-def _read_head(body: object, reply: Reply) -> None:
+def _read_head(body: object, reply: ModelReply) -> None:
     reply.set_model(get(body, "model"))
     reply.id = get(body, "id") or reply.id
     reply.failed |= bool(get(body, "error"))

@@ -3,12 +3,12 @@
 from typing import Final
 
 from evidence_client.fields import as_json, count, get
-from evidence_client.responses import Part, Reply
+from evidence_client.responses import ModelReply, PayloadKind
 
 _EVENTS: Final = frozenset(("contentBlockStart", "contentBlockDelta", "contentBlockStop", "messageStop"))
 
 
-def classify(payload: object) -> Part | None:
+def classify(payload: object) -> PayloadKind | None:
     if not isinstance(payload, dict):
         return None
     if "messageStart" in payload:
@@ -18,7 +18,7 @@ def classify(payload: object) -> Part | None:
     return "response" if "stopReason" in payload and "output" in payload else None
 
 
-def read_response(response: object, reply: Reply) -> None:
+def read_response(response: object, reply: ModelReply) -> None:
     reply.bill.api = "converse"
     reply.finish(get(response, "stopReason"))
     reply.set_model(get(get(get(response, "trace"), "promptRouter"), "invokedModelId"))
@@ -36,7 +36,7 @@ def read_response(response: object, reply: Reply) -> None:
     reply.bill.report = report
 
 
-def read_chunk(chunk: object, reply: Reply) -> None:
+def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     if (block := get(chunk, "contentBlockDelta")) is not None:
         reply.has_output = True

@@ -5,10 +5,10 @@ from functools import cache
 from typing import Any
 
 from evidence_client.fields import as_json, count, get, text
-from evidence_client.responses import Part, Reply
+from evidence_client.responses import ModelReply, PayloadKind
 
 
-def classify(payload: object) -> Part | None:
+def classify(payload: object) -> PayloadKind | None:
     if _get(payload, "model_version") is None and _get(payload, "prompt_feedback") is None:
         return None
     candidates = get(payload, "candidates") or ()
@@ -16,7 +16,7 @@ def classify(payload: object) -> Part | None:
     return "response" if is_finished else "chunk"
 
 
-def read_response(response: object, reply: Reply) -> None:
+def read_response(response: object, reply: ModelReply) -> None:
     reply.set_model(_get(response, "model_version"))
     for candidate in get(response, "candidates") or ():
         parts = get(get(candidate, "content"), "parts") or ()
@@ -31,12 +31,12 @@ def read_response(response: object, reply: Reply) -> None:
         _read_usage(_get(response, "usage_metadata"), reply)
 
 
-def read_chunk(chunk: object, reply: Reply) -> None:
+def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     read_response(chunk, reply)
 
 
-def _read_usage(reported: object, reply: Reply) -> None:
+def _read_usage(reported: object, reply: ModelReply) -> None:
     report = _camel_case_keys(as_json(reported))
     if count(report, "promptTokenCount") is None:
         return

@@ -5,7 +5,7 @@ from typing import Final
 from evidence_client.fields import Json, count, get
 from evidence_client.protocols import chat, messages
 from evidence_client.protocols.responses import BILLED_TOOLS
-from evidence_client.responses import Part, Reply
+from evidence_client.responses import ModelReply, PayloadKind
 
 _REASONS: Final = ("normalized_finish_reason", "finish_reason", "stop_reason", "stopReason", "done_reason")
 _PROVIDERS_WITH_END_MARK: Final = ("anthropic", "openai")
@@ -21,7 +21,7 @@ _INPUT_DETAILS: Final = {
 _OUTPUT_DETAILS: Final = {"audio": "output_audio_tokens", "reasoning": "output_reasoning_tokens"}
 
 
-def classify(payload: object) -> Part | None:
+def classify(payload: object) -> PayloadKind | None:
     message = _unwrap(payload)
     if not isinstance(get(message, "response_metadata"), dict):
         return None
@@ -31,7 +31,7 @@ def classify(payload: object) -> Part | None:
     return "response" if kind == "ai" else None
 
 
-def read_response(response: object, reply: Reply) -> None:
+def read_response(response: object, reply: ModelReply) -> None:
     message = _unwrap(response)
     metadata = get(message, "response_metadata")
     if get(get(message, "additional_kwargs"), "refusal"):
@@ -49,7 +49,7 @@ def read_response(response: object, reply: Reply) -> None:
         _add_usage(get(message, "usage_metadata"), reply)
 
 
-def read_chunk(chunk: object, reply: Reply) -> None:
+def read_chunk(chunk: object, reply: ModelReply) -> None:
     if get(chunk, "type") not in ("AIMessageChunk", "ai"):  # agents also stream the results of tools
         return
     content = get(chunk, "content")
@@ -69,7 +69,7 @@ def _unwrap(payload: object) -> object:
     return payload["raw"] if isinstance(payload, dict) and "raw" in payload and "parsed" in payload else payload
 
 
-def _read_metadata(metadata: Json, reply: Reply) -> None:
+def _read_metadata(metadata: Json, reply: ModelReply) -> None:
     provider = metadata.get("model_provider")
     reply.expects_end |= provider in _PROVIDERS_WITH_END_MARK
     if provider == "ollama":
@@ -82,13 +82,13 @@ def _read_metadata(metadata: Json, reply: Reply) -> None:
         reply.finish(get(metadata.get("incomplete_details"), "reason") or metadata.get("status"))
 
 
-def _read_blocks(content: object, reply: Reply) -> None:
+def _read_blocks(content: object, reply: ModelReply) -> None:
     for block in content if isinstance(content, list) else ():
         if get(block, "type") in _SERVER_TOOLS:  # LangChain's counts leave out what these cost
             reply.bill.is_complete = False
 
 
-def _add_usage(reported: Json | None, reply: Reply) -> None:
+def _add_usage(reported: Json | None, reply: ModelReply) -> None:
     """Add a `usage_metadata` to the reply. In a stream, each chunk reports an increment."""
     if not reported or not (reported.get("input_tokens") or reported.get("output_tokens")):
         return

@@ -4,13 +4,13 @@ from typing import Final
 
 from evidence_client.fields import Json, as_json, count, get, text
 from evidence_client.protocols.chat import stated_cost
-from evidence_client.responses import Part, Reply
+from evidence_client.responses import ModelReply, PayloadKind
 
 _EVENTS: Final = ("message_delta", "message_stop", "content_block_start", "content_block_delta", "content_block_stop")
 _INPUTS: Final = ("input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens")
 
 
-def classify(payload: object) -> Part | None:
+def classify(payload: object) -> PayloadKind | None:
     kind = text(get(payload, "type"))
     if kind == "message_start":
         return "first_chunk"
@@ -19,7 +19,7 @@ def classify(payload: object) -> Part | None:
     return "chunk" if kind in _EVENTS else None
 
 
-def read_response(response: object, reply: Reply) -> None:
+def read_response(response: object, reply: ModelReply) -> None:
     reply.set_model(get(response, "model"))
     reply.id = get(response, "id") or reply.id
     for block in get(response, "content") or ():
@@ -29,7 +29,7 @@ def read_response(response: object, reply: Reply) -> None:
     read_usage(get(response, "usage"), reply)
 
 
-def read_chunk(chunk: object, reply: Reply) -> None:
+def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     event = get(chunk, "type")
     if event == "content_block_delta":
@@ -49,7 +49,7 @@ def read_chunk(chunk: object, reply: Reply) -> None:
         reply.failed = True
 
 
-def _read_block(block: object, reply: Reply) -> None:
+def _read_block(block: object, reply: ModelReply) -> None:
     """Read a content block. A block of type `fallback` means that another model takes over."""
     reply.calls_tool |= get(block, "type") == "tool_use"
     if get(block, "type") == "fallback":
@@ -57,7 +57,7 @@ def _read_block(block: object, reply: Reply) -> None:
         reply.set_model(get(get(block, "to"), "model"))
 
 
-def read_usage(reported: object, reply: Reply) -> None:
+def read_usage(reported: object, reply: ModelReply) -> None:
     """Read a `usage`. In a stream, the counts are cumulative, and unchanged counts are omitted."""
     bill = reply.bill
     report = bill.report

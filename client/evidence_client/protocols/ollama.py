@@ -1,17 +1,17 @@
 """Ollama's own API. Its models run on the service's machines, so they have no list price."""
 
 from evidence_client.fields import count, get
-from evidence_client.responses import Part, Reply
+from evidence_client.responses import ModelReply, PayloadKind
 
 
-def classify(payload: object) -> Part | None:
+def classify(payload: object) -> PayloadKind | None:
     done = get(payload, "done")
     if not isinstance(done, bool) or get(payload, "model") is None:
         return None
     return "response" if done else "chunk"
 
 
-def read_response(response: object, reply: Reply) -> None:
+def read_response(response: object, reply: ModelReply) -> None:
     reply.set_model(get(response, "model"))
     reply.is_complete = True
     reply.calls_tool |= bool(get(get(response, "message"), "tool_calls"))
@@ -20,7 +20,7 @@ def read_response(response: object, reply: Reply) -> None:
     reply.usage.output_tokens = count(response, "eval_count")
 
 
-def read_chunk(chunk: object, reply: Reply) -> None:
+def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     if not reply.has_output:
         reply.set_model(get(chunk, "model"))

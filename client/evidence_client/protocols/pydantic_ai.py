@@ -4,10 +4,10 @@ from contextlib import suppress
 from typing import Any
 
 from evidence_client.fields import count, get
-from evidence_client.responses import Part, Reply
+from evidence_client.responses import ModelReply, PayloadKind
 
 
-def classify(payload: object) -> Part | None:
+def classify(payload: object) -> PayloadKind | None:
     if hasattr(type(payload), "new_messages") or (
         get(payload, "kind") == "response" and get(payload, "parts") is not None
     ):
@@ -20,7 +20,7 @@ def is_streaming(result: object) -> bool:
     return hasattr(type(result), "stream_text") and hasattr(type(result), "new_messages")
 
 
-def read_response(response: object, reply: Reply) -> None:
+def read_response(response: object, reply: ModelReply) -> None:
     responses = _model_responses(response)
     if not responses:
         return
@@ -46,7 +46,7 @@ def read_response(response: object, reply: Reply) -> None:
         _read_usage(billed, reply)
 
 
-def read_chunk(chunk: object, reply: Reply) -> None:
+def read_chunk(chunk: object, reply: ModelReply) -> None:
     event = get(chunk, "event_kind")
     if event in ("part_start", "part_delta"):
         reply.has_output = True
@@ -65,7 +65,7 @@ def _model_responses(result: Any) -> list[object]:  # noqa: ANN401
     return responses
 
 
-def _read_usage(requests: list[object], reply: Reply) -> None:
+def _read_usage(requests: list[object], reply: ModelReply) -> None:
     for name in ("input_tokens", "output_tokens", "cache_read_tokens", "cache_write_tokens"):
         setattr(reply.usage, name, sum(count(get(request, "usage"), name) or 0 for request in requests))
     with suppress(Exception):  # a request has no price

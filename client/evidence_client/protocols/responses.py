@@ -4,7 +4,7 @@ from typing import Final
 
 from evidence_client.fields import as_json, count, get, text
 from evidence_client.protocols.chat import stated_cost
-from evidence_client.responses import Part, Reply
+from evidence_client.responses import ModelReply, PayloadKind
 
 BILLED_TOOLS: Final = ("code_interpreter_call", "file_search_call", "image_generation_call")
 """Their fees are not in the usage."""
@@ -13,14 +13,14 @@ _OWN_TOOLS: Final = ("function_call", "custom_tool_call", "computer_call", "loca
 _LAST_EVENTS: Final = ("response.completed", "response.incomplete", "response.failed")
 
 
-def classify(payload: object) -> Part | None:
+def classify(payload: object) -> PayloadKind | None:
     event = text(get(payload, "type")) or ""
     if event.startswith("response."):
         return "first_chunk" if event == "response.created" else "chunk"
     return "response" if get(payload, "object") == "response" else None
 
 
-def read_response(response: object, reply: Reply) -> None:
+def read_response(response: object, reply: ModelReply) -> None:
     reply.set_model(get(response, "model"))
     reply.id = get(response, "id") or reply.id
     reply.failed |= bool(get(response, "error"))
@@ -34,7 +34,7 @@ def read_response(response: object, reply: Reply) -> None:
     _read_usage(get(response, "usage"), reply)
 
 
-def read_chunk(chunk: object, reply: Reply) -> None:
+def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     event = get(chunk, "type") or ""
     if event.endswith(".delta"):
@@ -49,7 +49,7 @@ def read_chunk(chunk: object, reply: Reply) -> None:
     reply.failed |= event in ("error", "response.failed")
 
 
-def _read_output(output: list[object] | tuple[()], reply: Reply) -> None:
+def _read_output(output: list[object] | tuple[()], reply: ModelReply) -> None:
     searches = 0
     for item in output:
         kind = get(item, "type")
@@ -63,7 +63,7 @@ def _read_output(output: list[object] | tuple[()], reply: Reply) -> None:
     reply.bill.counts["web_searches"] = searches
 
 
-def _read_usage(reported: object, reply: Reply) -> None:
+def _read_usage(reported: object, reply: ModelReply) -> None:
     report = as_json(reported)
     if not count(report, "input_tokens") and not count(report, "output_tokens"):
         return

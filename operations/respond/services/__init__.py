@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 from contracts.errors import SettingsError
 from operations.respond.rollback import FlagService
-from operations.respond.services.api import Api
+from operations.respond.services.api import ApiClient
 from operations.respond.services.base import HttpService
 from operations.respond.services.featbit import FeatBit
 from operations.respond.services.flagd import FlagdFile
@@ -51,4 +51,6 @@ def flag_service(name: ServiceName, *, url: str, token: str, project: str, envir
         raise SettingsError(f"{name} needs more settings; set {' and '.join(missing)}")
 
     headers = {service.token_header: service.token_prefix + token.strip()} if token else {}
-    return service(Api(url, {**service.headers, **headers}, service.retried, service.pause_s), project, environment)
+    return service(
+        ApiClient(url, {**service.headers, **headers}, service.retried, service.pause_s), project, environment
+    )

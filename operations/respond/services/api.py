@@ -35,7 +35,7 @@ class NotFound(RollbackRefused):
 
 
 @dataclass(slots=True)
-class Api:
+class ApiClient:
     """A rate-limited HTTP client for one base URL."""
 
     url: str = field(repr=False)

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from typing import Any, ClassVar
 from urllib.parse import quote
 
-from operations.respond.rollback import Rollback, RollbackRefused
-from operations.respond.services.api import Api
+from operations.respond.rollback import RollbackRefused, RollbackRequest
+from operations.respond.services.api import ApiClient
 
 Json = Mapping[str, Any]
 
@@ -17,7 +17,7 @@ Json = Mapping[str, Any]
 class HttpService(ABC):
     """A `FlagService`. Its class variables say how to call its API."""
 
-    api: Api
+    api: ApiClient
     project: str
     environment: str
 
@@ -31,7 +31,7 @@ class HttpService(ABC):
     needs: ClassVar[tuple[str, ...]] = ("FLAGS_TOKEN", "--project", "--environment")
 
     @abstractmethod
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         """Read the flag, call `rollback.authorize`, change the flag, and say what was done."""
 
 
@@ -41,7 +41,7 @@ def check_environment(environment: str, known: Collection[str]) -> None:
         raise RollbackRefused(f"the flag has no environment {environment}; set --environment to {' or '.join(known)}")
 
 
-def find_target(rollback: Rollback, variations: Sequence[Json], service: str) -> Json:
+def find_target(rollback: RollbackRequest, variations: Sequence[Json], service: str) -> Json:
     """Return the target among a flag's variations, by its name or else by its value."""
     matching = [
         variation for variation in variations if rollback.is_target(variation.get("name"), variation.get("value"))
@@ -55,6 +55,6 @@ def url_path(template: str, *names: object) -> str:
     return template.format(*(quote(str(name), safe="") for name in names))
 
 
-def microseconds(text: str) -> int:
+def parse_timestamp(text: str) -> int:
     time = datetime.fromisoformat(text)
     return round(time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1_000_000)

@@ -2,8 +2,8 @@
 
 import json
 
-from operations.respond.rollback import Rollback, RollbackRefused
-from operations.respond.services.base import HttpService, find_target, microseconds, url_path
+from operations.respond.rollback import RollbackRefused, RollbackRequest
+from operations.respond.services.base import HttpService, find_target, parse_timestamp, url_path
 
 
 class FeatBit(HttpService):
@@ -12,7 +12,7 @@ class FeatBit(HttpService):
     default_url = "https://app-api.featbit.co"
     needs = ("FLAGS_TOKEN", "--environment")
 
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         path = url_path("/api/v1/envs/{}/feature-flags/{}", self.environment, rollback.signal.flag_key)
         flag = self.api.get(path)["data"]
         target = find_target(rollback, flag["variations"], "FeatBit")["id"]
@@ -25,7 +25,9 @@ class FeatBit(HttpService):
             len(users["keyIds"]) for users in flag.get("targetUsers") or () if users["variationId"] in harmful
         )
         exception = f", except {targeted_users:,} who are targeted individually" if targeted_users else ""
-        rollback.authorize(microseconds(flag["updatedAt"]), "change the flag in FeatBit", rollback.target + exception)
+        rollback.authorize(
+            parse_timestamp(flag["updatedAt"]), "change the flag in FeatBit", rollback.target + exception
+        )
 
         json_paths = ["/fallthrough"]
         for index, rule in enumerate(flag.get("rules") or ()):

@@ -9,7 +9,7 @@ from ruamel.yaml import YAML
 from ruamel.yaml.error import YAMLError
 
 from contracts.errors import SettingsError
-from operations.respond.rollback import CODE_DEFAULT, FlagServiceUnavailable, Rollback, RollbackRefused
+from operations.respond.rollback import CODE_DEFAULT, FlagServiceUnavailable, RollbackRefused, RollbackRequest
 
 
 class FlagdFile:
@@ -26,7 +26,7 @@ class FlagdFile:
         Otherwise, rolling back one flag would look like a person's change to the other flags in the file.
         """
 
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         try:
             self._change(self._path.resolve(), rollback)
         except OSError as error:
@@ -35,7 +35,7 @@ class FlagdFile:
             raise FlagServiceUnavailable(f"{self._path} has a syntax error") from None
         return f"Set the flag to {rollback.target} in {self._path.name}"
 
-    def _change(self, path: Path, rollback: Rollback) -> None:
+    def _change(self, path: Path, rollback: RollbackRequest) -> None:
         yaml = YAML()  # an instance is not thread-safe
         yaml.preserve_quotes = True
         text = path.read_text(encoding="utf-8-sig")

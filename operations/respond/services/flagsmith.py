@@ -4,8 +4,8 @@ import json
 from collections.abc import Sequence
 from typing import Final
 
-from operations.respond.rollback import CODE_DEFAULT, Rollback, RollbackRefused
-from operations.respond.services.base import HttpService, Json, microseconds, url_path
+from operations.respond.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
+from operations.respond.services.base import HttpService, Json, parse_timestamp, url_path
 
 _FLAGSMITH_FIELDS: Final = {"unicode": "string_value", "int": "integer_value", "bool": "boolean_value"}
 
@@ -16,7 +16,7 @@ class Flagsmith(HttpService):
     default_url = "https://api.flagsmith.com"
     token_prefix = "Api-Key "  # noqa: S105 - no secret
 
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         feature = self._find_feature(rollback.signal.flag_key)
         path = url_path("/api/__future__/environments/{}/features/{}/", self.environment, feature["id"])
         flag = self.api.get(path)
@@ -57,10 +57,10 @@ class Flagsmith(HttpService):
             environment = states[0]["environment"]
             all_states = url_path("/api/v1/features/featurestates/?environment={}&feature={}", environment, feature)
             states += self.api.get(all_states)["results"]
-        return max(microseconds(state["updated_at"]) for state in states)
+        return max(parse_timestamp(state["updated_at"]) for state in states)
 
 
-def _flagsmith_value(rollback: Rollback, feature: Json, states: Sequence[Json]) -> tuple[Json | None, str]:
+def _flagsmith_value(rollback: RollbackRequest, feature: Json, states: Sequence[Json]) -> tuple[Json | None, str]:
     """Return the value that a feature should have, or None for an on/off feature, and what users then get."""
     options = feature.get("multivariate_options") or ()
     named = [(option.get("key"), _to_api_value(option[_FLAGSMITH_FIELDS[option["type"]]])) for option in options]

@@ -2,7 +2,7 @@
 
 from http import HTTPStatus
 
-from operations.respond.rollback import Rollback
+from operations.respond.rollback import RollbackRequest
 from operations.respond.services.base import HttpService, check_environment, find_target, url_path
 
 
@@ -12,7 +12,7 @@ class LaunchDarkly(HttpService):
     default_url = "https://app.launchdarkly.com"
     retried = frozenset({HTTPStatus.CONFLICT})  # another request changed the flag at the same time
 
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         path = url_path("/api/v2/flags/{}/{}", self.project, rollback.signal.flag_key)
         flag = self.api.get(path)
         check_environment(self.environment, flag["environments"])

@@ -3,8 +3,8 @@
 import json
 from typing import Final
 
-from operations.respond.rollback import Rollback, RollbackRefused
-from operations.respond.services.base import HttpService, Json, find_target, microseconds, url_path
+from operations.respond.rollback import RollbackRefused, RollbackRequest
+from operations.respond.services.base import HttpService, Json, find_target, parse_timestamp, url_path
 
 _SWITCH: Final = {"on": True, "off": False}  # the variations that every flag has
 
@@ -16,7 +16,7 @@ class Optimizely(HttpService):
     token_prefix = "Bearer "  # noqa: S105 - no secret
     pause_s = 0.6  # two requests per second are allowed
 
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         flag = url_path("/flags/v1/projects/{}/flags/{}", self.project, rollback.signal.flag_key)
         path = flag + url_path("/environments/{}/ruleset", self.environment)
         ruleset = self.api.get(path)
@@ -33,7 +33,7 @@ class Optimizely(HttpService):
         rules = _enabled_rules(ruleset, harmful)
         change = f"{len(rules)} of the flag's rules in Optimizely"
         served = f"{rollback.target}, unless another rule applies"
-        rollback.authorize(microseconds(ruleset["updated_time"]), f"disable {change}", served)
+        rollback.authorize(parse_timestamp(ruleset["updated_time"]), f"disable {change}", served)
 
         patch = [_replace(f"/rules/{key.replace('~', '~0').replace('/', '~1')}/enabled", value=False) for key in rules]
         patch.append(_replace("/default_variation_key", value=target))
@@ -42,7 +42,7 @@ class Optimizely(HttpService):
             raise RollbackRefused("Optimizely has not applied the change; check whether changes need approval")
         return f"Disabled {change} and set its default, so users get {served}"
 
-    def _find_target(self, rollback: Rollback, flag: str, keys: set[str]) -> str:
+    def _find_target(self, rollback: RollbackRequest, flag: str, keys: set[str]) -> str:
         """Return the key of the target. If no rule serves it yet, look it up among all variations of the flag."""
         if not any(rollback.is_target(key, _SWITCH.get(key, key)) for key in keys):
             keys = {variation["key"] for variation in self.api.get(f"{flag}/variations?per_page=100")["items"]}

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 
-from operations.respond.rollback import Rollback, RollbackRefused
+from operations.respond.rollback import RollbackRefused, RollbackRequest
 from operations.respond.services.api import NotFound
 from operations.respond.services.base import HttpService, Json, url_path
 
@@ -19,7 +19,7 @@ class Statsig(HttpService):
     pause_s = 0.6  # about 1,800 changes are allowed in 15 minutes
     needs = ("FLAGS_TOKEN",)
 
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         path = url_path("/console/v1/experiments/{}", rollback.signal.flag_key)
         try:
             experiment = self.api.get(path)["data"]
@@ -34,7 +34,7 @@ class Statsig(HttpService):
         self.api.send("POST", f"{path}/disable_groups", {"group_names": names})
         return f"Disabled {groups}, so its users get {_DEFAULTS}"
 
-    def _disable_gate(self, rollback: Rollback) -> str:
+    def _disable_gate(self, rollback: RollbackRequest) -> str:
         path = url_path("/console/v1/gates/{}", rollback.signal.flag_key)
         gate = self.api.get(path)["data"]
         rollback.check_disabling()
@@ -43,7 +43,7 @@ class Statsig(HttpService):
         return "Disabled the gate in Statsig, so users get false"
 
 
-def _harmful_groups(rollback: Rollback, groups: Sequence[Json]) -> list[str]:
+def _harmful_groups(rollback: RollbackRequest, groups: Sequence[Json]) -> list[str]:
     """Return the names of the groups to disable. With only two groups, the non-control group may have any name."""
     variations = {group["name"]: _variations(rollback, group) for group in groups}
     if harmful := [name for name in variations if variations[name] == {rollback.signal.variation}]:
@@ -55,7 +55,7 @@ def _harmful_groups(rollback: Rollback, groups: Sequence[Json]) -> list[str]:
     raise RollbackRefused(f"no group in Statsig is {rollback.signal.variation}; give its group this name")
 
 
-def _variations(rollback: Rollback, group: Json) -> set[str]:
+def _variations(rollback: RollbackRequest, group: Json) -> set[str]:
     """Return the flag file's variations that match a group, by its name or else its parameters."""
     name = group["name"]
     parameters = group.get("parameterValues") or {}

@@ -3,8 +3,8 @@
 import re
 from typing import Final
 
-from operations.respond.rollback import CODE_DEFAULT, Rollback, RollbackRefused
-from operations.respond.services.base import HttpService, check_environment, microseconds, url_path
+from operations.respond.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
+from operations.respond.services.base import HttpService, check_environment, parse_timestamp, url_path
 
 
 class Unleash(HttpService):
@@ -12,7 +12,7 @@ class Unleash(HttpService):
 
     _NO_CHANGE: Final = re.compile("tagged|favorited|stale|metadata|link")
 
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         key = rollback.signal.flag_key
         path = url_path("/api/admin/projects/{}/features/{}", self.project, key)
         environments = self.api.get(path)["environments"]
@@ -26,7 +26,7 @@ class Unleash(HttpService):
         changed_at = 0
         for event in events:
             if event.get("environment") in {None, self.environment} and not self._NO_CHANGE.search(event["type"]):
-                changed_at = max(changed_at, microseconds(event["createdAt"]))
+                changed_at = max(changed_at, parse_timestamp(event["createdAt"]))
         rollback.check_disabling()
         rollback.authorize(changed_at, "disable the flag in Unleash", CODE_DEFAULT)
 

@@ -2,7 +2,7 @@
 
 import json
 
-from operations.respond.rollback import Rollback
+from operations.respond.rollback import RollbackRequest
 from operations.respond.services.base import HttpService
 
 
@@ -12,7 +12,7 @@ class Webhook(HttpService):
     token_prefix = "Bearer "  # noqa: S105 - no secret
     needs = ()
 
-    def roll_back(self, rollback: Rollback) -> str:
+    def roll_back(self, rollback: RollbackRequest) -> str:
         rollback.authorize(0, "post the signal to the webhook", "what its receiver chooses")
         self.api.send("POST", "", json.loads(rollback.signal.to_bytes()))
         return "Posted the signal to the webhook"

@@ -17,7 +17,7 @@ from aiokafka.protocol.metadata import MetadataRequest
 
 from contracts.errors import KafkaUnavailable, SettingsError, TlsFailure
 from pipeline.runtime.settings import Settings
-from pipeline.runtime.tokens import Tokens
+from pipeline.runtime.tokens import TokenCache
 
 _HANDSHAKE_TIMEOUT_S: Final = 3.0
 
@@ -25,7 +25,7 @@ _HANDSHAKE_TIMEOUT_S: Final = 3.0
 aiokafka.client.MetadataRequest = partial(MetadataRequest, allow_auto_topic_creation=False)
 
 
-def connection(settings: Settings) -> dict[str, Any]:
+def aiokafka_options(settings: Settings) -> dict[str, Any]:
     """Return the connection settings for aiokafka, with passwords in clear text.
 
     Raises SettingsError for a certificate file that is missing or wrong.
@@ -90,7 +90,7 @@ def tls_failure(settings: Settings) -> TlsFailure | None:
 class TokenProvider(AbstractTokenProvider):  # type: ignore[misc]
     """Gives aiokafka the current token, which it asks for with each connection."""
 
-    def __init__(self, tokens: Tokens) -> None:
+    def __init__(self, tokens: TokenCache) -> None:
         self._tokens = tokens
 
     async def token(self) -> str:

@@ -31,7 +31,7 @@ from aiokafka.record.default_records import DefaultRecordBatch
 from aiokafka.record.memory_records import MemoryRecords
 
 from contracts.errors import TopicsUnfit
-from contracts.records import LONGEST_VALUE, CutValue, Record
+from contracts.records import MAX_VALUE_BYTES, Record, TruncatedValue
 
 PART_RECORDS: Final = 8_000
 """Records decoded together: 12 ms of the event loop's time. The fixed cost of a part is then 0.04 µs a record."""
@@ -40,7 +40,7 @@ PART_BYTES: Final = 4 * 2**20
 """The maximum size of a part, unless a single batch is larger: 0.1 s for records of 40 metrics and 2 KB."""
 
 
-MOST_BYTES: Final = LONGEST_VALUE
+MAX_UNPACKED_BYTES: Final = MAX_VALUE_BYTES
 """Uncompressed bytes that are unpacked together: JSON in a batch of 1 MB, Kafka's default limit, takes up to 13 MB."""
 
 _MAX_RECORDS: Final = 100_000  # unpacked together: as objects, small ones take ten times their bytes
@@ -65,7 +65,7 @@ _DECOMPRESSORS: Final = {
 _HEADER_BYTES: Final = 100  # a header takes this much as an object, plus its text
 _READ_BYTES: Final = 2**20
 
-Run = tuple[Sequence[Record], int]
+RecordRun = tuple[Sequence[Record], int]
 """Successive records, and their uncompressed size in bytes."""
 
 
@@ -88,13 +88,13 @@ class FetchPart:
 
 
 @dataclass(frozen=True, slots=True)
-class Fetch:
+class PartitionFetch:
     """A whole fetch: its committed batches, of which the first may begin with records before `start`.
 
     `lost` means that the partition does not have the offset `start`. The other offsets then mean nothing.
     """
 
-    place: tuple[str, int]
+    topic_partition: tuple[str, int]
     """Topic and partition."""
     start: int
     next_offset: int
@@ -130,7 +130,7 @@ class Fetch:
                 records = records[PART_RECORDS:]
         yield FetchPart(start, self.next_offset, records, self.end, at_end=self.at_end, size=size)
 
-    def _runs(self) -> Iterator[Run]:
+    def _runs(self) -> Iterator[RecordRun]:
         scratch = new_scratch()
         for batch in self.batches:
             try:
@@ -138,7 +138,7 @@ class Fetch:
                     is_whole = not records or records[0].offset >= self.start
                     yield records if is_whole else [record for record in records if record.offset >= self.start], size
             except Exception as error:
-                (topic, partition) = self.place
+                (topic, partition) = self.topic_partition
                 offset = int.from_bytes(batch[:8])
                 raise TopicsUnfit(
                     f"{topic}/{partition}: the batch at offset {offset} cannot be unpacked ({error}); look at it with "
@@ -146,11 +146,11 @@ class Fetch:
                 ) from error
 
 
-def unpack(batch: memoryview, scratch: memoryview) -> Iterator[Run]:
+def unpack(batch: memoryview, scratch: memoryview) -> Iterator[RecordRun]:
     """Yield the records of a batch, at most `MAX_UNPACKED_BYTES` at a time. Batches may share a scratch buffer.
 
-    Bytes of header names that are not UTF-8 are replaced by U+FFFD. A value longer than `LONGEST_VALUE` becomes a
-    `CutValue`. Raises an exception of any type if the batch is damaged.
+    Bytes of header names that are not UTF-8 are replaced by U+FFFD. A value longer than `MAX_VALUE_BYTES` becomes a
+    `TruncatedValue`. Raises an exception of any type if the batch is damaged.
     """
     if batch[_MAGIC] != _FORMAT:
         raise ValueError(f"message format {batch[_MAGIC]} is older than Kafka 0.11")
@@ -163,15 +163,15 @@ def unpack(batch: memoryview, scratch: memoryview) -> Iterator[Run]:
 
 def new_scratch() -> memoryview:
     """Return a buffer for a batch. Only the part that is used takes memory."""
-    return memoryview(pa.allocate_buffer(_RECORDS + MOST_BYTES + 1)).cast("B")
+    return memoryview(pa.allocate_buffer(_RECORDS + MAX_UNPACKED_BYTES + 1)).cast("B")
 
 
-def _unpack_whole(batch: memoryview, scratch: memoryview) -> Run | None:
+def _unpack_whole(batch: memoryview, scratch: memoryview) -> RecordRun | None:
     """Return all records, or None if that takes too much memory or aiokafka refuses one."""
     try:
         whole = _decompress(batch, scratch)
         size = len(whole) - _RECORDS
-        if size > MOST_BYTES or int.from_bytes(batch[_COUNT:_RECORDS]) > _MAX_RECORDS:
+        if size > MAX_UNPACKED_BYTES or int.from_bytes(batch[_COUNT:_RECORDS]) > _MAX_RECORDS:
             return None
         return list(DefaultRecordBatch(whole)), size
     except (cramjam.DecompressionError, CorruptRecordException, UnicodeDecodeError):
@@ -206,7 +206,7 @@ def _open_stream(batch: memoryview) -> pa.NativeFile:
     return pa.CompressedInputStream(pa.BufferReader(records), _ARROW_CODECS[codec])
 
 
-def _unpack_streaming(batch: memoryview) -> Iterator[Run]:
+def _unpack_streaming(batch: memoryview) -> Iterator[RecordRun]:
     """Yield the records in runs, reading field by field: 4 µs a record instead of 0.2."""
     source = io.BufferedReader(_open_stream(batch))
     header = DefaultRecordBatch(batch)
@@ -214,7 +214,7 @@ def _unpack_streaming(batch: memoryview) -> Iterator[Run]:
     size = 0
     for _ in range(int.from_bytes(batch[_COUNT:_RECORDS])):
         record, length = _read_record(header, source)
-        if records and (size + length > MOST_BYTES or len(records) == _MAX_RECORDS):
+        if records and (size + length > MAX_UNPACKED_BYTES or len(records) == _MAX_RECORDS):
             yield records, size
             records = []
             size = 0
@@ -237,7 +237,7 @@ def _read_record(batch: Any, source: io.BufferedReader) -> tuple[Record, int]:  
         name = _read_field(source) or b""
         text = _read_field(source)
         size += _HEADER_BYTES + len(name) + len(text or b"")
-        if size <= 2 * LONGEST_VALUE:  # more headers than that are left out
+        if size <= 2 * MAX_VALUE_BYTES:  # more headers than that are left out
             headers.append((name.decode(errors="replace"), text))
     if batch.timestamp_type:  # the broker's time, which is the same for all of the batch
         time = batch.max_timestamp
@@ -255,11 +255,11 @@ def _read_varint(source: io.BufferedReader) -> int:
 
 
 def _read_field(source: io.BufferedReader) -> bytes | None:
-    """Read a field that begins with its length; cut one that is longer than `LONGEST_VALUE`."""
+    """Read a field that begins with its length; cut one that is longer than `MAX_VALUE_BYTES`."""
     length = _read_varint(source)
     if length < 0:
         return None
-    field = source.read(min(length, LONGEST_VALUE + 1))
+    field = source.read(min(length, MAX_VALUE_BYTES + 1))
     remaining = length - len(field)
     if not remaining:
         return field
@@ -270,7 +270,7 @@ def _read_field(source: io.BufferedReader) -> bytes | None:
             raise EOFError(f"{remaining} bytes of a record are missing")
         digest.update(piece)
         remaining -= len(piece)
-    return CutValue(field, length, digest.hexdigest())
+    return TruncatedValue(field, length, digest.hexdigest())
 
 
 def fetch_whole_batches() -> None:

@@ -15,7 +15,7 @@ from aiokafka.coordinator.protocol import ConsumerProtocolMemberMetadata
 from aiokafka.protocol.commit import OffsetFetchRequest
 
 from contracts.errors import GroupNotPermitted, KafkaUnavailable
-from pipeline.runtime.kafka.connection import connection, tls_failure
+from pipeline.runtime.kafka.connection import aiokafka_options, tls_failure
 from pipeline.runtime.settings import Settings
 
 TIMEOUT_S: Final = 30.0
@@ -27,7 +27,7 @@ _T = TypeVar("_T")
 _GroupRequest = Callable[[AIOKafkaAdminClient, str], Awaitable[_T]]
 
 
-class Commit(NamedTuple):
+class CommittedOffset(NamedTuple):
     """A group's offset in one partition."""
 
     topic: str
@@ -36,14 +36,16 @@ class Commit(NamedTuple):
     metadata: str
 
 
-def committed_offsets(settings: Settings, group: str, partitions: Mapping[str, int] | None = None) -> list[Commit]:
+def committed_offsets(
+    settings: Settings, group: str, partitions: Mapping[str, int] | None = None
+) -> list[CommittedOffset]:
     """Return a group's offsets, as `offsets_of_groups` does."""
     return offsets_of_groups(settings, [group], partitions)[group]
 
 
 def offsets_of_groups(
     settings: Settings, groups: Iterable[str], partitions: Mapping[str, int] | None = None
-) -> dict[str, list[Commit]]:
+) -> dict[str, list[CommittedOffset]]:
     """Return each group's offsets. Raises KafkaUnavailable. Runs an event loop of its own.
 
     `partitions` has the partition count of each topic of interest. None asks for all topics, which the embedded broker
@@ -64,7 +66,7 @@ def subscribed_topics(settings: Settings, group: str) -> set[str] | None:
 
 
 async def _request_for_groups(settings: Settings, groups: list[str], request: _GroupRequest[_T]) -> dict[str, _T]:
-    client = AIOKafkaAdminClient(**connection(settings))
+    client = AIOKafkaAdminClient(**aiokafka_options(settings))
     responses: dict[str, _T] = {}
     try:
         await client.start()
@@ -107,7 +109,7 @@ async def _request_topics(client: AIOKafkaAdminClient, group: str) -> set[str] |
 
 async def _request_offsets(
     client: AIOKafkaAdminClient, group: str, topic_partitions: list[tuple[str, list[int]]] | None
-) -> list[Commit]:
+) -> list[CommittedOffset]:
     """Send the request directly, because aiokafka's method reports a group-level error as a group without offsets."""
     coordinator = await client.find_coordinator(group)
     response = await client._send_request(OffsetFetchRequest(group, topic_partitions), coordinator)  # noqa: SLF001
@@ -118,7 +120,9 @@ async def _request_offsets(
     if code:
         raise errors.for_code(code)
     return [
-        Commit(topic, partition, offset, (metadata or "").rstrip("\0"))  # confluent-kafka commits a C string's end too
+        CommittedOffset(
+            topic, partition, offset, (metadata or "").rstrip("\0")
+        )  # confluent-kafka commits a C string's end too
         for topic, partition, offset, metadata, _ in rows
         if offset >= 0
     ]

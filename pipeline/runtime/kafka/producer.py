@@ -19,7 +19,7 @@ from contracts.records import Headers
 
 log = logging.getLogger(__name__)
 
-RELIABLE: Final[Mapping[str, str | int | bool]] = {
+RELIABLE_PRODUCER_OPTIONS: Final[Mapping[str, str | int | bool]] = {
     "enable.idempotence": True,
     "partitioner": "murmur2_random",  # as Java clients place keys
     # With several requests in flight, librdkafka (2.16) reports a refused batch as acknowledged once the next one is:
@@ -64,9 +64,9 @@ class OutgoingRecord:
     headers: Headers
     timestamp: int
     """Its record time, in milliseconds."""
-    shrunk: Callable[[], "OutgoingRecord"] | None = None
+    shrink: Callable[[], "OutgoingRecord"] | None = None
     """Returns the same record in fewer bytes, for a broker that refuses its size."""
-    other_timestamp: int | None = None
+    fallback_timestamp: int | None = None
     """Replaces a timestamp that the broker refuses because this machine's clock is wrong."""
 
     def produce(
@@ -84,7 +84,7 @@ class OutgoingRecord:
         )
 
 
-class Outbox:
+class RetryingProducer:
     """An idempotent producer that never gives up on a record. Threads may share it.
 
     `send` blocks only while the queue is full; `flush` waits for acknowledgements. A record that a broker refuses is
@@ -103,7 +103,7 @@ class Outbox:
         self._on_acknowledged = acknowledged
         self._configuration = {
             **configuration,
-            **RELIABLE,
+            **RELIABLE_PRODUCER_OPTIONS,
             "linger.ms": 20,
             "compression.type": "zstd",
             # the broker, not the client, decides what is too large
@@ -139,7 +139,7 @@ class Outbox:
             return 0.0 if since is None else time.monotonic() - since
 
     @property
-    def trouble(self) -> str:
+    def waiting_reason(self) -> str:
         """Why records are not acknowledged; empty if all are."""
         with self._lock:
             waiting = len(self._waiting)
@@ -195,8 +195,8 @@ class Outbox:
     def _produce(self, number: int) -> None:
         record = self._waiting[number]
         timestamp = record.timestamp
-        if record.other_timestamp is not None and time.monotonic() < self._clock_trusted_at:
-            timestamp = record.other_timestamp
+        if record.fallback_timestamp is not None and time.monotonic() < self._clock_trusted_at:
+            timestamp = record.fallback_timestamp
         while True:
             producer = self._producer
             try:
@@ -256,7 +256,9 @@ def deliver(
     configuration: Mapping[str, str | int], records: Iterable[OutgoingRecord], timeout_s: float
 ) -> tuple[list[OutgoingRecord], str]:
     """Send records once. Return the accepted records, and the last error, which is empty if all were accepted."""
-    producer = Producer({**configuration, **RELIABLE, "message.timeout.ms": round(timeout_s * 1_000)}, logger=log)
+    producer = Producer(
+        {**configuration, **RELIABLE_PRODUCER_OPTIONS, "message.timeout.ms": round(timeout_s * 1_000)}, logger=log
+    )
     accepted = []
     problems = [""]
 
@@ -278,11 +280,11 @@ def deliver(
 def _adapt_to_error(record: OutgoingRecord, code: int) -> tuple[OutgoingRecord, bool]:
     """Return what to send instead of a refused record, and whether that is worth trying at once."""
     match code:
-        case ClientError.MSG_SIZE_TOO_LARGE if record.shrunk is not None:
-            smaller = record.shrunk()
+        case ClientError.MSG_SIZE_TOO_LARGE if record.shrink is not None:
+            smaller = record.shrink()
             return smaller, len(smaller.value or b"") < len(record.value or b"")
-        case wrong if wrong in _WRONG_TIME and record.other_timestamp is not None:
-            return replace(record, timestamp=record.other_timestamp, other_timestamp=None), True
+        case wrong if wrong in _WRONG_TIME and record.fallback_timestamp is not None:
+            return replace(record, timestamp=record.fallback_timestamp, fallback_timestamp=None), True
         case other if other in _SEND_AGAIN:
             return record, True
         case _:

@@ -12,7 +12,7 @@ from contracts.errors import KafkaUnavailable, NotPermitted
 from pipeline.runtime.kafka.relay_progress import retry_group
 from pipeline.runtime.settings import Settings
 
-Place = tuple[str, int]
+PartitionKey = tuple[str, int]
 """A topic and a partition."""
 
 BATCH: Final = 500
@@ -58,7 +58,7 @@ def new_consumer(settings: Settings, group: str, **options: Any) -> Consumer:  #
     return Consumer(configuration | options, logger=CLIENT_LOG)
 
 
-def read_ranges(settings: Settings, ranges: Mapping[Place, range]) -> Iterator[Message]:
+def read_ranges(settings: Settings, ranges: Mapping[PartitionKey, range]) -> Iterator[Message]:
     """Yield the records at these offsets that still exist, without joining a group. Raises KafkaUnavailable."""
     remaining = {partition_key: offsets for partition_key, offsets in ranges.items() if offsets}
     if not remaining:

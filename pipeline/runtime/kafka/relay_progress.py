@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 _PERMISSIONS_INTERVAL: Final = MINUTE
 
-BEHIND: Final = 2 * MINUTE
+MAX_RELAY_LAG: Final = 2 * MINUTE
 """The lag from which a relay counts as behind. A running relay commits every few seconds."""
 
 
@@ -50,7 +50,7 @@ class SourceProgress:
     trouble: str = ""
 
     def is_behind(self, now: int) -> bool:
-        return now - self.through > BEHIND
+        return now - self.through > MAX_RELAY_LAG
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ DEFAULT_MESSAGE_BYTES: Final = 1_048_588
 
 
 @dataclass(frozen=True, slots=True)
-class Topic:
+class TopicDescription:
     """A topic as the brokers describe it."""
 
     name: str
@@ -36,15 +36,15 @@ class Topic:
     @property
     def message_bytes(self) -> int:
         """Size limit of a batch; Kafka's default if it is unknown."""
-        return self.number("max.message.bytes", DEFAULT_MESSAGE_BYTES)
+        return self.config_number("max.message.bytes", DEFAULT_MESSAGE_BYTES)
 
     @property
     def retention_ms(self) -> int | None:
         """How long it keeps records; None for ever, or if it is unknown."""
-        retention = self.number("retention.ms", -1)
+        retention = self.config_number("retention.ms", -1)
         return None if retention < 0 else retention
 
-    def number(self, name: str, default: int) -> int:
+    def config_number(self, name: str, default: int) -> int:
         """Return a configured number."""
         return int(self.configs.get(name, default))
 
@@ -64,7 +64,12 @@ class TopicProblem:
 
 
 def topic_problems(
-    sources: Sequence[str], topics: Mapping[str, Topic], needed_ms: int, *, others: Sequence[str] = (), brokers: int = 1
+    sources: Sequence[str],
+    topics: Mapping[str, TopicDescription],
+    needed_ms: int,
+    *,
+    others: Sequence[str] = (),
+    brokers: int = 1,
 ) -> list[TopicProblem]:
     """Return the problems of the topics `sources`, their dead-letter topics and the topics `others`, worst first.
 
@@ -93,7 +98,7 @@ def topic_problems(
     return sorted(problems, key=lambda problem: ("error", "warning", "note").index(problem.severity))
 
 
-def too_few_partitions(source: Topic, dlq: Topic) -> TopicProblem | None:
+def too_few_partitions(source: TopicDescription, dlq: TopicDescription) -> TopicProblem | None:
     """Return the problem if the dead letters of some partitions of `source` have no partition in `dlq`."""
     if dlq.partitions >= source.partitions:
         return None
@@ -102,7 +107,7 @@ def too_few_partitions(source: Topic, dlq: Topic) -> TopicProblem | None:
     return TopicProblem("error", dlq.name, message, remedy)
 
 
-def _check_common(topic: Topic, brokers: int) -> Iterator[TopicProblem]:
+def _check_common(topic: TopicDescription, brokers: int) -> Iterator[TopicProblem]:
     name = topic.name
     configs = topic.configs
     if leaderless := ", ".join(str(partition) for partition, has_leader in topic.leaders.items() if not has_leader):
@@ -113,7 +118,7 @@ def _check_common(topic: Topic, brokers: int) -> Iterator[TopicProblem]:
     if "compact" in configs.get("cleanup.policy", ""):
         message = "is compacted, which deletes earlier records of a unit"
         yield TopicProblem("error", name, message, f"set cleanup.policy=delete on {name}")
-    if (in_sync := topic.number("min.insync.replicas", 1)) > topic.replicas:
+    if (in_sync := topic.config_number("min.insync.replicas", 1)) > topic.replicas:
         message = f"accepts no records: min.insync.replicas is {in_sync}, but it has {topic.replicas} of them"
         yield TopicProblem("error", name, message, f"set min.insync.replicas={topic.replicas} on {name}")
     if topic.replicas == 1 < brokers:
@@ -124,7 +129,7 @@ def _check_common(topic: Topic, brokers: int) -> Iterator[TopicProblem]:
         yield TopicProblem("warning", name, message, f"set unclean.leader.election.enable=false on {name}")
 
 
-def _check_source(topic: Topic, needed_ms: int) -> Iterator[TopicProblem]:
+def _check_source(topic: TopicDescription, needed_ms: int) -> Iterator[TopicProblem]:
     name = topic.name
     retention_ms = topic.retention_ms
     needed = _format_hours(needed_ms)
@@ -134,11 +139,11 @@ def _check_source(topic: Topic, needed_ms: int) -> Iterator[TopicProblem]:
             f"but the longest metric window with the allowed lateness takes {needed}"
         )
         yield TopicProblem("error", name, message, f"set retention.ms above {needed_ms} on {name}")
-    if topic.number("retention.bytes", -1) >= 0:
+    if topic.config_number("retention.bytes", -1) >= 0:
         message = "is limited in size, so how long it keeps records depends on the traffic"
         yield TopicProblem("note", name, message, f"set retention.bytes=-1 on {name}")
     limits = ("message.timestamp.before.max.ms", "message.timestamp.difference.max.ms")  # the second until Kafka 3.9
-    oldest = min(topic.number(limit, needed_ms) for limit in limits)
+    oldest = min(topic.config_number(limit, needed_ms) for limit in limits)
     if oldest < needed_ms:
         message = (
             f"refuses records older than {_format_hours(oldest)}, "
@@ -150,7 +155,7 @@ def _check_source(topic: Topic, needed_ms: int) -> Iterator[TopicProblem]:
         yield TopicProblem("note", name, message, "nothing to do if all events have a timestamp")
 
 
-def _check_dlq(source: Topic, dlq: Topic) -> Iterator[TopicProblem]:
+def _check_dlq(source: TopicDescription, dlq: TopicDescription) -> Iterator[TopicProblem]:
     if problem := too_few_partitions(source, dlq):
         yield problem
     largest = source.message_bytes + ENVELOPE_BYTES

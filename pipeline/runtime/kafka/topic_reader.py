@@ -13,8 +13,8 @@ from aiokafka.structs import TopicPartition
 
 from contracts.errors import KafkaError, KafkaUnavailable, OffsetsLost, TopicsUnfit
 from contracts.records import Record
-from pipeline.runtime.kafka.connection import connection, tls_failure
-from pipeline.runtime.kafka.fetch import Fetch, fetch_whole_batches
+from pipeline.runtime.kafka.connection import aiokafka_options, tls_failure
+from pipeline.runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
 
@@ -69,7 +69,7 @@ class KafkaReader:
             return
         fetches = self._fetches(remaining)
 
-        async def next_fetch() -> Fetch | None:
+        async def next_fetch() -> PartitionFetch | None:
             return await anext(fetches, None)
 
         with asyncio.Runner() as loop:
@@ -77,11 +77,11 @@ class KafkaReader:
                 while fetch := loop.run(next_fetch()):
                     for part in fetch.parts():
                         records = part.records
-                        end = spans[fetch.place].end
+                        end = spans[fetch.topic_partition].end
                         if part.next_offset > end:
                             records = [record for record in records if record.offset < end]
                         if records:
-                            yield *fetch.place, records
+                            yield *fetch.topic_partition, records
             except OffsetOutOfRangeError as error:
                 lost = ", ".join(map(_format_partition, error.args[0]))
                 raise OffsetsLost(f"{lost}: unread records were deleted; run the command again") from None
@@ -90,11 +90,11 @@ class KafkaReader:
             finally:
                 loop.run(fetches.aclose())
 
-    async def _fetches(self, remaining: dict[TopicPartition, OffsetSpan]) -> AsyncGenerator[Fetch, None]:
+    async def _fetches(self, remaining: dict[TopicPartition, OffsetSpan]) -> AsyncGenerator[PartitionFetch, None]:
         """Yield fetches until all spans are read. An empty fetch skips offsets that have no records."""
         fetch_whole_batches()
         consumer = AIOKafkaConsumer(
-            **connection(self._settings),
+            **aiokafka_options(self._settings),
             client_id="evidence-reader",
             enable_auto_commit=False,
             auto_offset_reset="none",
@@ -113,7 +113,9 @@ class KafkaReader:
                 for partition, (first, end) in [*remaining.items()]:
                     position = await consumer.position(partition)
                     if position > first:
-                        yield Fetch(partition, first, position, batches.pop(partition, ()), position, at_end=False)
+                        yield PartitionFetch(
+                            partition, first, position, batches.pop(partition, ()), position, at_end=False
+                        )
                         remaining[partition] = OffsetSpan(position, end)
                         deadline = time.monotonic() + _TIMEOUT_S
                     if position >= end:
@@ -126,7 +128,7 @@ class KafkaReader:
             await consumer.stop()
 
 
-class Tail:
+class TopicTail:
     """Reads what was added to a topic since the last call."""
 
     def __init__(self, reader: TopicReader, topic: str, look_back: int) -> None:

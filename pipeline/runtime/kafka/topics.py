@@ -23,7 +23,7 @@ from pipeline.runtime.kafka.topic_checks import (
     DEFAULT_MESSAGE_BYTES,
     DLQ_RETENTION_FACTOR,
     ENVELOPE_BYTES,
-    Topic,
+    TopicDescription,
     TopicProblem,
     too_few_partitions,
     topic_problems,
@@ -189,7 +189,7 @@ def check_topics(settings: Settings, contracts: Iterable[Contract]) -> list[Topi
     )
 
 
-def describe_topics(settings: Settings) -> dict[str, Topic]:
+def describe_topics(settings: Settings) -> dict[str, TopicDescription]:
     """Return the existing event topics, dead-letter topics and signals topic, by name.
 
     Raises KafkaUnavailable if no broker answers.
@@ -282,7 +282,7 @@ def _required_retention_ms(settings: Settings, contracts: Iterable[Contract]) ->
     return math.ceil((longest_us + settings.allowed_lateness) / 1_000)
 
 
-def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, Topic]:
+def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, TopicDescription]:
     """Describe the named topics, omitting any that do not exist."""
     answers = {
         name: _await_result(future, f"describe the topic {name}", ignored_code=Code.UNKNOWN_TOPIC_OR_PART)
@@ -298,7 +298,7 @@ def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, Topic]:
             entries = _await_result(future, f"read the configuration of {resource.name}")
             configs[resource.name] = {name: entry.value for name, entry in entries.items() if entry.value is not None}
     return {
-        name: Topic(
+        name: TopicDescription(
             name,
             str(topic.topic_id),
             {partition.id: partition.leader is not None for partition in topic.partitions},
@@ -309,7 +309,7 @@ def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, Topic]:
     }
 
 
-def _describe_with_leaders(client: AdminClient, names: Iterable[str]) -> dict[str, Topic]:
+def _describe_with_leaders(client: AdminClient, names: Iterable[str]) -> dict[str, TopicDescription]:
     """Describe topics that were just created; raises _ClusterNotReady until each has its leaders."""
     topics = _describe(client, names)
     for name in names:
@@ -329,7 +329,9 @@ def _read_states(client: AdminClient, names: Iterable[str]) -> dict[str, TopicOf
     }
 
 
-def _list_offsets(client: AdminClient, topics: Iterable[Topic], spec: OffsetSpec) -> dict[str, dict[int, int]]:
+def _list_offsets(
+    client: AdminClient, topics: Iterable[TopicDescription], spec: OffsetSpec
+) -> dict[str, dict[int, int]]:
     requests = {TopicPartition(topic.name, partition): spec for topic in topics for partition in topic.leaders}
     futures = client.list_offsets(requests, isolation_level=IsolationLevel.READ_COMMITTED, request_timeout=TIMEOUT_S)
     offsets: dict[str, dict[int, int]] = {}

@@ -109,7 +109,7 @@ def test_a_partial_harm_hides_behind_a_gain(truth: str, is_harmed: pl.Expr) -> N
         ("unpriced", pl.col("cost") > 0.001),
     ],
 )
-def test_a_blind_spot_hides_only_the_candidate(situation: str, seen: pl.Expr) -> None:
+def test_a_blind_spot_drops_only_the_candidates_telemetry(situation: str, seen: pl.Expr) -> None:
     _, services = prepare(scenario(situation=situation))
     events = frame(services.run(1, [Rollout(0, "ab", 0.5)]))
     assert events.filter(seen)["variation"].unique().to_list() == ["control"]

@@ -9,9 +9,9 @@ import pytest
 import yaml
 from typer.testing import CliRunner
 
-from cli.console import Exit
+from cli.console import ExitCode
 from cli.contracts import check_files, contracts_app
-from pipeline.flag_directory import texts_at
+from pipeline.flag_directory import read_flag_texts
 from tests.support.cli_results import Run, complaint
 from tests.support.pipeline.records import EXAMPLE
 
@@ -33,16 +33,16 @@ def flags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.mark.parametrize(
     ("text", "options", "code"),
     [
-        (EXAMPLE, ["--strict"], Exit.FINE),
-        (LATE, [], Exit.WRONG),
-        (UNPLANNED, [], Exit.FINE),
-        (UNPLANNED, ["--strict"], Exit.WRONG),
-        (EXAMPLE, ["--as-of", "2026-07-01"], Exit.WRONG),
-        ("flag: [", [], Exit.WRONG),
+        (EXAMPLE, ["--strict"], ExitCode.FINE),
+        (LATE, [], ExitCode.WRONG),
+        (UNPLANNED, [], ExitCode.FINE),
+        (UNPLANNED, ["--strict"], ExitCode.WRONG),
+        (EXAMPLE, ["--as-of", "2026-07-01"], ExitCode.WRONG),
+        ("flag: [", [], ExitCode.WRONG),
     ],
 )
 def test_the_exit_code_shows_whether_something_is_wrong(
-    flags: Path, contracts: Run, text: str, options: list[str], code: Exit
+    flags: Path, contracts: Run, text: str, options: list[str], code: ExitCode
 ) -> None:
     (flags / "a.yaml").write_text(text)
     ended = contracts("check", "--as-of", "2026-06-20", *options)
@@ -70,7 +70,7 @@ experiment:
 """
     (flags / "new.yaml").write_text(text)
     ended = contracts("check", "--as-of", "2026-06-20")
-    assert ended.code == Exit.WRONG
+    assert ended.code == ExitCode.WRONG
     *lines, summary = ended.out.splitlines()
     errors = [line.split(": ")[:3] for line in lines if " error[" in line]
     assert errors == [
@@ -89,14 +89,14 @@ def test_a_table_that_cannot_be_read_from_here_is_a_warning(flags: Path, contrac
     event = "event: support_conversation_outcome, field: estimatedCost"
     (flags / "a.yaml").write_text(EXAMPLE.replace(event, "table: c.csv, columns: {unit: id, time: at, value: cost}"))
     ended = contracts("check", "--as-of", "2026-06-20")
-    assert ended.code == Exit.FINE
+    assert ended.code == ExitCode.FINE
     assert "metrics.cost.table: cannot be read from here: there is no file" in ended.out
 
 
 def test_the_json_has_every_finding(flags: Path, contracts: Run) -> None:
     (flags / "a.yaml").write_text(LATE)
     ended = contracts("check", "--json", "--as-of", "2026-06-20")
-    assert ended.code == Exit.WRONG
+    assert ended.code == ExitCode.WRONG
     assert json.loads(ended.out) == [
         {
             "rule": "decision-date",
@@ -110,7 +110,7 @@ def test_the_json_has_every_finding(flags: Path, contracts: Run) -> None:
 
 
 def test_the_shipped_examples_break_no_rule(checkout: Path) -> None:
-    assert check_files(texts_at([checkout / "examples"]), DURING)[0] == []
+    assert check_files(read_flag_texts([checkout / "examples"]), DURING)[0] == []
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_the_shipped_examples_break_no_rule(checkout: Path) -> None:
         (["--as-of", "tomorrow"], "--as-of tomorrow: is not a date; write it as 2026-06-07"),
     ],
 )
-def test_wrong_usage_is_one_line(
+def test_a_usage_error_is_reported_in_one_line(
     flags: Path,
     contracts: Run,
     arguments: list[str],
@@ -129,7 +129,7 @@ def test_wrong_usage_is_one_line(
 ) -> None:
     (flags / "a.yaml").write_text(EXAMPLE) if "--as-of" in arguments else None
     ended = contracts("check", *arguments)
-    assert ended.code == Exit.USAGE
+    assert ended.code == ExitCode.USAGE
     assert expected in complaint(ended)
 
 
@@ -143,7 +143,7 @@ def test_the_other_files_are_checked_although_one_is_broken(flags: Path) -> None
     (flags / "7.yaml").write_text(EXAMPLE)
     (flags / ".hidden.yaml").write_text("flag: [")
     (flags / "note.txt").write_text("flag: [")
-    findings, contracts = check_files(texts_at([flags]), DURING)
+    findings, contracts = check_files(read_flag_texts([flags]), DURING)
     assert [(each.file, each.line, each.rule) for each in findings] == [
         ("flags/1.yaml", 1, "invalid"),
         ("flags/2.yaml", 2, "invalid"),
@@ -159,7 +159,7 @@ def test_the_other_files_are_checked_although_one_is_broken(flags: Path) -> None
 def test_file_names_are_escaped_for_the_terminal(flags: Path, contracts: Run) -> None:
     (flags / os.fsdecode(b"x\xff\n\x1b.yaml")).write_text("")
     ended = contracts("check")
-    assert ended.code == Exit.WRONG
+    assert ended.code == ExitCode.WRONG
     assert ended.out.startswith(r"flags/x\udcff\n\x1b.yaml:1: error[invalid]: file: is empty")
 
 
@@ -169,7 +169,7 @@ def test_files_are_checked_although_no_broker_answers(
     (flags / "a.yaml").write_text(LATE)
     monkeypatch.setattr("pipeline.runtime.kafka.topics.TIMEOUT_S", 0.1)
     ended = contracts("check", "--kafka", "--as-of", "2026-06-20")
-    assert ended.code == Exit.UNREACHABLE
+    assert ended.code == ExitCode.UNREACHABLE
     assert "error[decision-date]" in ended.out
     assert "no Kafka broker answers" in ended.err
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.console import Exit
+from cli.console import ExitCode
 from tests.support.cli_results import Run, complaint
 from tests.support.pipeline.records import EXAMPLE
 
@@ -32,15 +32,17 @@ def diff(contracts: Run) -> Run:
 @pytest.mark.parametrize(
     ("edit", "fail_on", "code"),
     [
-        (["owner: ai_platform", "owner: x"], "epoch", Exit.FINE),
-        (["support_model_b", "support_model_c"], None, Exit.FINE),
-        (["support_model_b", "support_model_c"], "breaking", Exit.FINE),
-        (["support_model_b", "support_model_c"], "epoch", Exit.WRONG),
-        (["[locale, plan]", "[plan]"], "breaking", Exit.WRONG),
-        (["[locale, plan]", "[plan]"], "epoch", Exit.WRONG),
+        (["owner: ai_platform", "owner: x"], "epoch", ExitCode.FINE),
+        (["support_model_b", "support_model_c"], None, ExitCode.FINE),
+        (["support_model_b", "support_model_c"], "breaking", ExitCode.FINE),
+        (["support_model_b", "support_model_c"], "epoch", ExitCode.WRONG),
+        (["[locale, plan]", "[plan]"], "breaking", ExitCode.WRONG),
+        (["[locale, plan]", "[plan]"], "epoch", ExitCode.WRONG),
     ],
 )
-def test_fail_on_sets_which_changes_are_an_error(diff: Run, edit: list[str], fail_on: str | None, code: Exit) -> None:
+def test_fail_on_sets_which_changes_are_an_error(
+    diff: Run, edit: list[str], fail_on: str | None, code: ExitCode
+) -> None:
     change(*edit)
     ended = diff(*(["--fail-on", fail_on] if fail_on else []))
     assert ended.code == code
@@ -49,7 +51,7 @@ def test_fail_on_sets_which_changes_are_an_error(diff: Run, edit: list[str], fai
 def test_each_change_is_a_line_and_each_effect_is_explained(diff: Run) -> None:
     change("support_model_b", "other")
     ended = diff()
-    assert ended.code == Exit.FINE
+    assert ended.code == ExitCode.FINE
     assert ended.out.splitlines() == [
         'new/route.yaml:12: new epoch: flag.variations.candidate.modelRoute: "support_model_b" became "other"',
         "1 new epoch: do not pool facts from before and after the change",
@@ -59,14 +61,14 @@ def test_each_change_is_a_line_and_each_effect_is_explained(diff: Run) -> None:
 def test_equal_files_have_no_changes(diff: Run) -> None:
     change("# The flag", "# A flag")
     ended = diff()
-    assert ended.code == Exit.FINE
+    assert ended.code == ExitCode.FINE
     assert ended.out == "no changes\n"
 
 
 def test_the_json_has_every_change(diff: Run) -> None:
     Path("new", "route.yaml").unlink()
     ended = diff("--json")
-    assert ended.code == Exit.FINE
+    assert ended.code == ExitCode.FINE
     assert json.loads(ended.out) == [
         {
             "effect": "additive",
@@ -87,8 +89,8 @@ def test_the_json_has_every_change(diff: Run) -> None:
         ("a" * 300_000, "evidence: new/route.yaml:0: file: has more than 256 KiB"),
     ],
 )
-def test_a_broken_file_is_one_line(diff: Run, text: str, expected: str) -> None:
+def test_a_broken_file_is_reported_in_one_line(diff: Run, text: str, expected: str) -> None:
     Path("new", "route.yaml").write_text(text)
     ended = diff()
-    assert ended.code == Exit.USAGE
+    assert ended.code == ExitCode.USAGE
     assert complaint(ended).startswith(expected)

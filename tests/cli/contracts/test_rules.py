@@ -155,7 +155,7 @@ def test_every_rule_has_a_test() -> None:
         ("shopping_trip", "90d", None),
     ],
 )
-def test_a_unit_and_its_windows_last_about_as_long(unit: str, window: str, advice: str | None) -> None:
+def test_metric_windows_must_suit_the_lifetime_of_the_unit(unit: str, window: str, advice: str | None) -> None:
     text = f"""
 flag: {{key: f, type: string, variations: {{control: m}}, assignment: {{unit: {unit}}}}}
 experiment: {{key: e, metrics: {{m: {{event: e, kind: mean, aggregate: count, window: {window}, goal: increase}}}}}}
@@ -257,7 +257,7 @@ def test_a_boolean_without_routes_is_a_warning() -> None:
         "aws_secret_access_key=abcdefgh",
     ],
 )
-def test_a_secret_is_found_and_not_repeated(text: str) -> None:
+def test_a_secret_is_reported_without_printing_its_value(text: str) -> None:
     [finding] = [finding for finding in found(f"# {text}\n{EXAMPLE}") if finding.rule == "secret"]
     assert finding.line == 1
     assert text not in finding.message

@@ -6,7 +6,7 @@ from pathlib import Path
 import jsonschema
 import pytest
 
-from cli.console import Exit
+from cli.console import ExitCode
 from tests.support.cli_results import Run, complaint
 from tests.support.pipeline.records import EXAMPLE, VALID
 
@@ -21,7 +21,7 @@ def flags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def validator(contracts: Run, *arguments: str) -> jsonschema.Draft202012Validator:
     ended = contracts("schema", *arguments)
-    assert ended.code == Exit.FINE
+    assert ended.code == ExitCode.FINE
     return jsonschema.Draft202012Validator(json.loads(ended.out))
 
 
@@ -42,8 +42,8 @@ def test_the_schema_of_flag_files_needs_no_flag_file(flags: Path, contracts: Run
     assert validator(contracts, "flag-file").is_valid({"flag": {"key": "f", "type": "json", "variations": {"a": {}}}})
 
 
-def test_a_broken_flag_file_is_one_line(flags: Path, contracts: Run) -> None:
+def test_a_broken_flag_file_is_reported_in_one_line(flags: Path, contracts: Run) -> None:
     (flags / "route.yaml").write_text("")
     ended = contracts("schema", "outcome")
-    assert ended.code == Exit.USAGE
+    assert ended.code == ExitCode.USAGE
     assert "route.yaml:1: file: is empty" in complaint(ended)

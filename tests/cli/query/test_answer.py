@@ -10,11 +10,11 @@ import pyarrow.parquet as pq
 import pytest
 
 import cli.query.cli
-from cli.query.cli import answer
+from cli.query.cli import run_query
 from contracts.errors import DamagedFile, EvidenceError
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
-from sinks.maintenance.compaction import FEWEST
+from sinks.maintenance.compaction import MIN_FILES_TO_MERGE
 from sinks.storage import LocalStorage
 from tests.support.lake.compacting import copy_lake, lab_with_small_files
 from tests.support.pipeline.lab import Lab, exposure
@@ -31,7 +31,7 @@ def lake(tmp_path: Path) -> Path:
 
 def values(lake: Path, sql: str) -> list[str]:
     """Return the rows of the answer as text, without its header."""
-    return [row.strip() for row in answer(Settings(lake=lake), sql)][2:]
+    return [row.strip() for row in run_query(Settings(lake=lake), sql)][2:]
 
 
 @pytest.fixture
@@ -103,9 +103,9 @@ def test_answers_are_the_same_before_during_and_after_a_compaction(lake: Path) -
         lab = lab_with_small_files()
         storage = LocalStorage(lake)
         writer = lab.writer(storage)
-        manifest = lab.compactor(storage, FEWEST).compact(writer.base)
+        manifest = lab.compactor(storage, MIN_FILES_TO_MERGE).compact(writer.base)
         assert manifest is not None
-        assert len(manifest.replaced) == 2 * FEWEST
+        assert len(manifest.replaced) == 2 * MIN_FILES_TO_MERGE
     finally:
         done.set()
         reader.join()
@@ -141,8 +141,8 @@ def test_the_error_for_an_unknown_view_lists_all_views(lake: Path) -> None:
 
 
 def test_an_empty_result_is_reported_in_text_only(lake: Path) -> None:
-    assert [*answer(Settings(lake=lake), "FROM facts WHERE false")] == ["0 rows"]
-    assert [*answer(Settings(lake=lake), "FROM facts WHERE false", "json")] == []
+    assert [*run_query(Settings(lake=lake), "FROM facts WHERE false")] == ["0 rows"]
+    assert [*run_query(Settings(lake=lake), "FROM facts WHERE false", "json")] == []
 
 
 def test_a_query_of_a_new_lake_reports_when_the_first_facts_come(tmp_path: Path) -> None:
@@ -154,10 +154,10 @@ def test_a_query_of_a_new_lake_reports_when_the_first_facts_come(tmp_path: Path)
     copy_lake(lab.storage, LocalStorage(tmp_path / "lake"))
     settings = Settings(lake=tmp_path / "lake", allowed_lateness="1h", out_of_orderness="1m")
     expected = "0 rows; there are no facts yet, the first metric window closes at about 2026-06-08T01:01Z"
-    assert [*answer(settings, "FROM facts LIMIT 5")] == [expected]
+    assert [*run_query(settings, "FROM facts LIMIT 5")] == [expected]
 
 
 def test_a_query_of_a_lake_without_exposures_reports_that(tmp_path: Path) -> None:
     open_lake(LocalStorage(tmp_path), lambda: "id")
     expected = "0 rows; there are no facts yet, nor exposures: see evidence status"
-    assert [*answer(Settings(lake=tmp_path), "FROM facts LIMIT 5")] == [expected]
+    assert [*run_query(Settings(lake=tmp_path), "FROM facts LIMIT 5")] == [expected]

@@ -8,7 +8,7 @@ from io import StringIO
 import duckdb
 import pytest
 
-from cli.query.formats import SHOWN_ROWS, Form, formatted
+from cli.query.formats import SHOWN_ROWS, OutputFormat, format_result
 
 
 @pytest.fixture
@@ -18,9 +18,9 @@ def connection() -> Iterator[duckdb.DuckDBPyConnection]:
 
 
 def printed(
-    connection: duckdb.DuckDBPyConnection, sql: str, form: Form = "text", width: int | None = None
+    connection: duckdb.DuckDBPyConnection, sql: str, form: OutputFormat = "text", width: int | None = None
 ) -> list[str]:
-    return "\n".join(formatted(connection.sql(sql), form, width)).split("\n")
+    return "\n".join(format_result(connection.sql(sql), form, width)).split("\n")
 
 
 def test_a_table_has_numbers_on_the_right(connection: duckdb.DuckDBPyConnection) -> None:
@@ -62,7 +62,7 @@ def test_texts_of_several_lines_are_readable(connection: duckdb.DuckDBPyConnecti
 
 
 @pytest.mark.parametrize("form", ["text", "csv", "json"])
-def test_no_value_controls_the_terminal(connection: duckdb.DuckDBPyConnection, form: Form) -> None:
+def test_no_value_controls_the_terminal(connection: duckdb.DuckDBPyConnection, form: OutputFormat) -> None:
     assert all("\x1b" not in line for line in printed(connection, "SELECT e'\\x1b[2J' AS a", form, width=80))
 
 
@@ -76,7 +76,7 @@ def test_csv_distinguishes_null_from_an_empty_text(connection: duckdb.DuckDBPyCo
 def test_spreadsheets_show_text_in_csv_as_text(connection: duckdb.DuckDBPyConnection) -> None:
     texts = ["=1+1", "+49", "-5", "@x", "\t=1", "\r=1", "a=b", "'"]
     rows = connection.sql("""SELECT unnest($1) AS "=a", -0.5 AS b, -3::HUGEINT AS c""", params=[texts])
-    header, *found = reader(StringIO("\n".join(formatted(rows, "csv", None)), newline=""))
+    header, *found = reader(StringIO("\n".join(format_result(rows, "csv", None)), newline=""))
     assert header == ["'=a", "b", "c"]
     assert found == [[f"'{text}" if text[0] in "=+-@\t\r" else text, "-0.5", "-3"] for text in texts]
 

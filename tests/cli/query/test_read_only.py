@@ -7,7 +7,7 @@ from typing import Final
 import duckdb
 import pytest
 
-from cli.query.cli import answer
+from cli.query.cli import run_query
 from contracts.errors import EvidenceError
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
@@ -74,7 +74,7 @@ def files(lake: Path) -> dict[str, bytes]:
 def test_no_statement_writes_into_the_lake(settings: Settings, statement: str) -> None:
     before = files(Path(settings.lake))
     with pytest.raises(EvidenceError):
-        [*answer(settings, statement.format(lake=Path(settings.lake).absolute()))]
+        [*run_query(settings, statement.format(lake=Path(settings.lake).absolute()))]
     assert files(Path(settings.lake)) == before
 
 
@@ -95,25 +95,25 @@ def test_these_statements_would_write_into_the_lake_otherwise(settings: Settings
     ],
 )
 def test_results_are_copied_to_other_places(settings: Settings, statement: str) -> None:
-    assert [*answer(settings, statement.format())] == ["Count", "─────", "    1"]
+    assert [*run_query(settings, statement.format())] == ["Count", "─────", "    1"]
     [file] = Path("elsewhere").rglob("*.csv")
     assert file.read_text() == "a\n42\n"
 
 
 def test_other_files_can_be_read(settings: Settings) -> None:
     Path("mine.csv").write_text("plan\nteam\n")
-    assert [*answer(settings, "FROM 'mine.csv'")][2:] == ["team"]
-    assert [*answer(settings, "SELECT lake_id FROM 'lake/lake.json'")][2:] == ["id"]
+    assert [*run_query(settings, "FROM 'mine.csv'")][2:] == ["team"]
+    assert [*run_query(settings, "SELECT lake_id FROM 'lake/lake.json'")][2:] == ["id"]
 
 
 def test_no_extension_is_downloaded(settings: Settings) -> None:
     with pytest.raises(EvidenceError, match="not found"):
-        [*answer(settings, "FROM 's3://bucket/file.parquet'")]
+        [*run_query(settings, "FROM 's3://bucket/file.parquet'")]
 
 
 def test_python_variables_are_not_tables(settings: Settings) -> None:
     with pytest.raises(EvidenceError, match="does not exist"):
-        [*answer(settings, "FROM settings")]
+        [*run_query(settings, "FROM settings")]
 
 
 def test_a_query_of_a_bucket_writes_to_local_files_only() -> None:

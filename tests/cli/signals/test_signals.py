@@ -14,7 +14,7 @@ from readout.lake import observe
 from readout.readout import readout
 from readout.web.page import page
 from signals.backtest import backtest, latest_contract, read_history
-from signals.explanation import explanation
+from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import SignalStore
@@ -48,7 +48,7 @@ def test_a_backtest_finds_a_harm_and_its_query_confirms_the_numbers(harm: HarmNa
     signal = Signal.model_validate(found)
     assert (signal.rule, signal.variation) == (rule, "candidate")
     assert 0 < signal.time - HARM < 12 * MINUTE
-    about = explanation(lake, signal)
+    about = explain_signal(lake, signal)
     assert len(about["traces"]) == {"silence": 0, "unsafe": 1}.get(harm, 5)
     with closing(connect(lake)) as connection:
         asked = connection.sql(about["query"])
@@ -98,7 +98,7 @@ def test_a_segment_with_few_units_could_not_fire(tmp_path: Path) -> None:
     """They are more than minimumUnits, but too few to compare."""
     rule = harmed(tmp_path / "lake", 60)
     assert rule["most_units"] >= 10
-    assert words.fired(rule) == "could not"
+    assert words.describe_firings(rule) == "could not"
 
 
 def test_a_backtest_finds_harm_to_a_segment(tmp_path: Path) -> None:
@@ -106,7 +106,7 @@ def test_a_backtest_finds_harm_to_a_segment(tmp_path: Path) -> None:
     seen = harmed(lake, 2_000)
     signal = Signal.model_validate(seen["fired"][0])
     assert (signal.variation, signal.segment) == ("candidate", "plan=enterprise")
-    about = explanation(lake, signal)
+    about = explain_signal(lake, signal)
     assert about["rule"]["reached"]["variation"] == "candidate"
     with closing(connect(lake)) as connection:
         asked = {row[0]: row[2] for row in connection.sql(about["query"]).fetchall()}
@@ -135,7 +135,7 @@ def test_a_backtest_names_the_strictest_bound_that_stays_quiet(healthy: Path) ->
 def test_a_silence_rule_that_is_too_short_for_the_traffic_could_not_fire(healthy: Path) -> None:
     [detector] = [each for each in DETECTORS if each.kind == "telemetry_missing"]
     [rule] = backtest([detector.with_rule(for_=MINUTE // 10)], history(healthy))["rules"]
-    assert words.fired(rule) == "could not"
+    assert words.describe_firings(rule) == "could not"
     assert "it needs 20 units of a variation in 6 seconds" in words.verdict(rule)
 
 
@@ -162,10 +162,10 @@ def test_the_page_on_signals_shows_the_real_output(tmp_path: Path) -> None:
 def test_the_chart_has_the_bound_of_the_signal_after_the_file_has_changed(healthy: Path) -> None:
     evidence = SIGNAL.evidence.model_copy(update={"since": HARM - 15 * MINUTE, "until": HARM, "bound": 0.3})
     about = {"flag_key": CONTRACT.flag_key, "rule": "fallback_guardrail", "time": HARM, "evidence": evidence}
-    assert explanation(healthy, SIGNAL.model_copy(update=about))["rule"]["limit"] == 0.3
+    assert explain_signal(healthy, SIGNAL.model_copy(update=about))["rule"]["limit"] == 0.3
 
 
 def test_a_signal_is_explained_although_its_rule_is_of_another_kind_today(healthy: Path) -> None:
     evidence = SIGNAL.evidence.model_copy(update={"since": HARM - 15 * MINUTE, "until": HARM, "bound": 0.3})
     about = {"flag_key": CONTRACT.flag_key, "rule": "telemetry_missing", "time": HARM, "evidence": evidence}
-    assert explanation(healthy, SIGNAL.model_copy(update=about))["rule"]["limit"] == 10
+    assert explain_signal(healthy, SIGNAL.model_copy(update=about))["rule"]["limit"] == 10

@@ -42,7 +42,7 @@ def test_a_flag_may_be_renamed_and_keep_its_experiment() -> None:
 
 
 @pytest.mark.parametrize("older", [CONTRACT, RENAMED, WITH_MORE])
-def test_contracts_that_took_turns_are_in_force_together(older: Contract) -> None:
+def test_alternating_contract_versions_are_both_in_force(older: Contract) -> None:
     """Happens while workers with the old and the new flag file take the partition from each other."""
     newer = load_contract(EXAMPLE + "# changed\n", "f.yaml")
     events, refused, *_ = reader((older, 0, 9), (newer, 4, 12)).read(records(5, flagKey=older.flag_key))

@@ -10,12 +10,12 @@ import pytest
 from contracts.errors import LakeError, SettingsError
 from contracts.events import MODELS
 from operations.audit.audit import audit
-from operations.audit.report import CHECKS, CHECKS_OF_TOPICS, Check, Report
-from operations.audit.topics import Topics
-from sinks.committing.archives import LISTED
+from operations.audit.report import CHECKS, TOPIC_CHECKS, AuditCheck, AuditReport
+from operations.audit.topics import AuditedTopics
+from sinks.committing.archives import MAX_INLINE_ENTRIES
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
-from sinks.maintenance.rewriting import after_removal
+from sinks.maintenance.rewriting import record_removal
 from tests.support.lake.auditing import (
     audited,
     busy_lab,
@@ -37,7 +37,7 @@ def lab() -> Lab:
     return busy_lab()
 
 
-def check_of(report: Report, name: str) -> Check:
+def check_of(report: AuditReport, name: str) -> AuditCheck:
     return next(check for check in report.checks if check.name == name)
 
 
@@ -110,7 +110,7 @@ def test_table_files_that_are_not_published_yet_are_read_where_they_are_staged(l
     with pytest.raises(Died):
         lab.checkpoint(writer, close=True)
     lab.storage.on_call = lambda _operation, _name: None
-    assert newest(lab.storage).unpublished()
+    assert newest(lab.storage).unpublished_files()
     assert audited(lab).clean
 
 
@@ -140,11 +140,11 @@ def test_a_record_that_only_the_worker_s_settings_refuse_is_no_event(lab: Lab) -
     assert audited(lab).clean
 
 
-def test_removed_rows_are_no_loss_but_others_are(lab: Lab) -> None:
+def test_deliberately_removed_rows_are_accepted_and_missing_rows_reported(lab: Lab) -> None:
     before = newest(lab.storage)
     rewrite(lab, "refused", lambda _: [])
     assert wrong(audited(lab))["account"] == {"without a fate": 1}
-    trace = after_removal(newest(lab.storage), "forget", {"refused.not_json": 1}, {"exposures": [(2, 3)]})
+    trace = record_removal(newest(lab.storage), "forget", {"refused.not_json": 1}, {"exposures": [(2, 3)]})
     replace_manifest(lab.storage, trace)
     assert audited(lab).clean, [*audited(lab).lines()]
     assert trace.open_events == before.open_events
@@ -158,7 +158,7 @@ def test_removed_rows_are_no_loss_but_others_are(lab: Lab) -> None:
 @pytest.mark.parametrize("where", ["tables", "segments", "archives", "contracts", "manifests"])
 def test_a_flipped_byte_is_found_in_any_file(lab: Lab, where: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if where == "archives":
-        monkeypatch.setitem(LISTED, "files", 1)
+        monkeypatch.setitem(MAX_INLINE_ENTRIES, "files", 1)
         lab.checkpoint(lab.writer(), close=False)
     assert audited(lab).clean
     for name in lab.storage.list(where):
@@ -318,11 +318,11 @@ def test_a_lost_event_is_found_without_kafka_too(lab: Lab) -> None:
     assert wrong(audit(lab.storage, None))["account"] == {"without a fate": 1}
 
 
-def test_a_lake_of_a_version_that_read_fewer_forms_is_clean(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lake_written_by_a_stricter_decoder_passes_the_audit(monkeypatch: pytest.MonkeyPatch) -> None:
     """It refused records that are read today. A valid record is still missed."""
     odd = [outcome("u1", 2, cost=None), outcome("u1", 2, status="done"), b"\xef\xbb\xbf" + outcome("u1", 2)]
     with monkeypatch.context() as patch:
-        patch.setattr("pipeline.decode.spellings.Spellings.read", lambda *_: None)
+        patch.setattr("pipeline.decode.spellings.SpellingReader.read", lambda *_: None)
         patch.setattr("pipeline.decode.envelopes.BOM_UTF8", b"none")
         strict = MODELS["outcome"].model_validate_json
         patch.setattr("pipeline.decode.judge.read_event", lambda _kind, text: (strict(text), ()))
@@ -361,7 +361,7 @@ def test_a_dead_letter_with_other_content_is_found(lab: Lab) -> None:
 def test_dead_letters_that_retention_deleted_are_not_missing(lab: Lab) -> None:
     reader = reader_of(lab)
     reader.logs["guardrails.dlq"], reader.first["guardrails.dlq", 0] = {0: []}, 2
-    report = audit(lab.storage, Topics(reader))
+    report = audit(lab.storage, AuditedTopics(reader))
     assert report.clean
     assert [*check_of(report, "dead letters").undone] == [
         "guardrails.dlq [0] begins at offset 2: earlier ones are gone"
@@ -374,13 +374,13 @@ def test_dead_letters_that_retention_deleted_are_not_missing(lab: Lab) -> None:
 def test_without_kafka_only_the_checks_of_topics_are_left_out(lab: Lab) -> None:
     report = audit(lab.storage, None)
     assert report.clean
-    assert [check.name for check in report.checks if check.status == "not done"] == [*CHECKS_OF_TOPICS]
+    assert [check.name for check in report.checks if check.status == "not done"] == [*TOPIC_CHECKS]
 
 
 def test_units_with_records_that_retention_deleted_are_left_out(lab: Lab) -> None:
     reader = reader_of(lab)
     reader.logs["outcomes"][0][:2], reader.first["outcomes", 0] = [], 2
-    report = audit(lab.storage, Topics(reader))
+    report = audit(lab.storage, AuditedTopics(reader))
     assert report.clean
     facts = check_of(report, "facts")
     assert "outcomes [0] was read from offset 2 on, not from 0" in "".join(facts.undone)
@@ -413,7 +413,7 @@ def test_an_undamaged_lake_is_clean_from_any_offset_on(lab: Lab, start: int) -> 
 def test_a_deleted_topic_is_reported(lab: Lab, gone: str) -> None:
     reader = reader_of(lab)
     del reader.logs[gone]
-    report = audit(lab.storage, Topics(reader))
+    report = audit(lab.storage, AuditedTopics(reader))
     assert report.clean
     assert f"not done: topic {gone} does not exist" in [*report.lines()]
 
@@ -447,7 +447,7 @@ def test_a_checkpoint_during_the_audit_raises_no_false_alarm(lab: Lab) -> None:
     reader = reader_of(lab)
     reader.logs["exposures"][0].append(reader.logs["exposures"][0][0]._replace(offset=5, value=exposure("u9", 300)))
     lab.storage.on_call = commit_meanwhile
-    report = audit(lab.storage, Topics(reader))
+    report = audit(lab.storage, AuditedTopics(reader))
     assert moved == [segment]
     assert report.clean, [*report.lines()]
 

@@ -94,7 +94,7 @@ class Story:
 
     def edit(self) -> None:
         self.lab.contracts = (self.rng.choice(CONTRACTS),)
-        ContractStore(self.lab.storage).keep(self.lab.contracts[0])
+        ContractStore(self.lab.storage).save(self.lab.contracts[0])
         self.writer.use(ContractBook(self.lab.contracts))
 
     def restart(self) -> None:

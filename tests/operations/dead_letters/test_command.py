@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.console import Exit
+from cli.console import ExitCode
 from cli.main import main
 
 
@@ -30,6 +30,6 @@ def test_a_wrong_argument_is_an_error_in_one_line(
     with pytest.raises(SystemExit) as ended:
         main()
     output = capsys.readouterr()
-    assert (ended.value.code, output.out) == (Exit.USAGE, "")
+    assert (ended.value.code, output.out) == (ExitCode.USAGE, "")
     [line] = output.err.splitlines()
     assert expected in line

@@ -9,7 +9,7 @@ import pytest
 from contracts.dead_letters import CHANGED_HEADER, DeadLetter
 from contracts.errors import SettingsError
 from contracts.flags import ContractBook
-from operations.dead_letters.corrections import Correction
+from operations.dead_letters.corrections import RecordCorrection
 from tests.support.dead_letters.lakes import begin_at, judge_of, lab_on_disk
 from tests.support.dead_letters.letters import letter
 from tests.support.pipeline.envelope_forms import CE_ID, FORMS
@@ -20,7 +20,9 @@ BOOK = ContractBook([contract()])
 
 def corrected(of: DeadLetter, *assignments: str, shift: str | None = None) -> dict[str, Any]:
     """Return the corrected event; `outcome` takes the hour of the day."""
-    event: dict[str, Any] = json.loads(Correction.parse(assignments, shift, BOOK).applied(of, "outcome").value or b"")
+    event: dict[str, Any] = json.loads(
+        RecordCorrection.parse(assignments, shift, BOOK).apply(of, "outcome").value or b""
+    )
     return event
 
 
@@ -42,7 +44,7 @@ def test_a_field_gets_the_text_that_was_typed(assignment: str, name: str, value:
 
 
 def test_the_record_says_what_was_changed() -> None:
-    changed = Correction.parse(["flagKey=é"], "-1h", BOOK).applied(letter(outcome("u1", 1)), "outcome")
+    changed = RecordCorrection.parse(["flagKey=é"], "-1h", BOOK).apply(letter(outcome("u1", 1)), "outcome")
     assert changed.original_headers == ((CHANGED_HEADER, '{"set": {"flagKey": "é"}, "shift": "-3600s"}'.encode()),)
 
 
@@ -59,16 +61,18 @@ def test_the_record_says_what_was_changed() -> None:
         pytest.param({"timestamp": "soon"}, [], "-1h", "soon", id="none"),
     ],
 )  # fmt: skip
-def test_the_time_that_counts_is_moved(fields: dict[str, Any], headers: Any, shift: str, time: str) -> None:
+def test_a_time_correction_changes_the_effective_event_time(
+    fields: dict[str, Any], headers: Any, shift: str, time: str
+) -> None:
     of = letter(outcome("u1", 13, **fields), original_headers=headers)
     assert corrected(of, shift=shift)["timestamp"] == time
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_a_record_is_corrected_out_of_its_envelope(form: str) -> None:
+def test_a_corrected_record_is_unwrapped_from_its_envelope(form: str) -> None:
     value, headers = FORMS[form](outcome("u1", 1))
     of = letter(value, original_headers=headers)
-    changed = Correction.parse(["unitId=u2"], None, BOOK).applied(of, "outcome")
+    changed = RecordCorrection.parse(["unitId=u2"], None, BOOK).apply(of, "outcome")
     event = json.loads(changed.value or b"")
     assert event["unitId"] == "u2"
     assert event.get("eventId") == (CE_ID if "CloudEvent" in form or "mode" in form else None)
@@ -78,7 +82,7 @@ def test_a_record_is_corrected_out_of_its_envelope(form: str) -> None:
 @pytest.mark.parametrize("value", [None, b"", b"{", b"[]", b"\0\0\0\0\7Avro"])
 def test_a_record_without_an_event_stays_as_it_is(value: bytes | None) -> None:
     of = letter(value)
-    assert Correction.parse(["unitId=u2"], "1h", BOOK).applied(of, "outcome") is of
+    assert RecordCorrection.parse(["unitId=u2"], "1h", BOOK).apply(of, "outcome") is of
 
 
 @pytest.mark.parametrize(
@@ -92,7 +96,7 @@ def test_a_record_without_an_event_stays_as_it_is(value: bytes | None) -> None:
 )
 def test_a_wrong_option_is_an_error(assignment: str, shift: str | None, message: str) -> None:
     with pytest.raises(SettingsError, match=message.replace("?", r"\?")):
-        Correction.parse([assignment], shift, BOOK)
+        RecordCorrection.parse([assignment], shift, BOOK)
 
 
 def test_a_record_of_a_wrong_clock_is_sent_only_with_another_time(tmp_path: Path) -> None:
@@ -103,8 +107,8 @@ def test_a_record_of_a_wrong_clock_is_sent_only_with_another_time(tmp_path: Path
     later = NOON + 2 * HOUR
 
     def decide(shift: str | None) -> tuple[str, str]:
-        correction = Correction.parse((), shift, BOOK)
-        [decision] = judge_of(lab, correction=correction).decide([correction.applied(ahead, "outcome")], set(), later)
+        correction = RecordCorrection.parse((), shift, BOOK)
+        [decision] = judge_of(lab, correction=correction).decide([correction.apply(ahead, "outcome")], set(), later)
         return decision.code, decision.problem
 
     assert decide(None) == ("clock", "--shift -1h")
@@ -112,16 +116,16 @@ def test_a_record_of_a_wrong_clock_is_sent_only_with_another_time(tmp_path: Path
 
 
 def test_a_renamed_field_keeps_each_records_own_value() -> None:
-    correction = Correction.parse((), None, BOOK, ["conversationId=unitId"])
+    correction = RecordCorrection.parse((), None, BOOK, ["conversationId=unitId"])
     for unit in ("u1", "u2"):
         wrong = letter(outcome(unit, 1, unit_id="stale").replace(b"unitId", b"conversationId"))
-        assert correction.concerns(wrong, "outcome")
-        assert json.loads(correction.applied(wrong, "outcome").value or b"") == json.loads(outcome(unit, 1))
-    assert not any(correction.concerns(letter(value), "outcome") for value in (outcome("u3", 1), b"{", None))
+        assert correction.applies_to(wrong, "outcome")
+        assert json.loads(correction.apply(wrong, "outcome").value or b"") == json.loads(outcome(unit, 1))
+    assert not any(correction.applies_to(letter(value), "outcome") for value in (outcome("u3", 1), b"{", None))
     assert correction.as_json() == {"rename": {"conversationId": "unitId"}}
 
 
 @pytest.mark.parametrize(("rename", "problem"), [("a", "needs two names"), ("a=unitID", "did you mean unitId")])
 def test_a_wrong_rename_is_explained(rename: str, problem: str) -> None:
     with pytest.raises(SettingsError, match=problem):
-        Correction.parse((), None, BOOK, [rename])
+        RecordCorrection.parse((), None, BOOK, [rename])

@@ -8,8 +8,8 @@ import pytest
 
 from contracts.dead_letters import ORIGIN_HEADER, REPLAY_COUNT_HEADER, REPLAYED_HEADER, TIMESTAMP_HEADER, DeadLetter
 from contracts.placement import murmur2_partition
-from operations.dead_letters.decisions import Code, ReplayDecision, replay_headers
-from operations.erasure import Erasure
+from operations.dead_letters.decisions import DecisionCode, ReplayDecision, replay_headers
+from operations.erasure import ErasureRequest
 from tests.support.dead_letters.lakes import begin_at, judge_of, lab_on_disk
 from tests.support.dead_letters.letters import letter
 from tests.support.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
@@ -41,7 +41,7 @@ def decided(lab: Lab, *letters: DeadLetter, sent: frozenset[str] = frozenset()) 
     return judge_of(lab).decide(letters, sent, NOON)
 
 
-CASES: Final[Mapping[str, tuple[DeadLetter, Code]]] = {
+CASES: Final[Mapping[str, tuple[DeadLetter, DecisionCode]]] = {
     "a fact has it, because a close died after it sent the letter": (letter(outcome("u1", 2), JOINED), "joined"),
     "it had no exposure": (letter(outcome("nobody", 3), NO_EXPOSURE), "unjoined"),
     "its window is open": (letter(outcome("u2", 71), OPEN), "undecided"),
@@ -111,7 +111,7 @@ def test_records_of_forgotten_ids_are_neither_sent_nor_awaited(tmp_path: Path) -
     ]
     lab.publish("outcomes", *values)
     lab.checkpoint(lab.reader(), close=False)
-    Erasure(str(tmp_path / "lake"), ["cust_0001"], clock=lab.clock, new_id=lab.new_id).run(lambda: "")
+    ErasureRequest(str(tmp_path / "lake"), ["cust_0001"], clock=lab.clock, new_id=lab.new_id).run(lambda: "")
 
     lab.contracts = (contract(), contract(OTHER_FLAG))
     decisions = decided(lab, *(letter(value, offset) for offset, value in enumerate(values)))

@@ -12,9 +12,9 @@ from rich.console import Console
 
 from cli.dlq import output
 from contracts.dead_letters import DeadLetter
-from contracts.text import safe, safe_bytes
+from contracts.text import safe_bytes, safe_text
 from operations.dead_letters.decisions import ReplayDecision
-from operations.dead_letters.replay import Summary
+from operations.dead_letters.replay import ReplaySummary
 from tests.support.dead_letters.letters import LATER, letter
 from tests.support.terminal import printed
 
@@ -31,13 +31,13 @@ def harmless(text: str) -> bool:
 
 @given(text=st.text())
 def test_safe_text_has_no_control_character_and_keeps_the_rest(text: str) -> None:
-    assert harmless(safe(text))
+    assert harmless(safe_text(text))
     if harmless(text):
-        assert safe(text) == text
+        assert safe_text(text) == text
 
 
 def test_escape_codes_are_shown_as_escapes() -> None:
-    assert safe("\x1b]0;pwned\x07 \u202etxt\n") == r"\x1b]0;pwned\x07 \u202etxt\n"
+    assert safe_text("\x1b]0;pwned\x07 \u202etxt\n") == r"\x1b]0;pwned\x07 \u202etxt\n"
     assert safe_bytes(b"\xff\x1b[31mr\xc3\xa9d") == r"\xff\x1b[31mréd"
     assert safe_bytes(None) == "(none)"
 
@@ -49,7 +49,7 @@ def test_control_characters_of_a_record_never_reach_the_terminal(
     details = json.dumps([{"type": text, "loc": [text], "msg": text}])
     names: dict[str, Any] = dict.fromkeys(("topic", "reason", "message", "flag", "variation", "group", "version"), text)
     hostile = letter(value, key=key, details=details, original_headers=[(text, value)], **names)
-    summary = Summary()
+    summary = ReplaySummary()
     summary.add(hostile, ReplayDecision("refused", text))
     tables = [
         output.letter_table(hostile),
@@ -139,7 +139,7 @@ def test_the_list_of_letters_fits_a_narrow_terminal() -> None:
 def test_names_from_records_cannot_fill_the_memory() -> None:
     groups = output.count_letters((made(number, flag=f"flag-{number}") for number in range(1_100)), LATER)
     assert (len(groups), groups[0].flag, groups[0].letters) == (1_001, "(others)", 100)
-    summary = Summary()
+    summary = ReplaySummary()
     for number in range(150):
         summary.add(made(number), ReplayDecision("refused", f"no flag {number}"))
     assert len(summary.letters) == 101
@@ -148,10 +148,10 @@ def test_names_from_records_cannot_fill_the_memory() -> None:
 
 def test_a_summary_counts_the_letters_of_each_decision() -> None:
     unknown = ReplayDecision("refused", "unknown_flag: flagKey: no such flag 'x'")
-    summary = Summary()
+    summary = ReplaySummary()
     for number, decision in enumerate([unknown, ReplayDecision("send"), unknown, ReplayDecision("joined")]):
         summary.add(made(number), decision)
-    assert summary.is_left
+    assert summary.has_unresolved
     assert printed(summary.as_table(dry_run=True)) == [
         "letters                 why                                                              example",
         "      1  would be sent  valid now                                                        outcomes/0/1",
@@ -184,6 +184,6 @@ def test_letters_are_grouped_by_the_field_that_is_wrong() -> None:
 @pytest.mark.parametrize(
     ("old", "warns"), [({"null": 40}, True), ({'"a"': 1, '"b"': 1}, True), ({"null": 1}, False), ({'"a"': 40}, False)]
 )
-def test_one_unit_id_for_different_records_is_warned_of(old: dict[str, int], warns) -> None:
+def test_setting_one_unit_id_on_different_records_gives_a_warning(old: dict[str, int], warns) -> None:
     warnings = output.merge_warnings({"unitId": Counter(old)}, {"unitId": "u"})
     assert ["--rename FIELD=unitId" in warning for warning in warnings] == [True] * warns

@@ -15,8 +15,8 @@ from contracts.dead_letters import REPLAYED_HEADER, DeadLetter
 from contracts.errors import DamagedFile, EvidenceError, KafkaUnavailable, TopicsUnfit
 from contracts.records import Record
 from operations.dead_letters.decisions import ReplayDecision
-from operations.dead_letters.reading import Filter, read_letters
-from operations.dead_letters.replay import ReplayLedger, Summary, find_replayed, publish_again
+from operations.dead_letters.reading import DeadLetterFilter, read_letters
+from operations.dead_letters.replay import ReplayLedger, ReplaySummary, find_replayed, replay_letters
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from tests.support.dead_letters.letters import letter, topics_with
 from tests.support.kafka.memory_reader import MemoryReader
@@ -56,13 +56,13 @@ class Desk:
     topics: MemoryReader
     storage: MemoryStorage = field(default_factory=MemoryStorage)
 
-    def replay(self, lives: int | None = None, *, dry_run: bool = False) -> Summary:
+    def replay(self, lives: int | None = None, *, dry_run: bool = False) -> ReplaySummary:
         ledger = ReplayLedger(self.storage, "a")
         ends = {topic: {number: span.end for number, span in self.topics.spans(topic).items()} for topic in TOPICS}
-        sent = ledger.sent(lambda since: find_replayed(self.topics, since), settle=not dry_run)
-        letters = read_letters(self.topics, list(TOPICS), Filter())
+        sent = ledger.read_sent(lambda since: find_replayed(self.topics, since), settle=not dry_run)
+        letters = read_letters(self.topics, list(TOPICS), DeadLetterFilter())
         post = None if dry_run else MemoryPost(self.topics, lives)
-        return publish_again(letters, valid, ledger, sent, post=post, ends=ends, clock=lambda: NOON)
+        return replay_letters(letters, valid, ledger, sent, outbox=post, ends=ends, clock=lambda: NOON)
 
     def sent(self) -> list[Record]:
         return self.topics.logs["outcomes"][0]
@@ -89,7 +89,7 @@ def test_a_second_replay_sends_nothing() -> None:
     assert desk.replay().as_json(dry_run=False)["sent"] == 3
     again = desk.replay()
     assert [(code, count) for (code, _), count in again.letters.items()] == [("sent", 3)]
-    assert not again.is_left
+    assert not again.has_unresolved
     assert len(desk.sent()) == 3
 
 
@@ -112,7 +112,7 @@ def test_a_dry_run_sends_and_writes_nothing() -> None:
 
 
 def test_sent_letters_count_however_many_problems_others_have() -> None:
-    summary = Summary()
+    summary = ReplaySummary()
     for number, each in enumerate(refused(200)):
         summary.add(each, ReplayDecision("refused", f"problem {number}"))
     summary.add(letter(outcome("u", 1), 200), ReplayDecision("send", "", 0))
@@ -120,7 +120,7 @@ def test_sent_letters_count_however_many_problems_others_have() -> None:
 
 
 @given(deaths=st.lists(st.integers(1, 8), max_size=6), batch=st.integers(1, 8))
-def test_a_replay_that_is_killed_at_any_points_sends_each_once(deaths: list[int], batch: int) -> None:
+def test_a_killed_replay_sends_each_record_exactly_once(deaths: list[int], batch: int) -> None:
     desk = Desk(topics_with(refused(7)))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("operations.dead_letters.replay._MAX_BATCH_LETTERS", batch)
@@ -135,11 +135,11 @@ def test_the_second_of_two_concurrent_replays_stops() -> None:
     storage = MemoryStorage()
     first, second = ReplayLedger(storage, "a"), ReplayLedger(storage, "b")
     for ledger in (first, second):
-        ledger.sent(lambda _: frozenset(), settle=True)
+        ledger.read_sent(lambda _: frozenset(), settle=True)
     first.begin(["a"], {})
     with pytest.raises(EvidenceError, match="another replay is running"):
         second.begin(["a"], {})
-    assert ReplayLedger(storage, "c").sent(lambda _: frozenset({"a", "b"}), settle=True) == {"a"}
+    assert ReplayLedger(storage, "c").read_sent(lambda _: frozenset({"a", "b"}), settle=True) == {"a"}
     with pytest.raises(EvidenceError, match="another replay is running"):
         first.finish(["a"])
 
@@ -152,7 +152,7 @@ def test_the_ledger_knows_what_was_changed_and_dismissed() -> None:
     ledger.dismiss(["b", "c"], NOON)
     ledger.dismiss(["c"], NOON, undo=True)
     again = ReplayLedger(storage, "b")
-    assert (again.sent(lambda _: set(), settle=False), again.dismissed) == ({"a"}, {"b"})
+    assert (again.read_sent(lambda _: set(), settle=False), again.dismissed) == ({"a"}, {"b"})
     changed = {"set": {"flagKey": "route"}}
     assert again.entries == [(NOON, "replay", 1, changed), (NOON, "dismiss", 2, {}), (NOON, "restore", 1, {})]
     assert printed(history_table(again.entries)) == [
@@ -167,7 +167,7 @@ def test_a_ledger_of_an_earlier_version_is_read() -> None:
     storage.create_once("replays/000000001.begun.json", b'{"letters":["a"],"ends":{"outcomes":{"0":7}},"replay":"x"}')
     storage.create_once("replays/000000001.done.json", b'{"letters":["a"]}')
     ledger = ReplayLedger(storage, "b")
-    assert ledger.sent(lambda _: set(), settle=False) == {"a"}
+    assert ledger.read_sent(lambda _: set(), settle=False) == {"a"}
     assert history_json(ledger.entries) == [{"at": None, "action": "replay", "letters": 1, "changed": {}}]
 
 
@@ -182,18 +182,18 @@ def test_a_damaged_ledger_is_named(content: bytes) -> None:
     storage = MemoryStorage()
     storage.create_once("replays/000000001.begun.json", content)
     with pytest.raises(DamagedFile, match=r"replays/000000001\.begun\.json was changed"):
-        ReplayLedger(storage, "c").sent(lambda _: frozenset(), settle=True)
+        ReplayLedger(storage, "c").read_sent(lambda _: frozenset(), settle=True)
 
 
 def test_a_missing_dead_letter_topic_is_named() -> None:
     with pytest.raises(TopicsUnfit, match=r"the topic outcomes\.dlq does not exist; run: evidence topics create"):
-        next(read_letters(MemoryReader({}), ["outcomes"], Filter()))
+        next(read_letters(MemoryReader({}), ["outcomes"], DeadLetterFilter()))
 
 
-def test_records_of_others_in_a_dead_letter_topic_are_skipped() -> None:
+def test_foreign_records_in_a_dead_letter_topic_are_skipped() -> None:
     topics = topics_with(refused(1))
     topics.logs["outcomes.dlq"][0].append(Record(1, 0, 0, None, b"x", (("kafka_dlt-original-topic", b"outcomes"),)))
-    assert len(list(read_letters(topics, ["outcomes"], Filter()))) == 1
+    assert len(list(read_letters(topics, ["outcomes"], DeadLetterFilter()))) == 1
 
 
 def test_only_partitions_and_offsets_that_may_match_are_read() -> None:
@@ -202,10 +202,10 @@ def test_only_partitions_and_offsets_that_may_match_are_read() -> None:
     topics.logs["outcomes.dlq"][1] = topics.logs["outcomes.dlq"][0]
     read = set[int]()
 
-    def found(chosen: Filter, starts: dict[tuple[str, int], int] | None = None) -> list[str]:
+    def found(chosen: DeadLetterFilter, starts: dict[tuple[str, int], int] | None = None) -> list[str]:
         read.clear()
         letters = read_letters(topics, ["outcomes"], chosen, starts, lambda _done, total: read.add(total))
         return [letter.origin for letter in letters]
 
-    assert (found(Filter(origins=["outcomes/0/2"])), read) == (["outcomes/0/2"], {5})
-    assert (found(Filter(), {("outcomes.dlq", 1): 3}), read) == (["outcomes/0/3", "outcomes/0/4"], {2})
+    assert (found(DeadLetterFilter(origins=["outcomes/0/2"])), read) == (["outcomes/0/2"], {5})
+    assert (found(DeadLetterFilter(), {("outcomes.dlq", 1): 3}), read) == (["outcomes/0/3", "outcomes/0/4"], {2})

@@ -19,10 +19,10 @@ from contracts.flags import Contract, ContractBook, load_contract
 from contracts.placement import murmur2_partition
 from contracts.records import Record
 from operations.demo.demo import EXAMPLE
-from operations.demo.planted import ARTICLE_UNIT, Planted, Traffic, generate
-from operations.demo.ramp import STAGES, Stage
-from operations.demo.traffic import ANY_PARTITION, RESOLVED, Message
-from pipeline.decode.decoder import Decoder
+from operations.demo.planted import ARTICLE_UNIT, PlantedCounts, PlantedTraffic, generate_traffic
+from operations.demo.ramp import STAGES, RampStage
+from operations.demo.traffic import ANY_PARTITION, RESOLVED, SyntheticMessage
+from pipeline.decode.decoder import BatchDecoder
 
 NOW: Final = 1_780_000_000_000_000
 MINUTE: Final = 60_000_000
@@ -40,11 +40,11 @@ def contract() -> Contract:
 
 
 @pytest.fixture(scope="module")
-def traffic(contract: Contract) -> Traffic:
-    return generate(rng(15), NOW, contract, events=20_000, partitions=PARTITIONS)
+def traffic(contract: Contract) -> PlantedTraffic:
+    return generate_traffic(rng(15), NOW, contract, events=20_000, partitions=PARTITIONS)
 
 
-def partition_of(message: Message) -> int:
+def partition_of(message: SyntheticMessage) -> int:
     if message.partition != ANY_PARTITION:
         return message.partition
     return int(murmur2_partition([message.key.decode()], PARTITIONS)[0])
@@ -76,7 +76,7 @@ class Window:
         return self.start <= at < self.start + 24 * HOUR
 
 
-def refusal(message: Message, contract: Contract) -> str | None:
+def refusal(message: SyntheticMessage, contract: Contract) -> str | None:
     """Return why a message is refused; None if it is valid."""
     if message.value is None:
         return "tombstone"
@@ -93,13 +93,13 @@ def refusal(message: Message, contract: Contract) -> str | None:
     return "future_timestamp" if time_of(message, body) > NOW + 10 * MINUTE else None
 
 
-def time_of(message: Message, body: dict[str, Any]) -> int:
+def time_of(message: SyntheticMessage, body: dict[str, Any]) -> int:
     if "timestamp" not in body:
         return message.timestamp_ms * 1_000
     return round(datetime.fromisoformat(body["timestamp"]).timestamp() * 1_000) * 1_000
 
 
-def recount(traffic: Traffic, contract: Contract) -> Planted:
+def recount(traffic: PlantedTraffic, contract: Contract) -> PlantedCounts:
     """Compute from the bytes which facts and fates the messages must have."""
     facts, records = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
     units: dict[str, list[Event]] = defaultdict(list)
@@ -125,7 +125,7 @@ def recount(traffic: Traffic, contract: Contract) -> Planted:
         windows = judge(events, reached, records)
         for window in windows:
             facts.update((window.variation, mark) for mark in {"facts", *flags_of(window, windows, contract)})
-    return Planted(facts, records)
+    return PlantedCounts(facts, records)
 
 
 def judge(events: list[Event], reached: list[int], records: Counter[tuple[str, str]]) -> list[Window]:
@@ -179,22 +179,22 @@ def flags_of(window: Window, windows: Iterable[Window], contract: Contract) -> s
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_recount_of_the_bytes_gives_what_was_planted(contract: Contract, seed: int) -> None:
-    made = generate(rng(seed), NOW, contract, events=5_000, partitions=PARTITIONS)
+def test_recounting_the_messages_gives_the_planted_totals(contract: Contract, seed: int) -> None:
+    made = generate_traffic(rng(seed), NOW, contract, events=5_000, partitions=PARTITIONS)
     assert recount(made, contract) == made.planted
 
 
 def test_the_same_arguments_give_the_same_bytes(contract: Contract) -> None:
-    once, again = (generate(rng(1), NOW, contract, events=2_000) for _ in range(2))
+    once, again = (generate_traffic(rng(1), NOW, contract, events=2_000) for _ in range(2))
     assert once == again
 
 
 def test_another_seed_gives_other_bytes(contract: Contract) -> None:
-    one, other = (generate(rng(seed), NOW, contract, events=2_000) for seed in (1, 2))
+    one, other = (generate_traffic(rng(seed), NOW, contract, events=2_000) for seed in (1, 2))
     assert one.first != other.first
 
 
-def test_about_as_many_messages_as_asked_for(traffic: Traffic) -> None:
+def test_about_as_many_messages_as_asked_for(traffic: PlantedTraffic) -> None:
     """Those of the ticket system come besides."""
     alone = traffic.planted.records["by_unit", "outcome"]
     assert 20_000 <= len(traffic.first) + len(traffic.second) - alone < 20_020
@@ -203,7 +203,7 @@ def test_about_as_many_messages_as_asked_for(traffic: Traffic) -> None:
 
 @pytest.mark.parametrize("events", [500, 20_000])
 def test_every_fault_is_planted(contract: Contract, events: int) -> None:
-    planted = generate(rng(3), NOW, contract, events=events).planted
+    planted = generate_traffic(rng(3), NOW, contract, events=events).planted
     assert {reason for fate, reason in planted.records if fate == "unjoined"} == {*UNJOINED_REASONS}
     assert {reason for fate, reason in planted.records if fate == "refused"} == {
         *{*REASONS} - {*UNJOINED_REASONS, "bad_framing", "too_large", "misplaced", "internal"},
@@ -212,7 +212,7 @@ def test_every_fault_is_planted(contract: Contract, events: int) -> None:
     assert {mark for _, mark in planted.facts} == {"facts", *MARKS} - {"wrong_state"}
 
 
-def test_the_candidate_is_worse_as_assigned_and_better_on_clean_units(traffic: Traffic) -> None:
+def test_the_candidate_is_worse_as_assigned_and_better_on_clean_units(traffic: PlantedTraffic) -> None:
     """Its fallbacks are planted on hard units, so its clean units are the easier ones."""
     resolved: dict[tuple[str, bool], list[bool]] = defaultdict(list)
     fell_back = set()
@@ -231,14 +231,14 @@ def test_the_candidate_is_worse_as_assigned_and_better_on_clean_units(traffic: T
 
 
 @pytest.mark.parametrize("stage", STAGES, ids=lambda stage: f"{stage.state} at {stage.share}")
-def test_each_stage_has_its_share_of_the_candidate(traffic: Traffic, stage: Stage) -> None:
+def test_each_stage_has_its_share_of_the_candidate(traffic: PlantedTraffic, stage: RampStage) -> None:
     first_hours = range(stage.start(NOW) // 1_000, (stage.start(NOW) + 12 * HOUR) // 1_000)
     exposures = [m for m in (*traffic.first, *traffic.second) if m.kind == "exposure" and m.timestamp_ms in first_hours]
     assert mean(b'"candidate"' in (m.value or b"") for m in exposures) == pytest.approx(stage.share, abs=0.03)
 
 
-def test_decode_refuses_what_was_planted_and_nothing_else(contract: Contract, traffic: Traffic) -> None:
-    decoder = Decoder(ContractBook([contract]), max_value_bytes=1 << 20, max_future_us=10 * MINUTE)
+def test_decode_refuses_what_was_planted_and_nothing_else(contract: Contract, traffic: PlantedTraffic) -> None:
+    decoder = BatchDecoder(ContractBook([contract]), max_value_bytes=1 << 20, max_future_us=10 * MINUTE)
     reasons: Counter[str] = Counter()
     for kind in ("exposure", "outcome", "guardrail"):
         messages = [m for m in (*traffic.first, *traffic.second) if m.kind == kind]
@@ -253,7 +253,7 @@ def test_decode_refuses_what_was_planted_and_nothing_else(contract: Contract, tr
     }
 
 
-def test_messages_arrive_out_of_order_by_less_than_a_minute(contract: Contract, traffic: Traffic) -> None:
+def test_messages_arrive_out_of_order_by_less_than_a_minute(contract: Contract, traffic: PlantedTraffic) -> None:
     for part in (traffic.first, traffic.second):
         newest = 0
         for message in part:
@@ -262,7 +262,7 @@ def test_messages_arrive_out_of_order_by_less_than_a_minute(contract: Contract, 
             newest = max(newest, at)
 
 
-def test_the_first_part_ends_before_the_windows_of_misplaced_messages_do(traffic: Traffic) -> None:
+def test_the_first_part_ends_before_the_windows_of_misplaced_messages_do(traffic: PlantedTraffic) -> None:
     end = max(message.timestamp_ms for message in traffic.first)
     misplaced = [message for message in traffic.first if message.partition != ANY_PARTITION]
     assert len(misplaced) == traffic.planted.records["refused", "rerouted"]
@@ -270,12 +270,12 @@ def test_the_first_part_ends_before_the_windows_of_misplaced_messages_do(traffic
     assert all(message.partition == ANY_PARTITION for message in traffic.second)
 
 
-def test_the_conversation_of_the_documentation_has_an_outcome_without_time(traffic: Traffic) -> None:
+def test_the_conversation_of_the_documentation_has_an_outcome_without_time(traffic: PlantedTraffic) -> None:
     exposure, outcome = (m for m in traffic.first if m.key == ARTICLE_UNIT.encode())
     assert (exposure.kind, outcome.kind) == ("exposure", "outcome")
     assert b"timestamp" not in (outcome.value or b"")
     assert 0 < outcome.timestamp_ms - exposure.timestamp_ms < 10 * 60_000
 
 
-def test_nothing_happens_after_now(traffic: Traffic) -> None:
+def test_nothing_happens_after_now(traffic: PlantedTraffic) -> None:
     assert all(message.timestamp_ms * 1_000 < NOW for message in (*traffic.first, *traffic.second))

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from operations.demo.demo import DemoReport, render
-from operations.demo.planted import Planted
+from operations.demo.planted import PlantedCounts
 
-PLANTED = Planted(
+PLANTED = PlantedCounts(
     facts=Counter({("control", "facts"): 10, ("candidate", "facts"): 10}), records=Counter({("joined", "exposure"): 20})
 )
 
@@ -20,14 +20,14 @@ PLANTED = Planted(
         pytest.param(19, "✗ Some counts are not as planted", id="a record lost"),
     ],
 )
-def test_it_ends_with_the_verdict(capsys: pytest.CaptureFixture[str], found: int, last: str) -> None:
+def test_the_report_ends_with_the_verdict(capsys: pytest.CaptureFixture[str], found: int, last: str) -> None:
     shares = {"control": (0.65, 0.65), "candidate": (0.62, 0.68)}
-    report = DemoReport(PLANTED, Planted(PLANTED.facts, Counter({("joined", "exposure"): found})), shares)
+    report = DemoReport(PLANTED, PlantedCounts(PLANTED.facts, Counter({("joined", "exposure"): found})), shares)
     render(report, Path("lake"))
     assert capsys.readouterr().out.splitlines()[-1] == last
 
 
 def test_a_record_that_was_not_planted_is_wrong() -> None:
     found = PLANTED.records + Counter({("open", "exposure"): 1})
-    report = DemoReport(PLANTED, Planted(PLANTED.facts, found), {})
-    assert report.wrong == 1
+    report = DemoReport(PLANTED, PlantedCounts(PLANTED.facts, found), {})
+    assert report.mismatches == 1

@@ -12,8 +12,8 @@ import pytest
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
 from operations.demo.demo import EXAMPLE
-from operations.demo.traffic import Bodies, HarmName, Live, Message, PlantedHarm, encode
-from pipeline.decode.decoder import Decoder
+from operations.demo.traffic import EventFactory, HarmName, LiveTraffic, PlantedHarm, SyntheticMessage, encode
+from pipeline.decode.decoder import BatchDecoder
 
 NOW: Final = 1_780_000_000_000_000
 SECOND: Final = 1_000_000
@@ -45,8 +45,8 @@ def example() -> Contract:
     return load_contract(EXAMPLE.read_text(), str(EXAMPLE))
 
 
-def refusals(contracts: list[Contract], messages: list[Message], now_us: int) -> Counter[str]:
-    decoder = Decoder(ContractBook(contracts), max_value_bytes=1 << 20, max_future_us=60 * SECOND)
+def refusals(contracts: list[Contract], messages: list[SyntheticMessage], now_us: int) -> Counter[str]:
+    decoder = BatchDecoder(ContractBook(contracts), max_value_bytes=1 << 20, max_future_us=60 * SECOND)
     reasons: Counter[str] = Counter()
     for kind in ("exposure", "outcome", "guardrail"):
         own = [message for message in messages if message.kind == kind]
@@ -55,10 +55,10 @@ def refusals(contracts: list[Contract], messages: list[Message], now_us: int) ->
     return reasons
 
 
-def live(seed: int, count: int, harm: PlantedHarm | None = None) -> list[Message]:
+def live(seed: int, count: int, harm: PlantedHarm | None = None) -> list[SyntheticMessage]:
     """Return what is published in `count` tenths of a second."""
-    traffic = Live(rng(seed), [example()], harm)
-    return [message for n in range(count) for message in traffic.at(NOW + n * SECOND // 10)]
+    traffic = LiveTraffic(rng(seed), [example()], harm)
+    return [message for n in range(count) for message in traffic.messages_at(NOW + n * SECOND // 10)]
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def live(seed: int, count: int, harm: PlantedHarm | None = None) -> list[Message
 )
 def test_bodies_are_valid_events_of_any_flag(text: str) -> None:
     contract = load_contract(text, "flag.yaml")
-    bodies = Bodies(rng(0), contract)
+    bodies = EventFactory(rng(0), contract)
     messages = []
     for unit in map(str, range(50)):
         variation = bodies.variation(unit)
@@ -80,17 +80,17 @@ def test_bodies_are_valid_events_of_any_flag(text: str) -> None:
             ("outcome", bodies.outcome(unit, variation, NOW)),
             ("guardrail", bodies.guardrail(unit, variation, NOW)),
         ):
-            messages.append(Message(kind, unit.encode(), encode(body), NOW // 1_000))
+            messages.append(SyntheticMessage(kind, unit.encode(), encode(body), NOW // 1_000))
     assert refusals([contract], messages, NOW) == {}
 
 
 def test_an_outcome_has_a_value_for_each_metric() -> None:
-    body = Bodies(rng(0), example()).outcome("u", "control", NOW)
+    body = EventFactory(rng(0), example()).outcome("u", "control", NOW)
     assert {"resolvedWithoutEscalation", "humanCorrection", "latencyMs", "estimatedCost"} <= body.keys()
 
 
 def test_a_unit_keeps_its_variation_and_attributes() -> None:
-    one, other = Bodies(rng(1), example()), Bodies(rng(2), example())
+    one, other = EventFactory(rng(1), example()), EventFactory(rng(2), example())
     assert [one.variation(str(n)) for n in range(20)] == [other.variation(str(n)) for n in range(20)]
     at = [bodies.exposure("u", "control", NOW)["attributes"] for bodies in (one, other)]
     assert at[0] == at[1]
@@ -120,7 +120,7 @@ def test_few_live_events_are_refused_or_published_twice() -> None:
     assert 0 < len([b for a, b in pairwise(messages) if a == b]) < 50
 
 
-def seen(messages: list[Message], variation: str) -> dict[HarmName, float]:
+def seen(messages: list[SyntheticMessage], variation: str) -> dict[HarmName, float]:
     """Return the share of events of a variation in which each harm shows."""
     bodies = [json.loads(message.value) for message in messages if message.value and message.value.endswith(b"}")]
     own = [body for body in bodies if body.get("variation") == variation]

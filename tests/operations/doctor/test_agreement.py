@@ -40,7 +40,7 @@ def test_events_without_a_flag_are_accepted_and_their_clock_is_checked() -> None
     assert found([*TRAFFIC, *map(late(2 * HOUR), tickets)]) == ["local_time_as_utc"]
 
 
-def test_a_source_that_joins_does_not_hide_a_metric_by_customer_that_does_not() -> None:
+def test_an_unjoined_customer_metric_is_reported_although_another_source_joins() -> None:
     sent = [*TRAFFIC, *without_flag("ticket_reopened"), *without_flag("refund", amount=5)]
     [finding] = examined(topics_of(sent), BY_PLAN).findings
     assert "refund without a flag, and none of them is the plan of an exposure" in finding.seen

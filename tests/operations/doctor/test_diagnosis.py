@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from contracts.errors import ContractError, SettingsError
 from contracts.records import Record
-from contracts.text import safe
-from operations.doctor.diagnosis import diagnose, report_on
-from operations.doctor.findings import EXPLANATIONS, Diagnosis, Finding, Share
+from contracts.text import safe_text
+from operations.doctor.diagnosis import diagnose, run_checks
+from operations.doctor.findings import EXPLANATIONS, DoctorFinding, DoctorReport, SampleShare
 from pipeline.runtime.settings import Settings
 from tests.support.doctor_traffic import examined, healthy, topics_of
 from tests.support.kafka.memory_reader import MemoryReader
@@ -35,7 +35,7 @@ RECORDS = st.builds(
 )
 
 
-def text(report: Diagnosis, width: int = 110) -> list[str]:
+def text(report: DoctorReport, width: int = 110) -> list[str]:
     return [line.plain for line in report.lines(width)]
 
 
@@ -44,7 +44,7 @@ def test_no_record_stops_the_doctor_or_controls_the_terminal(logs: list[list[Rec
     names = ("exposures", "outcomes", "guardrails")
     numbered = [[record._replace(offset=offset) for offset, record in enumerate(log)] for log in logs]
     report = examined(MemoryReader({name: {0: log} for name, log in zip(names, numbered, strict=True)}))
-    assert [line for line in text(report) if safe(line) != line] == []
+    assert [line for line in text(report) if safe_text(line) != line] == []
     json.dumps(report.as_json(), allow_nan=False)
 
 
@@ -56,8 +56,8 @@ def test_the_report_does_not_call_records_accepted_that_are_refused() -> None:
 
 
 def test_a_finding_is_shown_with_its_reason_and_its_fix() -> None:
-    finding = Finding("uneven_split", "flag: the units are not split as the flag file says.")
-    report = Diagnosis(examined(topics_of([])).sample, [finding])
+    finding = DoctorFinding("uneven_split", "flag: the units are not split as the flag file says.")
+    report = DoctorReport(examined(topics_of([])).sample, [finding])
     shown = " ".join(" ".join(text(report, 60)).split())
     entry = EXPLANATIONS["uneven_split"]
     assert f"error {finding.seen} [uneven_split] why {entry.why} fix {entry.fix} 1 error" in shown
@@ -76,7 +76,7 @@ def test_a_finding_is_shown_with_its_reason_and_its_fix() -> None:
     ],
 )
 def test_shares_are_never_rounded_to_all_or_nothing(count: int, of: int, expected: str) -> None:
-    assert str(Share(count, of)) == expected
+    assert str(SampleShare(count, of)) == expected
 
 
 @pytest.mark.parametrize(
@@ -96,5 +96,5 @@ def test_a_broken_flag_file_is_named(tmp_path: Path) -> None:
     (tmp_path / "broken.yaml").write_text("flag: {}")
     with pytest.raises(ContractError, match=r"broken\.yaml") as only:
         diagnose(Settings(flags=tmp_path, lake=tmp_path), None, None, 1.0)
-    [finding] = report_on(examined(topics_of(healthy())).sample, [only.value]).findings
+    [finding] = run_checks(examined(topics_of(healthy())).sample, [only.value]).findings
     assert (finding.id, finding.details[0].seen) == ("invalid_flag_files", str(only.value))

@@ -149,7 +149,7 @@ FAULTS: dict[str, tuple[str, Fault]] = {
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_a_fault_is_found_alone(name: str) -> None:
+def test_each_fault_produces_only_its_own_finding(name: str) -> None:
     expected, fault = FAULTS[name]
     assert found(fault(sent) for sent in healthy()) == [expected]
 
@@ -239,7 +239,7 @@ def test_a_metric_that_lacks_values(fault: Fault, seen: str) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2, 4])
-def test_a_few_records_are_not_fine_if_none_is_accepted(count: int) -> None:
+def test_a_small_sample_fails_if_all_records_are_refused(count: int) -> None:
     sent = [one.with_body(flagKey=..., flag="route") for one in healthy()[:count]]
     assert "refused_records" in found(sent)
 
@@ -343,7 +343,7 @@ def test_events_of_customers_are_no_fault_where_a_metric_counts_by_them() -> Non
     assert found([*sent, *[refund] * 9], contracts=(contract,)) == []
 
 
-def test_every_finding_is_planted_here() -> None:
+def test_every_kind_of_finding_has_a_test_case() -> None:
     elsewhere = {"unequal_partitions", "empty_topic", "missing_topic", "unreadable_topic", "invalid_flag_files"}
     elsewhere |= {"attempts_without_trace", "unmatched_model_names", "early_traffic"}  # in the next tests
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
@@ -404,7 +404,7 @@ def test_a_condition_that_no_event_can_meet_is_reported(where, hint) -> None:
     assert [hint in str(finding.details) for finding in findings] == ([True] if hint else [])
 
 
-def test_only_a_candidate_is_too_early_before_the_first_live_state() -> None:
+def test_only_candidate_traffic_is_reported_before_the_first_live_state() -> None:
     offline = [replace(CONTRACT, states=(("offline", 0),))]
     assert "early_traffic" in found(healthy(), contracts=offline)
     assert "early_traffic" not in found(map(to("", lost, "candidate"), healthy()), contracts=offline)

@@ -88,7 +88,7 @@ def inspect_log(model, grades):
 
 
 @pytest.mark.parametrize("grades", [["C", "C", "I", None], "CCI"], ids=["an error", "a sample that never ran"])
-def test_in_logs_of_inspect_two_of_four_are_a_half(gate, tmp_path, grades):
+def test_two_passes_of_four_in_inspect_logs_score_one_half(gate, tmp_path, grades):
     (tmp_path / "a.json").write_text(json.dumps(inspect_log("openai/gpt-4.1", "CIIC"), indent=2))
     log = inspect_log("mockllm/model", grades)
     with ZipFile("b.eval", "w", ZIP_DEFLATED) as archive:

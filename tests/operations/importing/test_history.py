@@ -4,7 +4,7 @@ import pytest
 
 from contracts.errors import SettingsError, UnreadableTable
 from operations.importing import replacing
-from operations.importing.job import Dialogue, Import, ImportRequest
+from operations.importing.job import ImportDialogue, ImportJob, ImportRequest
 from sinks.imports import import_findings
 from sinks.storage import open_storage
 from tests.support.importing_user import at, tickets
@@ -16,7 +16,7 @@ def costing(cost, count=20, **columns):
     return tickets(count, cost=lambda *_: cost, **columns)
 
 
-def test_the_same_file_with_other_options_replaces_it_and_keeps_the_rest(user):
+def test_reimporting_with_other_options_replaces_only_that_file(user):
     user.imports("other.csv", *costing(5))
     user.imports("x.csv", *costing(1, ticket=None, person=lambda n, _: f"p{n}"))
     (user.folder / "lake" / "tables" / "refunds.csv").write_text("mine")
@@ -35,7 +35,7 @@ def test_a_later_export_replaces_the_earlier_one(user):
     assert user.query(TOTALS) == [(30, 60)]
 
 
-def test_a_corrected_file_takes_back_its_skipped_rows(user):
+def test_importing_a_corrected_file_clears_its_skipped_rows(user):
     rows = costing(1)
     user.imports("x.csv", *rows[:5], rows[5] | {"ticket": ""}, *rows[6:])
     user.imports("x.csv", *rows)
@@ -50,7 +50,7 @@ def test_a_rolling_export_adds_its_new_rows(user):
     assert user.query(TOTALS) == [(30, 30)]
 
 
-def test_changed_rows_under_another_name_are_refused_until_they_replace(user):
+def test_changed_rows_in_a_renamed_file_require_replace(user):
     user.imports("x.csv", *costing(1))
     with pytest.raises(SettingsError, match="add --replace"):
         user.imports("x_v2.csv", *costing(2))
@@ -62,7 +62,7 @@ def test_changed_rows_under_another_name_are_refused_until_they_replace(user):
 def test_two_exports_in_one_import_are_refused(user):
     request = ImportRequest([user.save("x.csv", *costing(1)), user.save("y.csv", *costing(2))], local=True)
     with pytest.raises(UnreadableTable, match="the same rows with other values"):
-        Import(user.settings, request, Dialogue()).run()
+        ImportJob(user.settings, request, ImportDialogue()).run()
 
 
 def test_another_test_gets_its_own_flag(user):
@@ -80,7 +80,7 @@ def test_nothing_is_replaced_if_another_import_would_be_lost(user):
     assert user.query(TOTALS) == [(20, 20)]
 
 
-def test_an_edited_flag_file_settles_its_questions_and_stays(user):
+def test_an_edited_flag_file_answers_open_questions_and_is_kept(user):
     assert user.imports("x.csv", *tickets(20, solved=None, score=lambda _, x: x)).findings.open_questions
     file = user.settings.flags / "x.yaml"
     edited = file.read_text().replace("goal: increase", "goal: decrease")
@@ -90,7 +90,7 @@ def test_an_edited_flag_file_settles_its_questions_and_stays(user):
     assert file.read_text() == edited
 
 
-def test_guesses_stay_open_in_a_new_lake(user):
+def test_open_questions_remain_open_in_a_new_lake(user):
     user.imports("x.csv", *tickets(20, solved=None, score=lambda _, x: x))
     user.settings = user.settings.model_copy(update={"lake": str(user.folder / "second")})
     assert user.imports("x.csv").findings.open_questions

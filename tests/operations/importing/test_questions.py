@@ -9,8 +9,8 @@ import pytest
 
 from cli.main import main
 from contracts.errors import UnreadableTable
-from operations.importing.choices import Choices, settling_choices
-from operations.importing.names import Sense, control_of, sense_of
+from operations.importing.choices import ImportChoices, choices_per_answer
+from operations.importing.names import MetricDefaults, control_of, metric_defaults
 from readout.words import summary
 from tests.support.commands import EVIDENCE, PYTHONPATH
 from tests.support.importing_user import ARMS, at, tickets
@@ -33,18 +33,18 @@ def metrics(plan):
 @pytest.mark.parametrize(
     ("name", "sense"),
     [
-        ("Total cost (USD)", Sense("decrease", "sum")),
-        ("usage.cost", Sense("decrease", "sum")),
-        ("cost_per_session", Sense("decrease")),
-        ("latencyMs", Sense("decrease", "mean")),
+        ("Total cost (USD)", MetricDefaults("decrease", "sum")),
+        ("usage.cost", MetricDefaults("decrease", "sum")),
+        ("cost_per_session", MetricDefaults("decrease")),
+        ("latencyMs", MetricDefaults("decrease", "mean")),
         *(
-            (name, Sense())
+            (name, MetricDefaults())
             for name in ("score", "not_solved", "cost_savings", "time_on_page", "unresolved", "error_free")
         ),
     ],
 )
-def test_a_name_settles_only_what_it_must_mean(name, sense):
-    assert sense_of(name) == sense
+def test_only_unambiguous_column_names_are_interpreted_without_asking(name, sense):
+    assert metric_defaults(name) == sense
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_the_control_is_not_chosen_by_the_alphabet(names, control):
     assert control_of(names) == control
 
 
-def test_an_ordinary_table_leaves_nothing_open(user):
+def test_an_ordinary_table_has_no_open_questions(user):
     plan = user.plan(
         tickets(cost=lambda _, x: f"${x:.4f}", plan=lambda _, x: "abc"[int(x * 3)], turns=lambda _, x: int(x * 9))
     )
@@ -106,13 +106,13 @@ OPEN = {
 
 
 @pytest.mark.parametrize(("columns", "expected"), OPEN.values(), ids=OPEN)
-def test_what_is_open_is_asked_and_the_first_answer_settles_it(user, columns, expected):
+def test_each_open_question_is_resolved_by_its_first_suggested_answer(user, columns, expected):
     rows = tickets(**columns)
     plan = user.plan(rows)
     assert asked(plan)[0] == expected
 
-    for settled in settling_choices(Choices(), plan.questions[:1])[:1]:
-        options = {name: getattr(settled, name) for name in Choices.__dataclass_fields__}
+    for settled in choices_per_answer(ImportChoices(), plan.questions[:1])[:1]:
+        options = {name: getattr(settled, name) for name in ImportChoices.__dataclass_fields__}
         again = user.plan(rows, **options | {"metrics": map(str, settled.metrics)})
         assert plan.questions[0].text not in [question.text for question in again.questions]
 
@@ -194,7 +194,7 @@ def test_an_unused_column_that_differs_holds_back_a_winner_until_it_is_ignored(u
     assert user.readout("x").proposal == "expand"
 
 
-def test_a_terminal_asks(user):
+def test_questions_are_asked_interactively_on_a_terminal(user):
     user.save("x.csv", *tickets(1_000, solved=None, score=share(0.4, 0.7)))
     keyboard, terminal = pty.openpty()
     os.write(keyboard, b"yes\n2\n")
@@ -217,17 +217,19 @@ def test_a_wide_table_is_asked_for_its_outcomes_first(user):
     rows = tickets(solved=None, **facts, exam=lambda n, x: x + n % 2, cost=lambda _, x: x)
     [question] = user.plan(rows).questions
     assert question.text.startswith("Which columns are outcomes")
-    assert [*map(str, settling_choices(Choices(), [question])[0].metrics)] == ["exam", "cost"]
+    assert [*map(str, choices_per_answer(ImportChoices(), [question])[0].metrics)] == ["exam", "cost"]
     assert len(user.plan(rows, metrics=["exam", "cost"]).questions) == 1
 
 
 def test_no_printed_command_answers_a_second_question(user):
     plan = user.plan(tickets(solved=None, quality=lambda n, x: x - n % 2, duration=lambda _, x: x))
-    goals = [[metric.goal for metric in choices.metrics] for choices in settling_choices(Choices(), plan.questions)]
+    goals = [
+        [metric.goal for metric in choices.metrics] for choices in choices_per_answer(ImportChoices(), plan.questions)
+    ]
     assert goals == [["decrease", None], ["increase", None], []]
 
 
-def test_of_several_times_only_a_certain_one_is_taken(user):
+def test_a_time_column_is_chosen_only_if_it_is_unambiguous(user):
     columns = {"time": None, "signup_at": lambda n, _: at(-n)}
     assert asked(user.plan(tickets(**columns, seen_at=lambda n, _: at(n)))) == [("open", "--time signup_at")]
     plan = user.plan(tickets(**columns, exposed_at=lambda n, _: at(n)))

@@ -7,7 +7,7 @@ import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from contracts.source_files import read_source_file
-from contracts.versions import DELETED
+from contracts.versions import DELETED_MARKER
 from tests.support.relay.records import debezium, message, track
 from tests.support.relay.sources import AT, events, source
 
@@ -47,7 +47,7 @@ def test_each_element_of_nested_lists_gives_an_event():
         ("fields: {unitId: u, eventId: i}, changes: {deleteWhen: {op: d}}", "deletedWhen"),
     ],
 )
-def test_an_entry_that_cannot_count_right_is_refused(entry, problem):
+def test_a_source_entry_that_would_miscount_is_refused(entry, problem):
     _, [error] = read_source_file(f"topic: t\nevents: [{{kind: outcome, set: {{event: e}}, {entry}}}]", "t.yaml")
     assert problem in str(error)
 
@@ -69,7 +69,7 @@ def test_an_outbox_payload_is_read_in_its_row_and_by_itself():
 
 def test_a_tombstone_deletes_the_row_in_its_key_and_other_tables_delete_nothing():
     [deletion] = events(outcomes("unitId: u, eventId: $key.id", more="changes: {}"), None, key=b'{"id": 3}')
-    assert (deletion["eventId"], deletion[DELETED]) == ("3", True)
+    assert (deletion["eventId"], deletion[DELETED_MARKER]) == ("3", True)
     assert events(outcomes("unitId: u, eventId: id", more="changes: {of: {table: a}}"), {"table": "b", "id": 3}) == []
 
 

@@ -13,7 +13,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, te
 from contracts.errors import RegistryUnavailable, SettingsError
 from contracts.wire_forms import read_event
 from operations.relay import registry
-from operations.relay.formats import Formats
+from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import encode_event
 from pipeline.runtime.settings import Settings
 from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
@@ -97,7 +97,7 @@ def test_litellm():
     assert source("litellm").read(message(call_log(metadata={"requester_metadata": None}))) == ([], None, ())
 
 
-def test_an_array_stands_for_its_elements():
+def test_each_element_of_an_array_is_mapped_as_a_record():
     ids = [event["eventId"] for event in events(source("go-feature-flag"), [evaluation(), {}, evaluation()])]
     assert ids == ["t/0/7@1780827330000.0", "t/0/7@1780827330000.2"]
 
@@ -170,7 +170,7 @@ def test_protobuf(server, options):
             value = ProtobufSerializer(ticket_class, client, options)(record, context)
             found += events(tickets, value, headers=context.headers)
             assert (
-                Formats(Settings(schema_registry_url=server.url)).detect(message(value, headers=context.headers))
+                SourceDecoders(Settings(schema_registry_url=server.url)).detect(message(value, headers=context.headers))
                 == "protobuf"
             )
 

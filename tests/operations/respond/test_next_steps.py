@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.durations import HOUR, MINUTE
-from operations.respond.next_steps import Computed, NextSteps
+from operations.respond.next_steps import ComputedReadout, NextStepWatcher
 from operations.respond.notifications import Notifier
 from operations.respond.readout_process import ReadoutProcess
 from pipeline.runtime.settings import Settings
@@ -35,11 +35,13 @@ class Release:
 
     def start(self, *channels, compute=None):
         notifier = Notifier(channels)
-        self.steps = NextSteps(self.settings, compute or self.compute, notifier, "https://pages/", self.told.append)
+        self.steps = NextStepWatcher(
+            self.settings, compute or self.compute, notifier, "https://pages/", self.told.append
+        )
 
     def compute(self, _flag_key):
         self.computed += 1
-        return Computed(self.readout, self.cpu)
+        return ComputedReadout(self.readout, self.cpu)
 
     def checkpoint(self):
         self.lab.read_all(self.writer)
@@ -62,7 +64,7 @@ def release(tmp_path):
     return Release(tmp_path)
 
 
-def test_each_step_is_told_once_although_it_wavers_and_the_responder_restarts(release):
+def test_each_step_is_notified_once_despite_flapping_and_restarts(release):
     assert release.goes(None, "continue", "expand", "expand", "continue", "expand") == ["expand"]
     release.start()
     assert release.goes("expand", "continue", "expand", "pause") == ["pause"]
@@ -70,7 +72,7 @@ def test_each_step_is_told_once_although_it_wavers_and_the_responder_restarts(re
     assert release.goes("continue", "pause") == ["pause"]
 
 
-def test_an_earlier_step_is_told_again_once_it_has_held_for_hours(release):
+def test_an_earlier_step_is_notified_again_after_it_has_held_for_hours(release):
     assert release.goes("pause", "continue") == ["pause"]
     release.start()
     release.now += 6 * HOUR
@@ -106,13 +108,13 @@ def test_a_readout_waits_for_a_tenth_more_data_or_an_hour_or_a_new_flag_file(rel
 
 def test_a_failing_readout_is_counted_until_it_succeeds(release):
     results = iter([None, release.readout])
-    release.start(compute=lambda _: Computed(next(results), 0))
+    release.start(compute=lambda _: ComputedReadout(next(results), 0))
     for failing in (1, 0):
         release.goes("continue")
         assert release.steps.failing == failing
 
 
-def test_a_real_readout_is_told_with_its_reason_and_link(release, monkeypatch):
+def test_a_readout_notification_has_the_reason_and_a_link(release, monkeypatch):
     monkeypatch.setenv("EVIDENCE_LAKE", release.settings.lake)
     monkeypatch.setenv("EVIDENCE_FLAGS", str(release.settings.flags))
     (release.settings.flags / "route.yaml").write_text(f"{FLAG}  primaryMetric: resolved\n")

@@ -8,9 +8,9 @@ from contracts.durations import HOUR, MINUTE
 from operations.demo.broker import free_port
 from operations.respond.metrics import RESPONDER_METRICS, ResponderHealth
 from operations.respond.notifications import Notifier
-from operations.respond.responder import Policy, Responder
+from operations.respond.responder import Responder, ResponsePolicy
 from operations.respond.services import flag_service
-from pipeline.runtime.monitor import Monitor
+from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import Settings
 from tests.support.flag_services.apis import webhook
 from tests.support.kafka.memory_reader import MemoryReader
@@ -38,7 +38,7 @@ class Scene:
         self.start()
 
     def start(self, *channels, apply=True):
-        policy = Policy(self.service, apply, MINUTE, 2 * MINUTE, "https://evidence.example.com/")
+        policy = ResponsePolicy(self.service, apply, MINUTE, 2 * MINUTE, "https://evidence.example.com/")
         self.responder = Responder(
             self.settings, policy, self.topics, Notifier(channels), lambda update: self.statuses.append(update.status)
         )
@@ -98,7 +98,7 @@ def test_exposures_that_continue_are_escalated_once(scene, fields):
     assert scene.after(2) == ["rolled_back"]
 
 
-def test_a_rollback_is_unverified_until_the_traffic_goes_somewhere(scene):
+def test_a_rollback_is_unverified_until_traffic_reaches_another_variation(scene):
     scene.after(0.5, "candidate")
     scene.signal()
     assert scene.after(0.1) == ["changed"]
@@ -106,14 +106,14 @@ def test_a_rollback_is_unverified_until_the_traffic_goes_somewhere(scene):
     assert scene.after(0.1) == ["rolled_back"]
 
 
-def test_harm_that_the_target_shares_changes_nothing_until_it_is_the_variations_own(scene):
+def test_no_rollback_happens_while_the_target_is_equally_harmed(scene):
     scene.signal(evidence=SIGNAL.evidence.model_copy(update={"numbers": {"target_is_healthier": 0}}))
     assert (scene.after(2, "candidate"), scene.hook.changes) == (["needs_action"], [])
     scene.signal(id="own", evidence=SIGNAL.evidence.model_copy(update={"numbers": {"target_is_healthier": 1}}))
     assert scene.after(2) == ["changed", "rolled_back"]
 
 
-def test_a_usual_pause_of_rare_exposures_proves_nothing(scene):
+def test_a_normal_gap_in_sparse_traffic_does_not_verify_a_rollback(scene):
     for _ in range(3):
         scene.after(2)
         scene.after(0.1, "candidate")
@@ -135,7 +135,7 @@ def test_a_restarted_responder_repeats_nothing_and_acts_on_new_harm(scene):
     assert len(scene.hook.changes) == 2
 
 
-def test_a_dry_run_does_not_use_up_the_signal(scene):
+def test_a_signal_is_still_acted_on_after_a_dry_run(scene):
     scene.signal()
     scene.start(apply=False)
     assert (scene.after(1), scene.hook.changes) == (["needs_action"], [])
@@ -191,7 +191,7 @@ def test_a_rollback_does_not_wait_for_a_lake_that_hangs_and_is_recorded_later(sc
 
 def test_metrics_show_a_failing_rollback_and_the_probe_a_stuck_responder(scene):
     health = ResponderHealth(scene.responder, Notifier([]), None, None, lambda: scene.now, scene.now)
-    monitor, port = Monitor(RESPONDER_METRICS, health.samples, health.why_not_live), free_port()
+    monitor, port = ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live), free_port()
     failure = 'evidence_responder_rollback_failure_timestamp_seconds{flag_key="route"}'
     with monitor.serving(scene.settings, port), monitor.serving(scene.settings, port):  # a port in use stops nothing
         scene.signal()

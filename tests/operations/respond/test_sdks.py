@@ -16,7 +16,7 @@ from openfeature.evaluation_context import EvaluationContext
 from yggdrasil_engine.engine import UnleashEngine
 
 from contracts.flags import load_contract
-from operations.respond.rollback import FlagServiceUnavailable, Rollback, RollbackRefused
+from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
 from operations.respond.services import flag_service
 from operations.respond.services.flagd import FlagdFile
 from tests.support.flag_services import apis
@@ -26,7 +26,7 @@ KEY = "a/b"
 LONG_AGO = "2026-01-01T00:00:00Z"
 USERS = [f"user {number}" for number in range(60)]
 FLAG = "flag: {key: a/b, type: string, variations: {control: old, candidate: new}}"
-ROLLBACK = Rollback(
+ROLLBACK = RollbackRequest(
     SIGNAL.model_copy(update={"flag_key": KEY}), "control", apply=True, contract=load_contract(FLAG, "f")
 )
 

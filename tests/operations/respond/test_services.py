@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from operations.respond.rollback import FlagServiceUnavailable, Rollback, RollbackRefused
+from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
 from operations.respond.services import flag_service
 from operations.respond.services.flagd import FlagdFile
 from tests.support.flag_services.apis import DOUBLES
@@ -18,7 +18,7 @@ AFTER = "2999-01-01T00:00:00Z"
 
 
 def rollback(flag_key="a/b", *, apply=True):
-    return Rollback(SIGNAL.model_copy(update={"flag_key": flag_key}), "fallback", apply)
+    return RollbackRequest(SIGNAL.model_copy(update={"flag_key": flag_key}), "fallback", apply)
 
 
 def roll_back(name, double, token="token", environment="production", **options):  # noqa: S107

@@ -29,7 +29,7 @@ def test_the_weighted_means_of_the_units_are_the_readouts_figures(lake):
         assert abs(known["resolved"].mean() - value) > 0.01
 
 
-def test_a_readout_shows_itself(lake):
+def test_a_readout_has_a_readable_representation(lake):
     readout = open_lake(lake).readout("answers")
     assert readout.headline in repr(readout)
     assert readout.headline in html.unescape(readout._repr_html_())
@@ -64,12 +64,12 @@ def test_errors_say_what_is_wrong(lake, ask, said):
         ask(lake)
 
 
-def test_other_names_are_no_attributes():
+def test_unknown_names_raise_attribute_error():
     assert "open_lake" in dir(evidence_pipeline)
     assert not hasattr(evidence_pipeline, "connect")
 
 
-def test_it_works_beside_the_users_own_packages(lake, tmp_path):
+def test_the_api_works_beside_user_packages_of_the_same_names(lake, tmp_path):
     """One of them is imported before, and the others afterwards."""
     for package in PACKAGES:
         (tmp_path / package).mkdir()

@@ -13,7 +13,7 @@ from contracts.flags import load_contract
 from evidence_client import Assignment, Evidence, MemoryPublisher
 from evidence_pipeline import open_lake
 from operations.forgetting import copies_outside
-from operations.results.export import Destination, export_flag
+from operations.results.export import ExportDestination, export_flag
 from pipeline.runtime.settings import Settings
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake as begin_lake
@@ -55,7 +55,7 @@ def lab_with(exposures, outcomes, flag=FLAG):
 
 
 def export(lake, to, flag="route"):
-    return export_flag(str(lake), flag, Destination(str(to), str(lake)), datetime.now(UTC))
+    return export_flag(str(lake), flag, ExportDestination(str(to), str(lake)), datetime.now(UTC))
 
 
 def calls_in(lake, *columns):
@@ -114,7 +114,7 @@ def test_concurrent_calls_of_the_client_keep_their_own_costs(tmp_path):
     assert calls_in(lake, "model_route", "estimatedCost") == [("b", 2), ("a", 1)]
 
 
-def test_no_value_hides_another(tmp_path):
+def test_exported_values_with_colliding_names_are_all_kept(tmp_path):
     outcomes = [event(1, "done", cost=1, failed=2, **{'a"b': 3}), event(1, "summary", cost=4)]
     lake = joined(tmp_path / "lake", lab_with([call(0, "b")], outcomes))
     assert calls_in(lake, "failed", "cost", "metric_failed", 'a"b', "summary.cost") == [(False, 1, 2, 3, 4)]
@@ -141,15 +141,15 @@ def test_the_files_have_the_tables_of_the_api_also_in_a_bucket(lake, bucket_lake
     assert metrics.drop_columns(times) == opened.readout("answers").metrics.drop_columns(times)
 
 
-def test_the_lake_is_no_destination(lake):
+def test_exporting_into_the_lake_is_refused(lake):
     with pytest.raises(SettingsError, match="inside the lake"):
-        Destination(f"{lake}/../lake/results", str(lake))
+        ExportDestination(f"{lake}/../lake/results", str(lake))
 
 
-def test_a_file_is_no_destination(lake, tmp_path):
+def test_a_destination_that_is_a_file_is_refused(lake, tmp_path):
     (tmp_path / "units.parquet").touch()
     with pytest.raises(SettingsError, match="is a file; name a directory"):
-        Destination(str(tmp_path / "units.parquet"), str(lake))
+        ExportDestination(str(tmp_path / "units.parquet"), str(lake))
 
 
 def test_the_export_repeats_until_it_is_stopped_and_forget_lists_it(lake, tmp_path):
@@ -195,7 +195,7 @@ def test_a_flag_that_cannot_be_read_keeps_its_files_and_stops_no_other(tmp_path)
     assert done.stdout == f"{tmp_path}/results/route  units: 1, calls: 1, metrics: 1\n"
 
 
-def test_a_repeated_export_survives_a_lake_that_is_away(tmp_path):
+def test_a_repeated_export_survives_a_lake_outage(tmp_path):
     lake, log = joined(tmp_path / "lake", lab_with([call(0, "b")], [])), tmp_path / "log"
     arguments = ("export", "results", "--to", str(tmp_path / "results"), "--every", "100ms")
     with running({"EVIDENCE_LAKE": str(lake)}, *arguments, log=log) as process:

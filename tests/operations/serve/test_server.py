@@ -52,7 +52,7 @@ def readouts(monkeypatch: pytest.MonkeyPatch) -> Readouts:
 @pytest.fixture
 def lake(tmp_path: Path) -> Path:
     open_lake(LocalStorage(tmp_path), lambda: "lake")
-    ContractStore(LocalStorage(tmp_path)).keep(load_contract(FLAG, "answers.yaml"))
+    ContractStore(LocalStorage(tmp_path)).save(load_contract(FLAG, "answers.yaml"))
     return tmp_path
 
 
@@ -98,7 +98,7 @@ def test_unknown_paths_and_further_viewers_compute_nothing(lake: Path, readouts:
     assert readouts.calls == ["answers"]
 
 
-def test_an_experiment_is_passed_on_below_a_prefix(lake: Path) -> None:
+def test_links_keep_the_experiment_under_a_path_prefix(lake: Path) -> None:
     with served(lake, "tools/evidence/") as address:
         assert json.loads(get(address + "api/readouts/answers?experiment=answers_test").text)[1] == "answers_test"
         assert get(address.rstrip("/")).status == 200
@@ -107,7 +107,7 @@ def test_an_experiment_is_passed_on_below_a_prefix(lake: Path) -> None:
 
 def test_a_flag_key_stays_text(lake: Path) -> None:
     text = FLAG.replace("key: answers\n", 'key: "a/<b>{?#"\n')
-    ContractStore(LocalStorage(lake)).keep(load_contract(text, "odd.yaml"))
+    ContractStore(LocalStorage(lake)).save(load_contract(text, "odd.yaml"))
     link = "a%2F%3Cb%3E%7B%3F%23"
     with served(lake) as address:
         assert f'<a href="./{link}">a/&lt;b&gt;{{?#</a>' in get(address).text
@@ -152,7 +152,9 @@ def test_new_data_refreshes_a_readout_without_a_viewer(tmp_path: Path, readouts:
         until(lambda: len(readouts.calls) == 2, 30, "a refresh")
 
 
-def test_a_page_outlasts_an_outage_but_not_damage(lake: Path, readouts: Readouts, monkeypatch) -> None:
+def test_a_cached_page_is_served_during_an_outage_but_not_after_damage(
+    lake: Path, readouts: Readouts, monkeypatch
+) -> None:
     monkeypatch.setattr("operations.serve.site.FRESH_S", 0.05)
     with served(lake) as address:
         get(address + "answers")

@@ -10,21 +10,21 @@ from deltalake import DeltaTable
 
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, Fenced, TopicsUnfit
-from operations.dead_letters.reading import Filter, read_letters
-from operations.erasure import Erasure
+from operations.dead_letters.reading import DeadLetterFilter, read_letters
+from operations.erasure import ErasureRequest
 from readout.lake import observe
 from readout.readout import readout
-from readout.unit.path import path_of
-from sinks.committing.commit import recover
+from readout.unit.path import read_unit_path
+from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.delta_log import update_logs
-from sinks.maintenance.retention import Keep, Retention
+from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.storage import open_storage
 from tests.support.kafka.memory_cluster import Killed, Mortal, World
 from tests.support.lake.auditing import replace_manifest, wrong
 from tests.support.lake.searching import files_with
 from tests.support.pipeline.lab import NOON, exposure, outcome
-from unit_metrics.views import reading
+from unit_metrics.views import read_with_retries
 
 CLOSED = [f"closed_{number}" for number in range(8)]
 OPEN = [f"open_{number}" for number in range(8)]
@@ -44,9 +44,11 @@ def world(tmp_path: Path) -> World:
 
 
 def expire_first_day(world: World) -> None:
-    retention = Retention(world.storage, Keep(events=10 * DAY), clock=lambda: NOON + 10 * DAY, new_id=world.new_id)
+    retention = RetentionEnforcer(
+        world.storage, RetentionPolicy(events=10 * DAY), clock=lambda: NOON + 10 * DAY, new_id=world.new_id
+    )
     for number in range(world.cluster.partitions):
-        retention.expire(recover(world.storage, number))
+        retention.expire(recover_partition(world.storage, number))
 
 
 def test_a_plan_explains_the_change_and_writes_nothing(world: World) -> None:
@@ -70,7 +72,9 @@ def test_adoption_can_be_killed_before_any_write(world: World, tmp_path: Path) -
         manifests = newest_manifests(storage)
         assert [manifest.generation for manifest in manifests] == [2, 2, 2]
         assert sum(segment.rows for manifest in manifests for segment in manifest.segments) == len(OPEN)
-        assert {*storage.list("segments", "staging")} == {name for each in manifests for name in each.live()}
+        assert {*storage.list("segments", "staging")} == {
+            name for each in manifests for name in each.state_file_names()
+        }
     assert life > 20
 
 
@@ -113,7 +117,7 @@ def test_a_closed_window_stays_closed_when_its_unit_joins_a_slower_partition(tmp
 
 
 def test_expired_records_become_a_gap(world: World) -> None:
-    unread = recover(world.storage, 0).topics["outcome"].next_offset
+    unread = recover_partition(world.storage, 0).topics["outcome"].next_offset
     world.cluster.first["outcomes", 0] = unread + 1
     world.adoption().apply()
     world.work("everything")
@@ -140,7 +144,7 @@ def test_lost_segments_become_gaps_and_block_no_query_of_facts(world: World, par
     assert world.query(FACTS) == [(8, 8)]
     with (
         pytest.raises(DamagedFile, match="evidence topics adopt"),
-        reading(world.lake, lambda connection: connection.sql("SELECT unit_id FROM open_events").fetchall()),
+        read_with_retries(world.lake, lambda connection: connection.sql("SELECT unit_id FROM open_events").fetchall()),
     ):
         pass
 
@@ -166,7 +170,7 @@ def test_readouts_find_units_in_the_partitions_of_all_generations(tmp_path: Path
     [resolved] = readout(observe(world.lake, "route", datetime.now(UTC))).metrics
     assert (resolved.control_units, resolved.units) == (8, 40)
     for unit in CLOSED:
-        [under] = path_of(world.lake, unit).flags
+        [under] = read_unit_path(world.lake, unit).flags
         assert [record.kind for record in under.records] == ["exposure", "outcome"]
 
 
@@ -179,12 +183,12 @@ def test_a_late_unit_is_explained_after_its_partition_is_gone(tmp_path: Path) ->
     world.work()
     world.replace_cluster(1, mirror=True)
     world.adoption().apply()
-    assert {path_of(world.lake, unit).flags[0].counts_as for unit in CLOSED} == {"control"}
+    assert {read_unit_path(world.lake, unit).flags[0].counts_as for unit in CLOSED} == {"control"}
 
 
 def test_deleted_rows_do_not_return_with_a_mirror(world: World) -> None:
     world.work()
-    Erasure(world.lake, ["open_1"], clock=world.clock, new_id=world.new_id).run(lambda: "")
+    ErasureRequest(world.lake, ["open_1"], clock=world.clock, new_id=world.new_id).run(lambda: "")
     expire_first_day(world)
     world.replace_cluster(3, mirror=True)
     world.adoption().apply()
@@ -198,7 +202,7 @@ def test_deleted_rows_do_not_return_with_a_mirror(world: World) -> None:
 def test_maintenance_reaches_the_files_of_a_partition_that_is_no_longer_used(world: World) -> None:
     world.replace_cluster(1, mirror=True)
     world.adoption().apply()
-    Erasure(world.lake, [*CLOSED[:4], *OPEN[:4]], clock=world.clock, new_id=world.new_id).run(lambda: "")
+    ErasureRequest(world.lake, [*CLOSED[:4], *OPEN[:4]], clock=world.clock, new_id=world.new_id).run(lambda: "")
     world.work("everything")
     expire_first_day(world)
     update_logs(world.lake, NOON)
@@ -217,14 +221,14 @@ def test_the_dead_letter_of_a_carried_event_names_its_old_position(world: World)
     world.publish(b"{", key=b"u")
     world.work("everything")
     [(old,)] = world.query("""SELECT concat_ws('/', topic, partition, "offset") FROM unjoined WHERE generation = 1""")
-    letters = read_letters(world.cluster, ["eu.outcomes"], Filter(), former=["outcomes"])
+    letters = read_letters(world.cluster, ["eu.outcomes"], DeadLetterFilter(), former=["outcomes"])
     assert {letter.origin for letter in letters} == {old, "eu.outcomes/0/0@2"}
 
 
 def test_the_audit_finds_open_events_that_were_not_carried_over(world: World) -> None:
     world.replace_cluster(1, mirror=True)
     world.adoption().apply()
-    replace_manifest(world.storage, recover(world.storage, 0).model_copy(update={"segments": ()}))
+    replace_manifest(world.storage, recover_partition(world.storage, 0).model_copy(update={"segments": ()}))
     assert wrong(world.audit()) == {"account": {"without a fate": len(OPEN)}}
 
 

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import pytest
 
-from sinks.committing.commit import recover
-from sinks.maintenance.compaction import Compactor
+from sinks.committing.commit import recover_partition
+from sinks.maintenance.compaction import TableCompactor
 from tests.support.join.thresholds import shrink
 from tests.support.kafka.memory_cluster import Killed, Mortal, World
 from tests.support.pipeline.lab import exposure, outcome, unit_event
@@ -82,8 +82,8 @@ def work_unevenly(world: World, rng: random.Random) -> None:
         with suppress(Killed):
             writer = world.writer(number, Mortal(world.storage, rng.randrange(60)))
             world.step(writer, rng.choice(["due", "due", "nothing"]), most=rng.choice([3, 10, 1_000, 1_000]))
-    if base := recover(world.storage, 0):
-        Compactor(world.storage, clock=world.clock, new_id=world.new_id, fewest=2).compact(base)
+    if base := recover_partition(world.storage, 0):
+        TableCompactor(world.storage, clock=world.clock, new_id=world.new_id, min_files=2).compact(base)
 
 
 def change_topics(world: World, rng: random.Random) -> None:

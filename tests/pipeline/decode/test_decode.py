@@ -15,7 +15,7 @@ from contracts.durations import HOUR
 from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
 from contracts.wire_forms import OddField, read_event
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from tests.support.pipeline.decoding import MAX_FUTURE, check, decode, refusal, row
 from tests.support.pipeline.records import BOOK, CONTRACT, EXAMPLE, NOON, a_record, record, value_of
 
@@ -61,14 +61,14 @@ def test_an_exposure_becomes_a_row() -> None:
     }
 
 
-def test_an_event_without_a_flag_is_apart_from_the_others() -> None:
+def test_events_without_a_flag_are_returned_separately() -> None:
     alone = {"flagKey": ..., "variation": ...}
     odd = record("outcome", 1, **alone, plan="pro", unitId=7)
     decoded = decode("outcome", record("outcome", 0), odd, record("outcome", 2, **alone), record("outcome", 3))
     assert decoded.events["offset"].to_pylist() == [0, 3]
     assert decoded.unit_events["offset"].to_pylist() == [1, 2]
     assert decoded.unit_events["unit_id"].to_pylist() == ["7", "conv_98271"]
-    assert decoded.count_odd() == {("", "support_conversation_outcome", "plan"): 1}
+    assert decoded.count_odd_fields() == {("", "support_conversation_outcome", "plan"): 1}
     (problem,) = json.loads(refusal(decode("exposure", record("exposure", **alone, event="x"))).details)
     assert problem["loc"] == ["variation"]
 
@@ -342,9 +342,9 @@ def test_odd_fields_are_reported_and_counted() -> None:
     ]
     decoded = decode("outcome", *records)
     status = OddField("status", "no number or boolean, so no metric")
-    assert decoded.odd == {1: (status,), 2: (), 3: (status,)}
+    assert decoded.odd_fields == {1: (status,), 2: (), 3: (status,)}
     assert [dict(each).get("latencyMs") for each in decoded.events["values"].to_pylist()] == [1840, 1840, None, 1840]
-    assert decoded.count_odd() == {("support_answer_model_route", "support_conversation_outcome", "status"): 2}
+    assert decoded.count_odd_fields() == {("support_answer_model_route", "support_conversation_outcome", "status"): 2}
 
 
 @pytest.mark.parametrize("unset", ["", "0001-01-01T00:00:00Z"])
@@ -385,7 +385,7 @@ def test_a_decoder_without_contracts_refuses_everything() -> None:
 def test_each_event_has_the_version_of_its_contract() -> None:
     other = load_contract("flag: {key: other, type: string, variations: {candidate: m}}", "other.yaml")
     book = ContractBook([CONTRACT, other])
-    decoder = Decoder(book, 1 << 20, MAX_FUTURE)
+    decoder = BatchDecoder(book, 1 << 20, MAX_FUTURE)
     both = decoder.decode("outcome", "outcomes", [record("outcome", 0), record("outcome", 1, flagKey="other")], NOON)
     assert both.events["contract_version"].to_pylist() == [CONTRACT.version, other.version]
     later = decoder.decode("outcome", "outcomes", [record("outcome", 2, flagKey="other")], NOON)
@@ -430,7 +430,7 @@ def test_a_metric_may_have_any_name(name: str) -> None:
     if name.isprintable():  # flag files have no other names
         books.append(ContractBook([load_contract(EXAMPLE.replace("latencyMs", json.dumps(name)), "flag.yaml")]))
     for book in books:
-        decoder = Decoder(book, 1 << 20, MAX_FUTURE)
+        decoder = BatchDecoder(book, 1 << 20, MAX_FUTURE)
         records = [record("outcome", 0, **{name: 7}), record("outcome", 1), record("outcome", 2, **{name: 8})]
         for each in records:
             decoded = decoder.decode("outcome", "outcomes", [each], NOON)
@@ -439,10 +439,10 @@ def test_a_metric_may_have_any_name(name: str) -> None:
             assert row(decoded)["values"] == {name: value for name, value in body.items() if not isinstance(value, str)}
 
 
-def test_metrics_beyond_the_learned_names_are_kept() -> None:
+def test_metrics_beyond_the_limit_of_learned_names_are_kept() -> None:
     """A service that puts identifiers into metric names is decoded slowly but correctly."""
     records = [record("outcome", offset, **{f"latency_{offset}": offset}) for offset in range(200)]
-    decoder = Decoder(BOOK, 1 << 20, MAX_FUTURE)
+    decoder = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE)
     for _ in range(2):
         decoded = decoder.decode("outcome", "outcomes", records, NOON)
         check(decoded, records)
@@ -452,7 +452,7 @@ def test_metrics_beyond_the_learned_names_are_kept() -> None:
 
 
 def test_the_decoder_forgets_names_of_earlier_batches() -> None:
-    decoder = Decoder(BOOK, 1 << 20, MAX_FUTURE)
+    decoder = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE)
     for first in range(0, 15_000, 5_000):
         records = [record("exposure", first + n, promptVersion=f"p{first + n}") for n in range(5_000)]
         decoded = decoder.decode("exposure", "exposures", records, NOON)
@@ -470,7 +470,7 @@ def test_a_record_that_makes_the_decoder_fail_is_refused_alone() -> None:
         record("outcome", 2),
         record("outcome", 2**70),
     ]
-    decoded = Decoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", records, NOON)
+    decoded = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", records, NOON)
     decoded.events.validate(full=True)
     assert decoded.events.schema.equals(EVENT)
     assert decoded.events["offset"].to_pylist() == [0, 2]
@@ -478,7 +478,7 @@ def test_a_record_that_makes_the_decoder_fail_is_refused_alone() -> None:
         ("internal", "decode", records[1]),
         ("internal", "decode", records[3]),
     ]
-    alone = Decoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", records[3:], NOON)
+    alone = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", records[3:], NOON)
     assert (alone.events.num_rows, [each.reason for each in alone.refused]) == (0, ["internal"])
 
 
@@ -494,14 +494,14 @@ def test_a_decoder_out_of_memory_raises_a_memory_error() -> None:
             raise MemoryError
 
     with pytest.raises(MemoryError):
-        Decoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", [Starved()], NOON)  # type: ignore[list-item]
+        BatchDecoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", [Starved()], NOON)  # type: ignore[list-item]
 
 
 def test_more_values_than_an_arrow_array_can_hold_are_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """Arrow returns several arrays for more than 2 GiB; taking one of them would lose records."""
     monkeypatch.setattr(pa, "array", lambda values, kind: pa.chunked_array([[value] for value in values], kind))
     with pytest.raises(MemoryError, match="more than 2 GiB of values in one call; decode fewer records at a time"):
-        Decoder(BOOK, 1 << 20, MAX_FUTURE).decode(
+        BatchDecoder(BOOK, 1 << 20, MAX_FUTURE).decode(
             "outcome", "outcomes", [record("outcome"), record("outcome", 1)], NOON
         )
 
@@ -512,7 +512,7 @@ def test_records_are_read_as_aiokafka_parses_them() -> None:
     builder.append(0, NOON // 1000, b"conv_98271", _OUTCOME, headers)
     builder.append(1, NOON // 1000, None, None, [])
     records = list(DefaultRecordBatch(bytes(builder.build())))
-    decoded = Decoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", records, NOON)
+    decoded = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", records, NOON)
     check(decoded, records)
     assert decoded.events["key"].to_pylist() == [b"conv_98271"]
     assert decoded.events["record_time"].view(pa.int64()).to_pylist() == [NOON]
@@ -520,7 +520,7 @@ def test_records_are_read_as_aiokafka_parses_them() -> None:
     assert [each.reason for each in decoded.refused] == ["tombstone"]
 
 
-_DECODER: Final = Decoder(BOOK, 1 << 12, MAX_FUTURE)
+_DECODER: Final = BatchDecoder(BOOK, 1 << 12, MAX_FUTURE)
 _BYTES = st.one_of(
     st.none(),
     st.binary(max_size=20),
@@ -573,7 +573,7 @@ def test_a_served_value_stands_for_its_variation_however_many_there_are() -> Non
     """The fast reader knows some hundred variations; beyond that it takes any text for one."""
     names = {f"v{number}": f"model {number}" for number in range(300)}
     book = ContractBook([load_contract(json.dumps({"flag": {"key": "f", "type": "string", "variations": names}}), "f")])
-    decoder = Decoder(book, 1 << 20, MAX_FUTURE)
+    decoder = BatchDecoder(book, 1 << 20, MAX_FUTURE)
     published = [*names, "model 7"]
     records = [
         record("outcome", offset, flagKey="f", experimentKey=..., variation=value)

@@ -17,7 +17,7 @@ from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
 from contracts.records import Record
 from contracts.times import parse_time
-from pipeline.decode.decoder import Decoded, Decoder
+from pipeline.decode.decoder import BatchDecoder, DecodedBatch
 from tests.support.pipeline.decoding import check, decode, refusal, row
 from tests.support.pipeline.envelope_forms import (
     CE_ID,
@@ -34,14 +34,14 @@ from tests.support.pipeline.records import BOOK, NOON, VALID, a_record, value_of
 CLOUD: Final = tuple(name for name in FORMS if "CloudEvent" in name or "mode" in name)
 BINARY: Final = FORMS["CloudEvent in binary mode"](b"")[1]
 PLAIN: Final = value_of("outcome")
-DECODER: Final = Decoder(BOOK, 1 << 20, 2**60)
+DECODER: Final = BatchDecoder(BOOK, 1 << 20, 2**60)
 
 
 def json_record(body: Any, headers: Headers = ()) -> Record:
     return a_record(json.dumps(body).encode(), headers=headers)
 
 
-def problems_of(decoded: Decoded) -> tuple[str, list[tuple[str, ...]]]:
+def problems_of(decoded: DecodedBatch) -> tuple[str, list[tuple[str, ...]]]:
     """Return the reason of the only refusal, and type (or layer) and field of each problem."""
     only = refusal(decoded)
     return only.reason, [(each["type"], *map(str, each["loc"])) for each in json.loads(only.details)]
@@ -141,7 +141,7 @@ def test_a_batch_of_all_forms_keeps_the_order_of_its_records() -> None:
     assert refusal_reasons(decoded) == ["bad_framing"]
 
 
-def refusal_reasons(decoded: Decoded) -> list[str]:
+def refusal_reasons(decoded: DecodedBatch) -> list[str]:
     return [each.reason for each in decoded.refused]
 
 
@@ -401,7 +401,7 @@ def test_the_error_for_an_evaluation_without_a_route_lists_the_missing_fields() 
     assert "put it into the user's custom property modelRoute" in refusal(decoded).message
 
 
-def served(value: str, book: ContractBook = BOOK, **properties: str) -> Decoded:
+def served(value: str, book: ContractBook = BOOK, **properties: str) -> DecodedBatch:
     """Decode an evaluation that served the value."""
     evaluation = insight()[0]["variations"][0]
     if book is not BOOK:

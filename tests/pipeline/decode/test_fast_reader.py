@@ -12,8 +12,8 @@ from pydantic import Field, StringConstraints
 
 from contracts.columns import Kind
 from contracts.events import MODELS, Event, Exposure, Outcome
-from contracts.times import EARLIEST, parse_times
-from pipeline.decode.fast_reader import FastReader, Struct, _fast
+from contracts.times import MIN_TIME, parse_times
+from pipeline.decode.fast_reader import FastReader, Struct, _to_msgspec_type
 from tests.support.pipeline.records import VALID, value_of
 
 
@@ -47,7 +47,7 @@ def _plain_struct(reader: FastReader, kind: Kind, struct: Struct) -> dict[str, A
     fields["segments"] = None if fields["segments"] is None else tuple(fields["segments"])
     if fields["timestamp"] is not None:
         times, read = parse_times(pa.array([fields["timestamp"]]))
-        fields["timestamp"] = int(times[0]) if read[0] and times[0] >= EARLIEST else None
+        fields["timestamp"] = int(times[0]) if read[0] and times[0] >= MIN_TIME else None
     numbers = [getattr(struct, f"metric_{place}") for place in range(len(reader.metrics))]
     given_numbers = {name: number for name, number in zip(reader.metrics, numbers, strict=True) if not isnan(number)}
     return fields | {"metrics": given_numbers}
@@ -141,8 +141,8 @@ def test_a_reader_learns_a_bounded_number_of_values_and_then_reads_any() -> None
 def test_an_event_that_only_the_model_can_read_keeps_its_unknown_metrics() -> None:
     reader = _taught("outcome", value_of("outcome"))
     value = value_of("outcome", tokens=5, timestamp="2026-06-07T12:00:00.1234569Z")
-    struct: Struct = reader.struct_of(MODELS["outcome"].model_validate_json(value))
-    assert reader.wide in type(struct).__mro__
+    struct: Struct = reader.to_struct(MODELS["outcome"].model_validate_json(value))
+    assert reader.wide_struct in type(struct).__mro__
     assert struct.others == {"tokens": 5.0}
     assert struct.timestamp == "2026-06-07T12:00:00.123456Z"
     assert {reader.metrics[place]: getattr(struct, f"metric_{place}") for place in range(4)} == {
@@ -165,9 +165,9 @@ def test_an_event_that_only_the_model_can_read_keeps_its_unknown_metrics() -> No
 )
 def test_a_type_that_a_struct_cannot_express_is_refused(hint: Any) -> None:
     with pytest.raises(TypeError, match="as its model does"):
-        _fast(hint)
+        _to_msgspec_type(hint)
 
 
 def test_a_struct_can_express_every_field_of_every_model() -> None:
     assert all(FastReader(kind) for kind in MODELS)
-    assert Exposure.model_fields.keys() <= set(FastReader("exposure").wide.__struct_fields__)
+    assert Exposure.model_fields.keys() <= set(FastReader("exposure").wide_struct.__struct_fields__)

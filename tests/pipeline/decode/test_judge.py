@@ -10,20 +10,20 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from contracts.columns import Kind
-from contracts.dead_letters import Refusal
+from contracts.dead_letters import RecordRefusal
 from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
 from contracts.records import Record
-from pipeline.decode.decoder import Decoded, Decoder
-from pipeline.decode.judge import RecordJudge, RecordNames, names_in
+from pipeline.decode.decoder import BatchDecoder, DecodedBatch
+from pipeline.decode.judge import RecordNames, RecordValidator, extract_names
 from tests.support.pipeline.decoding import MAX_FUTURE, check
 from tests.support.pipeline.envelope_forms import FORMS, Headers, insight, record_of
 from tests.support.pipeline.lab import outcome
 from tests.support.pipeline.records import BOOK, NOON, VALID, a_record, value_of
 
 MOST: Final = 1 << 16
-JUDGE: Final = RecordJudge(BOOK, MOST, MAX_FUTURE)
-EXPERIENCED: Final = Decoder(BOOK, MOST, MAX_FUTURE)
+JUDGE: Final = RecordValidator(BOOK, MOST, MAX_FUTURE)
+EXPERIENCED: Final = BatchDecoder(BOOK, MOST, MAX_FUTURE)
 """Has decoded the batches of all earlier examples, and learned names from them."""
 
 
@@ -181,7 +181,7 @@ def records(draw: st.DrawFn, kind: Kind) -> Record:
 # ── The same verdict ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def rows(decoded: Decoded) -> dict[int, dict[str, Any]]:
+def rows(decoded: DecodedBatch) -> dict[int, dict[str, Any]]:
     """Return the events by offset, with maps as dicts, because metrics have no order, and times in µs."""
     events = pa.concat_batches([decoded.events, decoded.unit_events])
     for name in ("record_time", "event_time"):
@@ -207,12 +207,12 @@ def test_a_record_has_the_same_verdict_in_a_batch_as_alone(drawn: tuple[Kind, li
     kind, some, form = drawn
     some += [record_of(form, value_of(kind)), a_record(value_of(kind))]
     batch = [a_record(each.value, n, timestamp=each.timestamp, headers=each.headers) for n, each in enumerate(some)]
-    verdicts = [JUDGE.judge(kind, record, NOON) for record in batch]
-    alone = [Decoder(BOOK, MOST, MAX_FUTURE).decode(kind, kind, [record], NOON) for record in batch]
-    for decoder in (EXPERIENCED, Decoder(BOOK, MOST, MAX_FUTURE)):
+    verdicts = [JUDGE.validate(kind, record, NOON) for record in batch]
+    alone = [BatchDecoder(BOOK, MOST, MAX_FUTURE).decode(kind, kind, [record], NOON) for record in batch]
+    for decoder in (EXPERIENCED, BatchDecoder(BOOK, MOST, MAX_FUTURE)):
         decoded = decoder.decode(kind, kind, batch, NOON)
         check(decoded, batch)
-        assert list(decoded.refused) == [verdict for verdict in verdicts if isinstance(verdict, Refusal)]
+        assert list(decoded.refused) == [verdict for verdict in verdicts if isinstance(verdict, RecordRefusal)]
         assert rows(decoded) == {offset: row for each in alone for offset, row in rows(each).items()}
 
 
@@ -240,8 +240,8 @@ def test_cloudevents_with_the_same_header_names_have_the_verdicts_of_the_model(d
         batch.append(a_record(value, offset, headers=[*headers.items()]))
 
     decoded = EXPERIENCED.decode("outcome", "outcome", batch, NOON)
-    verdicts = [JUDGE.judge("outcome", record, NOON) for record in batch]
-    assert list(decoded.refused) == [verdict for verdict in verdicts if isinstance(verdict, Refusal)]
+    verdicts = [JUDGE.validate("outcome", record, NOON) for record in batch]
+    assert list(decoded.refused) == [verdict for verdict in verdicts if isinstance(verdict, RecordRefusal)]
     one_by_one = EXPERIENCED.decode("outcome", "outcome", [*batch, a_record(b"{", len(batch))], NOON)
     assert rows(decoded) == rows(one_by_one)
 
@@ -249,12 +249,12 @@ def test_cloudevents_with_the_same_header_names_have_the_verdicts_of_the_model(d
 def test_a_served_value_stands_for_its_variation() -> None:
     """Flag SDKs return the value, so services publish `true` for a variation that the flag file calls `on`."""
     flag = "flag: {key: f, type: boolean, variations: {'on': true, 'off': false}}"
-    judge = RecordJudge(ContractBook([load_contract(flag, "f.yaml")]), MOST, MAX_FUTURE)
+    judge = RecordValidator(ContractBook([load_contract(flag, "f.yaml")]), MOST, MAX_FUTURE)
     found = []
     for value in (True, "false", "on", "other"):
         event = json.dumps({**VALID["exposure"], "flagKey": "f", "experimentKey": None, "variation": value})
-        judged = judge.judge("exposure", a_record(event.encode()), NOON)
-        found.append(judged.reason if isinstance(judged, Refusal) else judged.event.variation)
+        judged = judge.validate("exposure", a_record(event.encode()), NOON)
+        found.append(judged.reason if isinstance(judged, RecordRefusal) else judged.event.variation)
     assert found == ["on", "off", "on", "unknown_variation"]
 
 
@@ -262,7 +262,7 @@ def test_a_served_value_stands_for_its_variation() -> None:
 
 
 def names(value: bytes | None, headers: Headers = (), key: bytes | None = None) -> RecordNames:
-    return names_in(a_record(value, key=key, headers=headers))._replace(event_time=None)
+    return extract_names(a_record(value, key=key, headers=headers))._replace(event_time=None)
 
 
 def test_names_are_read_from_an_invalid_event() -> None:
@@ -279,7 +279,7 @@ def test_names_are_read_from_an_envelope(form: str) -> None:
 
 @pytest.mark.parametrize("value", [None, b"", b"\0", b"{}", b"[" * 9_999, b"\xff", b'"text"'])
 @pytest.mark.parametrize("headers", [(), (("ce_specversion", b"1.0"),)], ids=["bare", "as a CloudEvent"])
-def test_other_values_have_no_names(value: bytes | None, headers: Headers) -> None:
+def test_no_names_are_read_from_values_that_are_not_events(value: bytes | None, headers: Headers) -> None:
     assert names(value, headers) == RecordNames()
 
 
@@ -299,4 +299,4 @@ def test_long_names_are_cut() -> None:
     [('"2026-06-07T12:00:00Z"', 1_780_833_600_000_000), ("1780833600", 1_780_833_600_000_000), ('"noon"', None)],
 )
 def test_a_refused_record_keeps_the_time_that_it_states(timestamp, time):
-    assert names_in(a_record(f'{{"unitId": "u", "timestamp": {timestamp}}}'.encode())).event_time == time
+    assert extract_names(a_record(f'{{"unitId": "u", "timestamp": {timestamp}}}'.encode())).event_time == time

@@ -8,12 +8,12 @@ from collections import Counter
 import pyarrow as pa
 import pytest
 
-from contracts.dead_letters import Refusal
+from contracts.dead_letters import RecordRefusal
 from contracts.events import MODELS
 from contracts.flags import ContractBook
 from pipeline.decode import decoder as decoding
-from pipeline.decode.decoder import Decoder
-from pipeline.decode.judge import RecordJudge
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.decode.judge import RecordValidator
 from tests.support.pipeline import lab
 from tests.support.pipeline.decoding import MAX_FUTURE, check
 from tests.support.pipeline.envelope_forms import CE_TIME, FORMS, METRIC, SERVED, insight, record_of
@@ -68,13 +68,13 @@ NAMES = ("service", "unit_id", "event_id", "value", "guardrail", "severity", "mo
 
 @pytest.mark.parametrize("kind", MODELS)
 @pytest.mark.parametrize("envelope", [None, "CloudEvent in structured mode", "schema ID"])
-def test_the_model_reads_few_events_of_documented_spellings_even_if_they_are_mixed(kind, envelope, monkeypatch) -> None:
+def test_documented_spellings_rarely_need_the_slow_path_even_if_mixed(kind, envelope, monkeypatch) -> None:
     judged = []
-    judge = RecordJudge.judge
-    monkeypatch.setattr(RecordJudge, "judge", lambda *given: judged.append(given) or judge(*given))
+    judge = RecordValidator.validate
+    monkeypatch.setattr(RecordValidator, "validate", lambda *given: judged.append(given) or judge(*given))
     values = [json.dumps(spell(VALID[kind])).encode() for spell in DOCUMENTED.values()]
     records = [record_of(envelope, each, n) if envelope else a_record(each, n) for n, each in enumerate(values)]
-    decoder = Decoder(BOOK, 1 << 20, MAX_FUTURE)
+    decoder = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE)
     assert decoder.decode(kind, kind, records, NOON).refused == ()
 
     judged.clear()
@@ -86,7 +86,7 @@ def test_the_model_reads_few_events_of_documented_spellings_even_if_they_are_mix
 def test_the_time_of_an_envelope_has_no_other_spellings(time) -> None:
     good = record_of("CloudEvent in structured mode", json.dumps(VALID["outcome"]).encode())
     bad = good._replace(offset=1, value=good.value.replace(CE_TIME.encode(), time.encode()))
-    decoded = Decoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", [good, bad], NOON)
+    decoded = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", [good, bad], NOON)
     assert [(each.record, each.reason) for each in decoded.refused] == [(bad, "schema_violation")]
 
 
@@ -130,12 +130,12 @@ def usual_insight(kind, user=0):
 
 
 @pytest.mark.parametrize("kind", ["exposure", "outcome"])
-def test_the_rules_read_few_insights_of_featbit(kind, monkeypatch) -> None:
+def test_featbit_insights_rarely_need_the_slow_path(kind, monkeypatch) -> None:
     opened = []
     open_envelope = decoding.open_envelope
     monkeypatch.setattr(decoding, "open_envelope", lambda *given: opened.append(given) or open_envelope(*given))
     records = [a_record(json.dumps([usual_insight(kind, user)]).encode(), user) for user in range(50)]
-    assert len(Decoder(BOOK, 1 << 20, MAX_FUTURE).decode(kind, kind, records, NOON).events) == len(records)
+    assert len(BatchDecoder(BOOK, 1 << 20, MAX_FUTURE).decode(kind, kind, records, NOON).events) == len(records)
     assert len(opened) <= 4
 
 
@@ -174,18 +174,18 @@ def test_the_decoder_agrees_with_the_model_on_insights(kind, seed) -> None:
 
 
 def assert_agreement(kind, records) -> None:
-    decoder = Decoder(BOOK, 1 << 20, MAX_FUTURE)
-    judge = RecordJudge(BOOK, 1 << 20, MAX_FUTURE)
+    decoder = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE)
+    judge = RecordValidator(BOOK, 1 << 20, MAX_FUTURE)
     for batch in (records[:40], records[40:]):
         decoded = decoder.decode(kind, kind, batch, NOON)
         check(decoded, batch)
-        verdicts = {record.offset: judge.judge(kind, record, NOON) for record in batch}
-        assert [*decoded.refused] == [each for each in verdicts.values() if isinstance(each, Refusal)]
+        verdicts = {record.offset: judge.validate(kind, record, NOON) for record in batch}
+        assert [*decoded.refused] == [each for each in verdicts.values() if isinstance(each, RecordRefusal)]
 
         for events in (decoded.events, decoded.unit_events):
             for row, time in zip(events.to_pylist(), events["event_time"].view(pa.int64()).to_pylist(), strict=True):
                 verdict = verdicts[row["offset"]]
-                assert Counter(decoded.odd.get(row["offset"], ())) == Counter(verdict.odd)
+                assert Counter(decoded.odd_fields.get(row["offset"], ())) == Counter(verdict.odd)
                 assert time == verdict.event.timestamp or verdict.event.timestamp is None
                 assert_same(row, verdict)
 
@@ -213,8 +213,10 @@ def test_a_run_of_events_with_an_ignored_text_is_read_like_single_events():
         records += [lab.arrived(count, None), lab.arrived(count + 1, lab.outcome("plain", 12))]
 
         together, *singles = (
-            Decoder(ContractBook([lab.contract()]), 10_000, lab.HOUR).decode("outcome", "outcomes", batch, lab.NOON)
+            BatchDecoder(ContractBook([lab.contract()]), 10_000, lab.HOUR).decode(
+                "outcome", "outcomes", batch, lab.NOON
+            )
             for batch in (records, *([record] for record in records))
         )
         assert together.events.to_pylist() == [row for single in singles for row in single.events.to_pylist()]
-        assert together.count_odd().total() == sum(single.count_odd().total() for single in singles)
+        assert together.count_odd_fields().total() == sum(single.count_odd_fields().total() for single in singles)

@@ -13,13 +13,13 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from contracts.columns import EVENT, KINDS, utf8
+from contracts.columns import EVENT, KINDS, plain_schema
 from contracts.flags import ALLOWED_EARLINESS, Contract, load_contract
 from pipeline.join.close import DEAD_LETTERS
 from pipeline.join.open_events import CloseInput
 from sinks.committing.manifest import Horizon
 from sinks.formats import tables
-from sinks.formats.segments import SEGMENT, hashed, in_memory
+from sinks.formats.segments import SEGMENT, in_memory_segment, with_unit_hashes
 from tests.support.join.chain import Chain as PartitionChain
 from tests.support.join.chain import Closed, close_whole, published, source
 from tests.support.join.comparing import differences
@@ -130,7 +130,7 @@ def table(rows: Iterable[Row], contract: Contract = PLAIN) -> pa.Table:
     own = {"flag_key": contract.flag_key, "contract_version": contract.version}
     return pa.Table.from_pylist(
         [{name: own.get(name) if value is None else plain(value) for name, value in row.items()} for row in rows],
-        schema=utf8(EVENT),
+        schema=plain_schema(EVENT),
     )
 
 
@@ -272,7 +272,7 @@ def test_a_window_keeps_the_length_of_the_version_it_opened_under() -> None:
     assert chain.decided == {"exposure A 0": "joined", "outcome A 2": "joined"}
 
 
-def test_a_shorter_version_closes_its_own_windows_earlier() -> None:
+def test_windows_opened_after_shortening_close_earlier() -> None:
     long, short = with_window(24), with_window(1)
     chain = Chain()
     chain.arrive(exposure(0, contract=short), exposure(0, "B", contract=long), contracts=[long, short])
@@ -364,7 +364,7 @@ def test_an_exposure_is_late_if_its_window_would_overlap_a_closed_one_of_any_var
     assert chain.decided["exposure B 9"] == "late"
 
 
-def test_the_same_exposure_in_time_is_a_crossover_and_takes_its_outcome() -> None:
+def test_an_overlapping_exposure_that_is_not_late_is_a_crossover_with_its_outcome() -> None:
     facts = close_all(exposure(0, "A"), outcome(10, "B"), exposure(9, "B")).facts
     assert [(fact["flags"], fact["outcomes"]) for fact in facts] == [(["crossover"], 0), (["crossover"], 1)]
 
@@ -435,7 +435,7 @@ def test_a_late_event_has_one_fate_even_if_it_was_read_before_the_last_checkpoin
     assert len(chain.facts) == 2
 
 
-def test_a_longer_version_does_not_reopen_decided_times() -> None:
+def test_lengthening_a_window_does_not_reopen_decided_times() -> None:
     """An event of a time that was already decided is late, not lost."""
     short, long = with_window(24), with_window(48)
     chain = Chain()
@@ -596,7 +596,7 @@ def test_late_and_no_exposure_leave_a_dead_letter_with_the_record_as_it_came() -
         guardrail(60, value="lonely", key=None),
     )
     letters = chain.close(1000).dead_letters
-    assert utf8(letters.schema).equals(DEAD_LETTERS)
+    assert plain_schema(letters.schema).equals(DEAD_LETTERS)
     kept = {row.pop("value"): row for row in letters.to_pylist()}
     assert kept[b"late"] | {"record_time": 0} == {
         "reason": "late",
@@ -914,7 +914,7 @@ def test_a_close_decides_all_events_of_the_window() -> None:
     assert len(chain.facts) == 1
 
 
-def test_the_events_that_wait_are_given_by_their_places() -> None:
+def test_a_close_returns_the_positions_of_undecided_events() -> None:
     chain = Chain()
     chain.arrive(exposure(5))
     chain.close(6)
@@ -971,14 +971,14 @@ def test_residue_has_the_windows_closed_here() -> None:
 
 def test_a_close_without_events_returns_empty_tables_with_their_schemas() -> None:
     closed = close_whole(Chain().given(10))
-    assert utf8(closed.facts.schema).equals(tables.FACTS)
-    assert utf8(closed.events.schema).equals(tables.EVENTS)
-    assert utf8(closed.unjoined.schema).equals(tables.UNJOINED)
+    assert plain_schema(closed.facts.schema).equals(tables.FACTS)
+    assert plain_schema(closed.events.schema).equals(tables.EVENTS)
+    assert plain_schema(closed.unjoined.schema).equals(tables.UNJOINED)
     assert not len(closed.waiting)
     assert sum(part.num_rows for part in (closed.facts, closed.events, closed.unjoined)) == 0
 
 
-def test_a_close_of_everything_decides_all_events_and_shuts_out_no_others() -> None:
+def test_closing_everything_decides_all_events_and_still_accepts_later_ones() -> None:
     """Only the windows that it closed are closed: other units, and windows that begin after them, go on."""
     chain = Chain()
     chain.arrive(exposure(100), outcome(100, "B", unit_id="other"))
@@ -1011,10 +1011,10 @@ def test_unused_entries_of_dictionaries_are_ignored() -> None:
     """A filtered table keeps its dictionaries: here flag, version and variation of the removed event."""
     other = load_contract(VARIATIONS.replace("key: f", "key: other"), "other.yaml")
     gone = exposure(0, "Z", contract=other) | {"offset": 0}
-    both = hashed(table([gone, exposure(0) | {"offset": 1}])).cast(SEGMENT)
+    both = with_unit_hashes(table([gone, exposure(0) | {"offset": 1}])).cast(SEGMENT)
     chain = Chain()
     chain.arrive()
-    closed = close_whole(replace(chain.given(1000), new=[in_memory(both.slice(1))]))
+    closed = close_whole(replace(chain.given(1000), new=[in_memory_segment(both.slice(1))]))
     assert closed.facts["variation"].to_pylist() == ["A"]
 
 

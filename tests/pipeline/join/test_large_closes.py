@@ -16,11 +16,11 @@ import pytest
 from benchmarks.open_events import CONTRACT, HOUR, START, TOPICS, rows
 from contracts.columns import EVENT
 from contracts.errors import OutOfMemory
-from pipeline.join.close import MEMORY, close
+from pipeline.join.close import DEFAULT_CLOSE_MEMORY, close
 from pipeline.join.open_events import CloseInput
 from pipeline.join.parts import free_memory
 from sinks.committing.manifest import Horizon
-from sinks.formats.segments import in_memory, stored, write_segment
+from sinks.formats.segments import in_memory_segment, open_segment, write_segment
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.lake.rows import stamp
 
@@ -38,12 +38,12 @@ def due(*new: pa.Table, watermark: int = START + 10**8 * HOUR) -> CloseInput:
         horizons={CONTRACT.flag_key: Horizon(longest_window=CONTRACT.window_us)},
         contracts={CONTRACT.version: CONTRACT},
         old=[],
-        new=[in_memory(events) for events in new],
+        new=[in_memory_segment(events) for events in new],
         residue=[],
     )
 
 
-def closed(events: CloseInput, memory: int = MEMORY) -> Counter[str]:
+def closed(events: CloseInput, memory: int = DEFAULT_CLOSE_MEMORY) -> Counter[str]:
     """Close and return the number of rows of each table."""
     count, began = Counter[str](), time.process_time()
     done = close(events, lambda table, rows: count.update({table: rows.num_rows}), memory)
@@ -113,7 +113,7 @@ def test_a_close_in_many_parts_reads_each_event_of_a_segment_by_hash_once(monkey
     events = rows("exposure", numbers % 4_000, START + numbers, [], dict.fromkeys(TOPICS.values(), 0))
     segment = write_segment(storage, [events], stamp(), ranges=8)
     assert segment is not None
-    source = stored(segment, storage.source(segment))
+    source = open_segment(segment, storage.source(segment))
     read, written = [], []
 
     def counted(batch, columns):

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.columns import EVENT, utf8
-from pipeline.join.fates import in_order
-from sinks.formats.segments import in_memory
+from contracts.columns import EVENT, plain_schema
+from pipeline.join.fates import rank_events
+from sinks.formats.segments import in_memory_segment
 
 PREFIX = b"x" * 600  # longer than the part of a value that is compared at a time
 
@@ -23,8 +23,8 @@ def records(values: list[bytes]) -> pa.Table:
         "kind": ["outcome"] * len(values),
         "topic": ["outcomes"] * len(values),
     }
-    columns = [pa.array(fields.get(field.name, [None] * len(values)), field.type) for field in utf8(EVENT)]
-    return pa.table(columns, schema=utf8(EVENT))
+    columns = [pa.array(fields.get(field.name, [None] * len(values)), field.type) for field in plain_schema(EVENT)]
+    return pa.table(columns, schema=plain_schema(EVENT))
 
 
 @pytest.mark.parametrize("size", [pytest.param(0, id="in-blocks"), pytest.param(10**6, id="at-once")])
@@ -33,7 +33,9 @@ def test_events_are_ordered_by_time_then_bytes_then_offset(size: int, events: li
     """Values may have long common prefixes, and may be compared in small parts."""
     time, unit, values = zip(*events, strict=True)
     count = len(events)
-    turn, copies = in_order(np.array(time), np.array(unit), [in_memory(records([*values]))], np.arange(count), size)
+    turn, copies = rank_events(
+        np.array(time), np.array(unit), [in_memory_segment(records([*values]))], np.arange(count), size
+    )
     order = np.argsort(turn)
     keys = [(at, which, value, -row) for row, (at, which, value) in enumerate(events)]
     for which in set(unit):

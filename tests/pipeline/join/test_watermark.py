@@ -19,7 +19,7 @@ def watermark(*, bound: int = 60, idle: int = 300, restored: int | None = None) 
 
 def all_at_end(mark: JointWatermark, now: int) -> None:
     for topic in TOPICS:
-        mark.at_end(topic, now * S)
+        mark.mark_at_end(topic, now * S)
 
 
 def advanced(mark: JointWatermark, now: int) -> int | None:
@@ -33,7 +33,7 @@ def test_watermark_is_unknown_before_the_first_event() -> None:
     assert advanced(mark, 1) is None
 
 
-def test_watermark_is_the_least_of_the_topics_that_are_behind() -> None:
+def test_watermark_is_the_minimum_over_lagging_topics() -> None:
     mark = watermark(bound=0)
     for topic, time in zip(TOPICS, (300, 100, 200), strict=True):
         mark.observe(topic, time * S)
@@ -47,15 +47,15 @@ def test_watermark_lags_by_the_out_of_orderness() -> None:
     assert advanced(mark, 1) == 40
 
 
-def test_a_topic_at_its_end_does_not_hold_the_others() -> None:
+def test_a_fully_read_topic_does_not_delay_the_watermark() -> None:
     mark = watermark(bound=0)
     mark.observe("exposures", 500 * S)
-    mark.at_end("outcomes", 0)
-    mark.at_end("guardrails", 0)
+    mark.mark_at_end("outcomes", 0)
+    mark.mark_at_end("guardrails", 0)
     assert advanced(mark, 1) == 500
 
 
-def test_watermark_is_the_greatest_when_all_are_at_their_end() -> None:
+def test_watermark_is_the_maximum_when_all_topics_are_fully_read() -> None:
     mark = watermark(bound=0)
     for topic, time in zip(TOPICS, (300, 100, 200), strict=True):
         mark.observe(topic, time * S)
@@ -92,7 +92,7 @@ def test_an_unreachable_topic_holds_the_watermark_for_as_long_as_it_takes(silent
         for topic in TOPICS:
             if topic != silent:
                 mark.observe(topic, hour * 3600 * S)
-                mark.at_end(topic, hour * 3600 * S)
+                mark.mark_at_end(topic, hour * 3600 * S)
         assert advanced(mark, hour * 3600) == 0
 
 

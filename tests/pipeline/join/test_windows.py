@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pipeline.join.windows import Timeline, Windows, opening
+from pipeline.join.windows import GroupedInstants, JoinWindows, find_openers
 from sinks.formats.arrays import Integers
 
 VARIATIONS = 3
@@ -32,7 +32,7 @@ def test_a_timeline_counts_the_entries_before_a_time(
     scale: int, entries: list[tuple[int, int]], queries: list[tuple[int, int]]
 ) -> None:
     (group, instant), (asked, at) = columns(entries, 2), columns(queries, 2)
-    found = Timeline(group, instant * scale).before(asked, at * scale)
+    found = GroupedInstants(group, instant * scale).count_before(asked, at * scale)
     assert found.tolist() == [sum(entry < query for entry in entries) for query in queries]
 
 
@@ -45,7 +45,7 @@ def test_an_exposure_opens_a_window_if_none_of_its_arm_is_open(exposures: list[t
         if expected[-1]:
             ends[of] = time + lasts
     assignment, start, window = columns(exposures, 3)
-    assert opening(assignment, start, start + window).tolist() == expected
+    assert find_openers(assignment, start, start + window).tolist() == expected
 
 
 @st.composite
@@ -64,7 +64,9 @@ def test_an_event_finds_the_window_of_its_arm_or_else_the_earliest_of_its_unit(
     scale: int, windows: list[tuple[int, int, int]], queries: list[tuple[int, int]]
 ) -> None:
     assignment, start, end = columns(windows, 3)
-    made = Windows.sorted(assignment // VARIATIONS, assignment, start * scale, end * scale, np.arange(len(assignment)))
+    made = JoinWindows.sorted(
+        assignment // VARIATIONS, assignment, start * scale, end * scale, np.arange(len(assignment))
+    )
     asked, at = columns(queries, 2)
 
     def openers(found: Integers) -> list[int]:
@@ -88,19 +90,19 @@ def test_windows_of_a_unit_that_end_in_a_span_are_found(
     windows: list[tuple[int, int, int]], queries: list[tuple[int, int, int]]
 ) -> None:
     assignment, start, end = columns(windows, 3)
-    made = Windows.sorted(assignment // VARIATIONS, assignment, start, end, np.arange(len(assignment)))
+    made = JoinWindows.sorted(assignment // VARIATIONS, assignment, start, end, np.arange(len(assignment)))
     asked, after, length = columns(queries, 3)
     expected = [
         any(a // VARIATIONS == unit and after < end <= after + length for a, _, end in windows)
         for unit, after, length in queries
     ]
-    assert made.ended(asked, after, after + length).tolist() == expected
+    assert made.any_ended(asked, after, after + length).tolist() == expected
 
 
 @given(windows=some_windows())
 def test_overlapping_windows_of_two_variations_are_crossing(windows: list[tuple[int, int, int]]) -> None:
     assignment, start, end = columns(windows, 3)
-    made = Windows.sorted(assignment // VARIATIONS, assignment, start, end, np.arange(len(assignment)))
+    made = JoinWindows.sorted(assignment // VARIATIONS, assignment, start, end, np.arange(len(assignment)))
     expected = [
         any(a // VARIATIONS == b // VARIATIONS and a != b and s < f and t < e for b, t, f in windows)
         for a, s, e in windows

@@ -17,7 +17,7 @@ from aiokafka.errors import (
 from mode import Service
 
 from contracts.errors import EvidenceError, KafkaUnavailable, SettingsError
-from pipeline.read.background_tasks import BackgroundTasks, refusal
+from pipeline.read.background_tasks import BackgroundTasks, explain_refusal
 
 
 class Part(Service):
@@ -94,7 +94,7 @@ async def test_a_task_of_the_client_that_ends_is_an_error() -> None:
 
 
 @pytest.mark.asyncio
-async def test_an_error_that_waits_to_be_taken_is_raised() -> None:
+async def test_a_pending_client_error_is_raised() -> None:
     """Until then the client stands still, and Faust never takes it."""
     app, background = await started()
     app.client._coordinator._pending_exception = KafkaError("GroupMaxSizeReachedError()")
@@ -116,7 +116,7 @@ async def test_an_error_that_waits_to_be_taken_is_raised() -> None:
     ],
 )
 def test_a_refusal_names_its_fix(error: KafkaError, kind: type[EvidenceError], expected: str) -> None:
-    answer = refusal(error)
+    answer = explain_refusal(error)
     assert type(answer) is kind
     assert expected in str(answer)
     assert "\n" not in str(answer)

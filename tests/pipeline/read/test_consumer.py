@@ -13,9 +13,9 @@ from faust.transport import consumer as faust_consumer
 from faust.types import TP
 
 from pipeline.read import consumer
-from pipeline.read.consumer import END_NEWS_MS, make_app
+from pipeline.read.consumer import END_REPORT_INTERVAL_MS, make_app
 from pipeline.read.faust_driver import driver
-from pipeline.runtime.kafka.fetch import Fetch
+from pipeline.runtime.kafka.fetch import PartitionFetch
 from pipeline.runtime.settings import Settings
 from tests.support.kafka.batches import batch_of, values
 
@@ -50,7 +50,7 @@ def test_private_members_have_the_expected_parameters(function: Callable[..., An
 
 def test_faust_drives_our_consumer() -> None:
     assert driver.Transport.Consumer is driver.Consumer
-    assert consumer.Transport.Consumer is consumer.WholeFetchConsumer
+    assert consumer.WholeFetchTransport.Consumer is consumer.WholeFetchConsumer
     assert "_thread" in inspect.getsource(faust_consumer.ThreadDelegateConsumer.__init__)
 
 
@@ -95,7 +95,7 @@ class Reporter:
         self._subscription = SubscriptionState()
         self._subscription.subscribe({HERE.topic})
         self._subscription.assign_from_subscribed([HERE, THERE])
-        self._thread = object.__new__(consumer._Thread)
+        self._thread = object.__new__(consumer._ConsumerThread)
         self.state = self._subscription.subscription.assignment.state_value(HERE)
         self.state.seek(10)
         self._thread._reported = {HERE: consumer._Report(10, 0, at_end=False, state=self.state)}
@@ -111,7 +111,7 @@ class Reporter:
         self.state.seek(position)
         self.state.timestamp, self.state.highwater, self.state.lso = at, highwater, stable
 
-    def report(self, *batches: memoryview) -> Fetch | None:
+    def report(self, *batches: memoryview) -> PartitionFetch | None:
         client = SimpleNamespace(_subscription=self._subscription, seek=lambda _, offset: self.state.seek(offset))
         return self._thread._report(client, HERE, batches)
 
@@ -120,9 +120,9 @@ class Reporter:
 async def test_records_are_reported_with_the_offsets_that_they_span() -> None:
     reporter = Reporter()
     reporter.respond(1_000, position=13, highwater=20)
-    assert reporter.report(A, B) == Fetch(HERE, 10, 13, (A, B), 20, at_end=False)
+    assert reporter.report(A, B) == PartitionFetch(HERE, 10, 13, (A, B), 20, at_end=False)
     reporter.respond(1_100, position=20, highwater=20)
-    assert reporter.report(C) == Fetch(HERE, 13, 20, (C,), 20, at_end=False)
+    assert reporter.report(C) == PartitionFetch(HERE, 13, 20, (C,), 20, at_end=False)
 
 
 @pytest.mark.asyncio
@@ -130,18 +130,18 @@ async def test_offsets_without_records_are_reported() -> None:
     """A control record or an aborted batch only moves the position."""
     reporter = Reporter()
     reporter.respond(1_000, position=12, highwater=12)
-    assert reporter.report() == Fetch(HERE, 10, 12, (), 12, at_end=True)
+    assert reporter.report() == PartitionFetch(HERE, 10, 12, (), 12, at_end=True)
 
 
 @pytest.mark.asyncio
 async def test_the_end_is_that_of_committed_records() -> None:
     reporter = Reporter()
     reporter.respond(1_000, position=12, highwater=20, stable=15)
-    assert reporter.report(A) == Fetch(HERE, 10, 12, (A,), 15, at_end=False)
+    assert reporter.report(A) == PartitionFetch(HERE, 10, 12, (A,), 15, at_end=False)
 
 
 @pytest.mark.asyncio
-async def test_nothing_new_is_not_reported() -> None:
+async def test_a_fetch_without_progress_is_not_reported() -> None:
     reporter = Reporter()
     assert reporter.report() is None
     reporter.respond(1_000, position=10, highwater=11)
@@ -152,21 +152,21 @@ async def test_nothing_new_is_not_reported() -> None:
 async def test_the_end_is_reported_when_a_response_brings_nothing_more() -> None:
     reporter = Reporter()
     reporter.respond(1_000, position=11, highwater=11)
-    assert reporter.report(A) == Fetch(HERE, 10, 11, (A,), 11, at_end=False)
+    assert reporter.report(A) == PartitionFetch(HERE, 10, 11, (A,), 11, at_end=False)
     assert reporter.report() is None, "no response since"
     reporter.respond(1_500, position=11, highwater=11)
-    assert reporter.report() == Fetch(HERE, 11, 11, (), 11, at_end=True)
+    assert reporter.report() == PartitionFetch(HERE, 11, 11, (), 11, at_end=True)
 
 
 @pytest.mark.asyncio
 async def test_a_topic_that_stays_at_its_end_is_reported_at_intervals() -> None:
     reporter = Reporter()
     reporter.respond(1_000, position=10, highwater=10)
-    assert reporter.report() == Fetch(HERE, 10, 10, (), 10, at_end=True)
-    reporter.respond(1_000 + END_NEWS_MS - 1, position=10, highwater=10)
+    assert reporter.report() == PartitionFetch(HERE, 10, 10, (), 10, at_end=True)
+    reporter.respond(1_000 + END_REPORT_INTERVAL_MS - 1, position=10, highwater=10)
     assert reporter.report() is None
-    reporter.respond(1_000 + END_NEWS_MS, position=10, highwater=10)
-    assert reporter.report() == Fetch(HERE, 10, 10, (), 10, at_end=True)
+    reporter.respond(1_000 + END_REPORT_INTERVAL_MS, position=10, highwater=10)
+    assert reporter.report() == PartitionFetch(HERE, 10, 10, (), 10, at_end=True)
 
 
 @pytest.mark.asyncio

@@ -12,12 +12,12 @@ from aiokafka.structs import OffsetAndMetadata, TopicPartition
 from contracts.errors import EvidenceError, KafkaUnavailable, OffsetsLost, TopicsUnfit, WrongLake
 from contracts.records import TopicOffsets
 from pipeline.read.continuity import (
-    adopt_ids,
-    beginning,
+    adopt_topic_ids,
     check_continuity,
     check_group,
-    lake_mark,
-    lost_offsets,
+    commit_metadata,
+    initial_topic_state,
+    lost_offsets_error,
     partition_count,
 )
 from pipeline.runtime.kafka import topics
@@ -38,13 +38,13 @@ STATES = {name: state() for name in ("exposures", "outcomes", "guardrails")}
 
 def manifest(next_offset: int = 7) -> Manifest:
     """Return the manifest of partition 1 of topics that were read to an offset."""
-    marks = {name: beginning(name, each, 1) for name, each in STATES.items()}
+    marks = {name: initial_topic_state(name, each, 1) for name, each in STATES.items()}
     topics = {name: mark.model_copy(update={"next_offset": next_offset}) for name, mark in marks.items()}
     return first_manifest(partition=1, lake_id="lake", group="g", version="1", topics=topics)
 
 
 def test_a_partition_begins_at_the_first_record_that_is_there() -> None:
-    mark = beginning("exposures", state(), 1)
+    mark = initial_topic_state("exposures", state(), 1)
     assert (mark.first_offset, mark.next_offset, mark.closed_offset) == (5, 5, 5)
     assert (mark.name, mark.topic_id, mark.partitions) == ("exposures", "a", 2)
 
@@ -86,13 +86,13 @@ def test_a_lake_that_does_not_match_the_topics_is_an_error(
         check_continuity(lineage, STATES | {"outcomes": state(**changed)}, lake)
 
 
-def test_a_topic_that_gets_its_first_id_is_the_same() -> None:
+def test_a_topic_that_gains_an_id_is_not_treated_as_recreated() -> None:
     """An upgrade of Kafka gives topics IDs that had none. After that, another ID is another topic."""
     without = {name: state(NO_TOPIC_ID) for name in STATES}
-    marks = {name: beginning(name, each, 1) for name, each in without.items()}
+    marks = {name: initial_topic_state(name, each, 1) for name, each in without.items()}
     before = first_manifest(partition=1, lake_id="lake", group="g", version="1", topics=marks)
     check_continuity(before, STATES, "lake")
-    after = adopt_ids(before, STATES)
+    after = adopt_topic_ids(before, STATES)
     check_continuity(after, without, "lake")
     with pytest.raises(TopicsUnfit, match="was deleted and recreated"):
         check_continuity(after, dict.fromkeys(STATES, state("b")), "lake")
@@ -111,17 +111,17 @@ def test_other_topics_than_the_lakes_are_an_error() -> None:
 
 
 def test_the_error_for_deleted_records_names_the_fix() -> None:
-    assert str(lost_offsets("outcomes", 1, 7, 8, 9)) == (
+    assert str(lost_offsets_error("outcomes", 1, 7, 8, 9)) == (
         "outcomes [1] holds offsets 8 to 9, but 7 is next: the records between were deleted unread (retention, or "
         "delete-records); continue this lake with: evidence topics adopt"
     )
 
 
 def test_the_error_for_a_truncated_topic_says_how_many_records_are_gone() -> None:
-    assert "the topic was cut short by 2 records" in str(lost_offsets("outcomes", 1, 7, 0, 5))
+    assert "the topic was cut short by 2 records" in str(lost_offsets_error("outcomes", 1, 7, 0, 5))
 
 
-def test_equal_partition_counts_are_one_count() -> None:
+def test_equal_partition_counts_are_accepted() -> None:
     assert partition_count(STATES) == 2
 
 
@@ -160,12 +160,12 @@ def test_a_new_group_is_accepted(bootstrap: str, settings_for: Callable[..., Set
 
 
 def test_the_group_of_the_lake_is_accepted(settings: Settings) -> None:
-    commit(settings, lake_mark("a" * 32))
+    commit(settings, commit_metadata("a" * 32))
     check_group(settings, "a" * 32, 2)
 
 
 def test_a_group_of_another_lake_is_an_error_that_names_both_fixes(settings: Settings) -> None:
-    commit(settings, lake_mark("b" * 32))
+    commit(settings, commit_metadata("b" * 32))
     with pytest.raises(WrongLake, match=f"belongs to lake {'b' * 32}, but .*EVIDENCE_LAKE .*EVIDENCE_GROUP"):
         check_group(settings, "a" * 32, 2)
 

@@ -7,7 +7,7 @@ from pydantic import ValidationError
 
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
-from pipeline.runtime.settings import Settings, describe, load
+from pipeline.runtime.settings import Settings, describe_settings, load
 from tests.support.pipeline.lab import contract
 
 SASL = {
@@ -68,7 +68,9 @@ def test_names_and_defaults_do_not_change(field: str, default: object) -> None:
         pytest.param("GROUP", "", "evidence", id="empty-is-unset"),
     ],
 )
-def test_environment_sets(monkeypatch: pytest.MonkeyPatch, name: str, text: str, value: object) -> None:
+def test_settings_are_read_from_the_environment(
+    monkeypatch: pytest.MonkeyPatch, name: str, text: str, value: object
+) -> None:
     monkeypatch.setenv(f"EVIDENCE_{name}", text)
     assert getattr(load(), name.lower()) == value
 
@@ -174,7 +176,9 @@ def test_settings_are_immutable() -> None:
         pytest.param({"KAFKA_TOKEN_COMMAND": "x"}, "tokens need EVIDENCE_KAFKA_SASL_MECHANISM", id="tokens-for-scram"),
     ],
 )
-def test_security_settings_go_together(monkeypatch: pytest.MonkeyPatch, change: dict[str, str], expected: str) -> None:
+def test_inconsistent_security_settings_are_refused(
+    monkeypatch: pytest.MonkeyPatch, change: dict[str, str], expected: str
+) -> None:
     set_all(monkeypatch, SASL | {f"EVIDENCE_{name}": value for name, value in change.items()})
     with pytest.raises(SettingsError, match=expected):
         load()
@@ -210,7 +214,7 @@ def test_settings_are_passed_to_librdkafka_under_its_names(monkeypatch: pytest.M
 
 def test_every_setting_is_described() -> None:
     """Each setting has a description of one line, and its default as text."""
-    rows = list(describe())
+    rows = list(describe_settings())
     assert [row.name for row in rows] == [f"EVIDENCE_{field.upper()}" for field in Settings.model_fields]
     assert all(row.meaning and "\n" not in row.meaning for row in rows)
     shown = {row.name: row.default for row in rows}
@@ -223,13 +227,13 @@ def test_every_setting_is_described() -> None:
 def test_described_defaults_are_the_real_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
     """Setting every variable to its described default must not change anything."""
     plain = load()
-    set_all(monkeypatch, {row.name: row.default for row in describe()})
+    set_all(monkeypatch, {row.name: row.default for row in describe_settings()})
     assert load() == plain
 
 
 @pytest.mark.parametrize(("kept", "problem"), [("49h", None), ("2d", "set at least 3d")])
 def test_rows_are_kept_until_their_window_has_closed_and_the_day_has_passed(kept: str, problem: str | None) -> None:
     """The window is a day long."""
-    found = load(keep_events=kept, keep_facts="30d").too_short([contract()])
+    found = load(keep_events=kept, keep_facts="30d").retention_problem([contract()])
     assert (found or "").endswith(problem or "")
     assert bool(found) == bool(problem)

@@ -4,8 +4,8 @@ from typing import Final
 
 import pytest
 
-from pipeline.telemetry.health import SLOW, UNHEARD, overdue_after, why_not_ready
-from pipeline.write.unsaved import Unsaved
+from pipeline.telemetry.health import MAX_FETCH_SILENCE, MAX_TAKEOVER_TIME, overdue_after, why_not_ready
+from pipeline.write.unsaved import PartitionBuffer
 from tests.support.pipeline.worker_states import MINUTE, MONO, SECOND, partition, worker
 
 INTERVAL: Final = MINUTE  # between the checkpoints of `worker`
@@ -29,9 +29,9 @@ def test_a_worker_that_was_never_assigned_anything_is_not_ready() -> None:
 
 
 def test_a_lake_that_does_not_answer_is_named() -> None:
-    [reason] = why_not_ready(worker(assigned=False, taking_over_for=SLOW + 1))
+    [reason] = why_not_ready(worker(assigned=False, taking_over_for=MAX_TAKEOVER_TIME + 1))
     assert reason.message == "partitions have been taken over for 30 s; check that the lake's disk or bucket answers"
-    assert reasons_of(partition(0), taking_over_for=SLOW) == []
+    assert reasons_of(partition(0), taking_over_for=MAX_TAKEOVER_TIME) == []
 
 
 @pytest.mark.parametrize(
@@ -42,11 +42,11 @@ def test_a_lake_that_does_not_answer_is_named() -> None:
     ],
 )
 def test_a_worker_whose_checkpoint_is_overdue_is_not_ready(waiting: int, ready: bool) -> None:  # noqa: FBT001
-    assert reasons_of(partition(2, Unsaved(since=MONO - waiting))) == ([] if ready else [("not_durable", 2)])
+    assert reasons_of(partition(2, PartitionBuffer(since=MONO - waiting))) == ([] if ready else [("not_durable", 2)])
 
 
 def test_the_reason_names_the_cause() -> None:
-    overdue = worker(partition(2, Unsaved(since=MONO - 412 * SECOND), "the disk is full"))
+    overdue = worker(partition(2, PartitionBuffer(since=MONO - 412 * SECOND), "the disk is full"))
     [reason] = why_not_ready(overdue)
     assert reason.message == "partition 2: nothing was written to the lake for 412 s: the disk is full"
 
@@ -58,7 +58,7 @@ def test_short_intervals_leave_time_for_a_slow_disk() -> None:
 
 def test_a_worker_that_gets_no_answer_for_a_topic_is_not_ready() -> None:
     silent = partition(1)
-    silent.fetches["outcomes"].fetched_at = MONO - UNHEARD - 1
+    silent.fetches["outcomes"].fetched_at = MONO - MAX_FETCH_SILENCE - 1
     [reason] = why_not_ready(worker(silent))
     assert (reason.kind, reason.partition) == ("unheard", 1)
     assert reason.message.startswith("partition 1: Kafka has sent no answer for outcomes for 60 s; ")

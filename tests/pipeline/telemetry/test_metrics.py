@@ -9,8 +9,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from contracts.flags import ContractBook
 from pipeline.owned_partitions import TopicFetches
 from pipeline.telemetry.health import WorkerState
-from pipeline.telemetry.metrics import METRICS, Metrics
-from pipeline.write.unsaved import Unsaved
+from pipeline.telemetry.metrics import METRICS, WorkerMetrics
+from pipeline.write.unsaved import PartitionBuffer
 from sinks.committing.manifest import SegmentRef
 from tests.support.pipeline.lab import HOUR, NOON, TOPICS, Lab, contract, exposure, outcome
 from tests.support.pipeline.worker_states import MONO, SECOND, partition, worker
@@ -19,14 +19,14 @@ from tests.support.signals.example import SIGNAL
 REFUSED: Final = [("evidence.dlq.reason", b"not_json")]
 
 
-def metrics(state: WorkerState | None = None) -> Metrics:
+def metrics(state: WorkerState | None = None) -> WorkerMetrics:
     shown = worker(partition()) if state is None else state
-    made = Metrics(tuple(TOPICS), lambda: shown)
-    made.use(ContractBook([contract()]))
+    made = WorkerMetrics(tuple(TOPICS), lambda: shown)
+    made.set_contracts(ContractBook([contract()]))
     return made
 
 
-def samples(registry: Metrics) -> dict[str, float]:
+def samples(registry: WorkerMetrics) -> dict[str, float]:
     """Return the values by name and labels."""
     families = text_string_to_metric_families(registry.exposition().decode())
     return {
@@ -43,8 +43,8 @@ def _order(name: str, labels: dict[str, str]) -> list[str]:
 
 def test_a_scrape_has_the_defined_metrics_and_no_others() -> None:
     registry = metrics(worker(partition(), rule_lags={("f", "window"): SECOND}))
-    registry.dead_letter(REFUSED)
-    registry.signal(SIGNAL)
+    registry.record_dead_letter(REFUSED)
+    registry.record_signal(SIGNAL)
     lab = Lab()
     _publish_facts(lab, registry)
     families = list(text_string_to_metric_families(registry.exposition().decode()))
@@ -65,7 +65,7 @@ def test_names_end_in_base_units(name: str) -> None:
     assert name.endswith(units) or name == "evidence_ready"
 
 
-def test_harm_continues_while_its_end_is_before_its_beginning() -> None:
+def test_a_signal_is_open_while_its_last_end_precedes_its_last_start() -> None:
     registry, labels = metrics(), "route|fallbacks|candidate||severe"
 
     def continues() -> bool:
@@ -78,7 +78,7 @@ def test_harm_continues_while_its_end_is_before_its_beginning() -> None:
     states = [first, first.model_copy(update={"ended": NOON - HOUR}), late, late.model_copy(update={"ended": NOON})]
     seen = []
     for signal in states:
-        registry.signal(signal)
+        registry.record_signal(signal)
         seen.append(continues())
     assert seen == [True, False, True, False]
 
@@ -94,7 +94,7 @@ def test_the_state_becomes_gauges_in_base_units() -> None:
     segment = SegmentRef(
         name="s", rows=5, size=50, crc32=0, min_event_time=NOON, max_event_time=NOON, flags={}, offsets={}
     )
-    unsaved = Unsaved(rows=2, size=20, since=MONO - 1_500_000)
+    unsaved = PartitionBuffer(rows=2, size=20, since=MONO - 1_500_000)
     state = partition(3, unsaved, watermark=NOON - HOUR, segments=(segment,), totals={"joined": 25})
     state.partition.next_offsets["outcomes"] = 13
     state.fetches["outcomes"] = TopicFetches(end=15, fetched_at=MONO, record_time=NOON - 90 * SECOND)
@@ -155,7 +155,7 @@ def test_names_of_odd_fields_cannot_fill_the_memory() -> None:
     base, unsaved = writer.base, lab.checkpoint(writer, close=False)
     many = {("route", "done", f"field {number}"): 2 for number in range(600)}
     for _ in range(2):
-        registry.committed(base, writer.base, replace(unsaved, odd_fields=many), 0.5)
+        registry.record_checkpoint(base, writer.base, replace(unsaved, odd_fields=many), 0.5)
     found = samples(registry)
     assert found["evidence_odd_fields_total|route|done|field 7"] == 4
     assert found["evidence_odd_fields_total|route|other|other"] == 400
@@ -183,13 +183,13 @@ def test_dead_letters_have_only_labels_from_flag_files(flag: str | None, variati
     """Each label value costs memory, and a record may name any flag."""
     registry = metrics()
     names = {"evidence.dlq.flag": flag, "evidence.dlq.variation": variation, "evidence.dlq.reason": "late"}
-    registry.dead_letter([(name, value.encode()) for name, value in names.items() if value])
+    registry.record_dead_letter([(name, value.encode()) for name, value in names.items() if value])
     assert {name: value for name, value in samples(registry).items() if "dead_letters" in name} == {
         f"evidence_dead_letters_total|{labels}|late": 1
     }
 
 
-def _publish_facts(lab: Lab, registry: Metrics) -> None:
+def _publish_facts(lab: Lab, registry: WorkerMetrics) -> None:
     """Make a checkpoint with a close: two crossover facts, an outcome without exposure, and an invalid record."""
     lab.publish("exposures", exposure("u1", 0), exposure("u1", 0, "candidate"), exposure("u9", 90))
     lab.publish("outcomes", outcome("u2", 0, status="open"), b"{")
@@ -197,6 +197,6 @@ def _publish_facts(lab: Lab, registry: Metrics) -> None:
     lab.read_all(writer)
     base = writer.base
     unsaved = lab.checkpoint(writer, close=True)
-    registry.committed(base, writer.base, replace(unsaved, misplaced={"crc32": 5}), 0.5)
+    registry.record_checkpoint(base, writer.base, replace(unsaved, misplaced={"crc32": 5}), 0.5)
     for table in lab.published:
-        registry.published(table)
+        registry.record_facts(table)

@@ -13,15 +13,15 @@ import pytest
 
 from operations.demo.broker import free_port
 from pipeline.runtime.monitor import CONTENT_TYPE
-from pipeline.runtime.web_server import MOST_CONNECTIONS, WebServer
+from pipeline.runtime.web_server import MAX_CONNECTIONS, WebServer
 from pipeline.telemetry.health import DiskSpace, WorkerState
-from pipeline.telemetry.metrics import Metrics
-from pipeline.telemetry.web import pages
-from pipeline.write.unsaved import Unsaved
+from pipeline.telemetry.metrics import WorkerMetrics
+from pipeline.telemetry.web import worker_pages
+from pipeline.write.unsaved import PartitionBuffer
 from tests.support.pipeline.lab import TOPICS
 from tests.support.pipeline.worker_states import MONO, partition, worker
 
-STUCK = worker(partition(3, Unsaved(since=MONO - 600_000_000), "the disk is full"))
+STUCK = worker(partition(3, PartitionBuffer(since=MONO - 600_000_000), "the disk is full"))
 
 
 @asynccontextmanager
@@ -31,7 +31,7 @@ async def serving(state: WorkerState | None = None) -> AsyncIterator[int]:
     def shown() -> WorkerState:
         return state or worker(partition())
 
-    server, port = WebServer(pages(Metrics(tuple(TOPICS), shown), shown)), free_port()
+    server, port = WebServer(worker_pages(WorkerMetrics(tuple(TOPICS), shown), shown)), free_port()
     await server.start("127.0.0.1", port)
     try:
         yield port
@@ -99,13 +99,13 @@ async def test_a_thousand_half_sent_requests_take_few_connections_and_one_log_li
     """Each connection takes a file descriptor, which the checkpoints need too."""
     async with serving() as port, clients(port, 1_000) as readers:
         assert (await get(port, "/livez"))[0] == 200
-        await closed(readers, 1_000 - MOST_CONNECTIONS)
+        await closed(readers, 1_000 - MAX_CONNECTIONS)
     assert caplog.messages == ["the web server has more than 32 connections; it closes the oldest"]
 
 
 @pytest.mark.asyncio
 async def test_a_client_that_is_too_slow_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pipeline.runtime.web_server.SECONDS", 0.05)
+    monkeypatch.setattr("pipeline.runtime.web_server.CLIENT_TIMEOUT_S", 0.05)
     async with serving() as port, clients(port, 1) as readers:
         await closed(readers, 1)
 
@@ -120,12 +120,12 @@ async def test_a_port_that_is_taken_is_reported_with_the_setting(caplog: pytest.
 
 
 @pytest.mark.asyncio
-async def test_the_space_on_a_disk_is_that_of_the_look_before(tmp_path: Path) -> None:
+async def test_free_disk_space_comes_from_the_previous_measurement(tmp_path: Path) -> None:
     """A disk that hangs must not stop the event loop, so a thread asks it."""
     disk = DiskSpace(tmp_path)
-    assert disk.measured() is None
+    assert disk.poll() is None
     await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
-    free, size = disk.measured() or (-1, -1)
+    free, size = disk.poll() or (-1, -1)
     assert 0 <= free <= size
 
 

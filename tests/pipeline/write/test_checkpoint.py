@@ -9,10 +9,10 @@ import pytest
 
 from contracts.errors import DamagedFile, Fenced, StorageUnavailable
 from pipeline.write.checkpoint import STEPS
-from sinks.committing.archives import LISTED, archived
+from sinks.committing.archives import MAX_INLINE_ENTRIES, archive_long_lists
 from sinks.committing.lineage import Lineage
-from sinks.committing.manifest import LINGER, Close
-from sinks.formats.segments import stored
+from sinks.committing.manifest import RETIRED_FILE_GRACE, Close
+from sinks.formats.segments import open_segment
 from tests.support.lake.rows import stamp
 from tests.support.pipeline.lab import HOUR, Lab, exposure, outcome
 
@@ -46,7 +46,7 @@ def test_events_are_stored_by_hash_if_a_close_may_need_several_parts(monkeypatch
     writer = lab.reader()
     lab.checkpoint(writer, close=False)
     (segment,) = writer.base.segments
-    assert (len(stored(segment, lab.storage.source(segment)).batches) > 1) == is_divided
+    assert (len(open_segment(segment, lab.storage.source(segment)).batches) > 1) == is_divided
 
 
 def test_a_close_publishes_facts_and_keeps_open_events() -> None:
@@ -101,7 +101,7 @@ def test_a_close_rewrites_only_segments_that_are_mostly_decided() -> None:
     assert writer.base.segments == ()
 
 
-def test_a_late_exposure_that_later_closes_would_not_know_leaves_its_segment() -> None:
+def test_a_late_exposure_is_removed_from_its_segment_if_closes_cannot_recognise_it() -> None:
     """It is after all decided times, and in no closed window of its own variation."""
     lab = Lab()
     writer = lab.writer()
@@ -216,7 +216,7 @@ def test_a_zombie_is_fenced_even_where_its_number_was_pruned() -> None:
     assert Lineage(lab.storage, 0).newest() == owner.base
 
 
-def test_a_cut_off_publish_is_finished_by_whoever_comes_next() -> None:
+def test_an_interrupted_publish_is_finished_by_the_next_writer() -> None:
     lab = lab_with_a_day()
     writer = lab.writer()
     copies = 0
@@ -264,19 +264,20 @@ def test_files_of_a_dead_writer_are_deleted_once_its_checkpoint_number_is_taken(
     owner = lab.reader()
     lab.checkpoint(owner, close=True)
     assert not lab.storage.list("staging")
-    assert set(lab.storage.list("segments")) == owner.base.live()
+    assert set(lab.storage.list("segments")) == owner.base.state_file_names()
 
 
-def test_archives_are_kept_while_a_manifest_has_or_may_get_them() -> None:
+def test_archives_are_kept_while_a_manifest_may_refer_to_them() -> None:
     """An archive is deleted once another writer has taken its checkpoint number."""
     lab = lab_with_a_day()
     writer = lab.writer()
     many = tuple(
-        Close(seq=seq, closed_through=0, allowed_lateness=0, next_offsets={}) for seq in range(LISTED["closes"] + 1)
+        Close(seq=seq, closed_through=0, allowed_lateness=0, next_offsets={})
+        for seq in range(MAX_INLINE_ENTRIES["closes"] + 1)
     )
     writer.base = writer.base.model_copy(update={"closes": many})
     for seq, dead in (1, "dead"), (2, "beef"):
-        archived(lab.storage, writer.base, stamp(seq, partition=0, writer=dead))
+        archive_long_lists(lab.storage, writer.base, stamp(seq, partition=0, writer=dead))
     lab.read_all(writer)
     lab.checkpoint(writer, close=True)
     [named] = [archive.name for archive in writer.base.archives]
@@ -294,7 +295,7 @@ def test_a_replaced_segment_is_kept_for_running_queries() -> None:
     (segment,) = writer.base.segments
     lab.checkpoint(writer, close=True, everything=True)
     assert segment.name in lab.storage.list("segments")
-    lab.now += LINGER
+    lab.now += RETIRED_FILE_GRACE
     lab.checkpoint(writer, close=False)
     assert segment.name not in lab.storage.list("segments")
     lab.checkpoint(writer, close=False)

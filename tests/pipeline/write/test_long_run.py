@@ -5,14 +5,14 @@ from pathlib import Path
 import pytest
 
 from contracts.durations import MINUTE
-from sinks.committing.archives import LISTED
+from sinks.committing.archives import MAX_INLINE_ENTRIES
 from tests.support.kafka.memory_cluster import World
 from tests.support.pipeline.lab import exposure, outcome
 
 
 def test_manifests_and_open_state_stay_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(LISTED, "files", 20)
-    monkeypatch.setitem(LISTED, "closes", 20)
+    monkeypatch.setitem(MAX_INLINE_ENTRIES, "files", 20)
+    monkeypatch.setitem(MAX_INLINE_ENTRIES, "closes", 20)
     world = World(tmp_path, 1)
     writer = world.writer(0)
 

@@ -6,8 +6,8 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from contracts.columns import EVENT, TIMESTAMP, utf8
-from pipeline.write.staging import merge_plan, needed
+from contracts.columns import EVENT, TIMESTAMP, plain_schema
+from pipeline.write.staging import merge_plan, read_needed_rows
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.segments import RESIDUE, SEGMENT
 from tests.support.join.chain import source
@@ -34,7 +34,7 @@ def events(*times: int, flag: str = FLAG) -> pa.Table:
         "values": [[("x", 1.0)]] * count,
         "value": [b"{}"] * count,
     }
-    schema = utf8(EVENT)
+    schema = plain_schema(EVENT)
     return pa.table([pa.array(fields.get(f.name, [None] * count), f.type) for f in schema], schema=schema)
 
 
@@ -130,17 +130,17 @@ def test_a_partition_never_has_a_hundred_files() -> None:
 
 def test_merging_drops_decided_events(tmp_path: Path) -> None:
     stored = source(events(10, 60, 50), tmp_path / "segment.arrow")
-    (rows,) = needed(stored, SEGMENT, "event_time", PAST_50)
+    (rows,) = read_needed_rows(stored, SEGMENT, "event_time", PAST_50)
     assert times(rows) == [60]
     assert rows.schema.equals(SEGMENT)
 
 
 def test_merging_keeps_the_events_of_flags_that_no_close_has_decided() -> None:
     table = pa.concat_tables([events(1, flag="other"), events(1)]).combine_chunks()
-    (rows,) = needed(source(table), SEGMENT, "event_time", PAST_50)
+    (rows,) = read_needed_rows(source(table), SEGMENT, "event_time", PAST_50)
     assert times(rows) == [1]
 
 
 def test_merging_drops_old_residue() -> None:
-    (rows,) = needed(source(windows(49, 51)), RESIDUE, "window_end", PAST_50)
+    (rows,) = read_needed_rows(source(windows(49, 51)), RESIDUE, "window_end", PAST_50)
     assert rows["window_end"].cast(pa.int64()).to_pylist() == [51]

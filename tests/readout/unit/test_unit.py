@@ -13,13 +13,13 @@ from contracts.dead_letters import REASONS as OF_DEAD_LETTERS
 from contracts.durations import DAY
 from contracts.errors import UnknownUnit
 from contracts.fates import UNJOINED_REASONS
-from readout.unit.path import about_unknown, path_of
+from readout.unit.path import explain_unknown_unit, read_unit_path
 from readout.unit.result import PathOfUnit
 from readout.unit.words import REASONS, headline, metric_value
 from readout.web.unit import unit_page
-from sinks.committing.commit import recover
+from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import open_lake
-from sinks.maintenance.retention import Keep, Retention
+from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
 from tests.support.readout.lakes import joined
@@ -53,7 +53,7 @@ def lake(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def path(lake: Path) -> Callable[[str], PathOfUnit]:
-    return cache(partial(path_of, lake))
+    return cache(partial(read_unit_path, lake))
 
 
 def run(lake: Path, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
@@ -117,7 +117,7 @@ def test_metrics_may_differ_in_case_alone(tmp_path: Path) -> None:
     lab.publish("exposures", exposure("u", 1))
     lab.publish("outcomes", outcome("u", 2))
     lake = joined(tmp_path, lab, everything=True)
-    assert [(each.name, each.value) for each in path_of(lake, "u").flags[0].metrics] == [
+    assert [(each.name, each.value) for each in read_unit_path(lake, "u").flags[0].metrics] == [
         ("resolved", 1.0),
         ("Resolved", 1.0),
     ]
@@ -147,7 +147,9 @@ def test_the_terminal_shows_windows_beside_the_records(
     assert capsys.readouterr().out.strip() == TWICE.strip()
 
 
-def test_json_has_the_same(lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_has_the_same_content_as_the_terminal_output(
+    lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run(lake, monkeypatch, "fell back", "--json") == 0
     found = json.loads(capsys.readouterr().out)
     assert found["unit_id"] == "fell back"
@@ -191,29 +193,29 @@ def test_an_unknown_unit_is_an_error_in_one_line(
     assert capsys.readouterr().err == "evidence: the lake has no record of claen'; similar ones: clean\n"
 
 
-def test_deleted_facts_and_records_are_no_missing_ones(tmp_path: Path) -> None:
+def test_deleted_facts_and_records_are_not_reported_as_missing(tmp_path: Path) -> None:
     storage = LocalStorage(written(tmp_path))
 
-    def expire(keep: Keep) -> None:
-        base = recover(storage, 0)
+    def expire(keep: RetentionPolicy) -> None:
+        base = recover_partition(storage, 0)
         assert base is not None
-        Retention(storage, keep, clock=lambda: NOON + 3 * DAY, new_id=lambda: "ab").expire(base)
+        RetentionEnforcer(storage, keep, clock=lambda: NOON + 3 * DAY, new_id=lambda: "ab").expire(base)
 
-    expire(Keep(facts=2 * DAY))
-    assert path_of(tmp_path, "twice").flags[0].why == "its fact was deleted because of its age"
-    expire(Keep(events=2 * DAY))
+    expire(RetentionPolicy(facts=2 * DAY))
+    assert read_unit_path(tmp_path, "twice").flags[0].why == "its fact was deleted because of its age"
+    expire(RetentionPolicy(events=2 * DAY))
     with pytest.raises(UnknownUnit, match="unless it is from before 2026-06-09"):
-        path_of(tmp_path, "twice")
+        read_unit_path(tmp_path, "twice")
 
 
 def test_a_lake_without_records_says_so(tmp_path: Path) -> None:
     open_lake(LocalStorage(tmp_path), lambda: "lake")
-    assert about_unknown(tmp_path, "u") == (
+    assert explain_unknown_unit(tmp_path, "u") == (
         "the lake has no record of u, nor of any other unit yet; see: evidence status"
     )
 
 
-def test_every_reason_has_words() -> None:
+def test_every_reason_has_a_message() -> None:
     assert REASONS.keys() == {*OF_DEAD_LETTERS, *UNJOINED_REASONS, "rerouted"}
 
 
@@ -229,10 +231,10 @@ def test_a_metric_cites_no_record_that_an_outage_leaves_out(tmp_path, aggregate,
     play.traffic(3.9, 4, 10)
     play.work()
 
-    [under] = path_of(tmp_path, "u").flags
+    [under] = read_unit_path(tmp_path, "u").flags
     assert (under.metrics[1].value, under.metrics[1].records) == (value, [f"outcomes/0/{offset}" for offset in cited])
     assert under.why.startswith("Its records from an outage are left out")
-    assert path_of(tmp_path, "unaffected").flags[0].why == ""
+    assert read_unit_path(tmp_path, "unaffected").flags[0].why == ""
 
 
 def _with_customers(root, **fields):
@@ -248,14 +250,14 @@ def test_a_customer_counts_although_one_of_its_events_names_the_flag(tmp_path):
     play = _with_customers(tmp_path)
     play.send("outcomes", 0.52, "c1", "candidate", event="survey", score=3)
     play.work()
-    [under] = path_of(tmp_path, "c1").flags
+    [under] = read_unit_path(tmp_path, "c1").flags
     assert (under.counts_as, [each.value for each in under.metrics]) == ("candidate", [1])
     assert [record.fate for record in under.records] == ["by_unit", "unjoined"]
 
 
-def test_a_customer_of_the_canary_is_told_why_it_does_not_count(tmp_path):
+def test_the_output_explains_why_a_canary_customer_does_not_count(tmp_path):
     _with_customers(tmp_path, states=[("canary", 0), ("ab", 1)]).work()
-    [under] = path_of(tmp_path, "c1").flags
+    [under] = read_unit_path(tmp_path, "c1").flags
     assert (under.flag_key, under.counts_as) == ("route", None)
     assert "in the state canary" in under.why
 
@@ -273,10 +275,10 @@ def test_a_customer_counts_with_the_unit_that_it_entered_with(tmp_path: Path) ->
     play.send("outcomes", 0.02, "c1", None, event="refund")
     play.work()
 
-    [under] = path_of(tmp_path, "c1").flags
+    [under] = read_unit_path(tmp_path, "c1").flags
     assert (under.counts_as, "It entered with a on 8 June" in under.why) == ("candidate", True)
     assert [(each.name, each.value, each.records) for each in under.metrics] == [("refunded", 1, ["outcomes/0/3"])]
-    assert [under.counts_as for under in path_of(tmp_path, "c2").flags] == ["control"]
+    assert [under.counts_as for under in read_unit_path(tmp_path, "c2").flags] == ["control"]
 
 
 def _compared(play, unit, column):
@@ -292,7 +294,7 @@ def test_a_unit_that_entered_after_a_rollback_does_not_count(tmp_path):
     play.work()
 
     assert [_compared(play, unit, "solved") for unit in ("before", "after")] == [[(True, 1)], [(False, 1)]]
-    assert [headline(*path_of(tmp_path, unit).flags) for unit in ("before", "after")] == [
+    assert [headline(*read_unit_path(tmp_path, unit).flags) for unit in ("before", "after")] == [
         "Counts in the readout as control",
         "Does not count in the readout: it entered while only one of the compared variations got new units",
     ]
@@ -309,8 +311,8 @@ def test_a_value_is_left_out_if_a_rollback_cut_its_window_short(tmp_path):
     play.work()
 
     assert [_compared(play, unit, "cost IS NULL") for unit in ("whole", "cut")] == [[(True, False)], [(True, True)]]
-    assert path_of(tmp_path, "whole").flags[0].metrics[1].left_out is None
-    solved, cost = path_of(tmp_path, "cut").flags[0].metrics
+    assert read_unit_path(tmp_path, "whole").flags[0].metrics[1].left_out is None
+    solved, cost = read_unit_path(tmp_path, "cut").flags[0].metrics
     assert (solved.value, cost.value, cost.left_out) == (1, None, "interrupted")
     assert metric_value(cost) == "left out: a variation stopped in its window"
 
@@ -329,5 +331,5 @@ def test_a_silent_source_gives_no_value(tmp_path, whose):
         owner = f"of {unit}" if whose else unit
         assert _compared(play, owner, "refunded") == [(True, value)]
         for asked in {unit, owner}:
-            found = path_of(tmp_path, asked).flags[0].metrics[-1]
+            found = read_unit_path(tmp_path, asked).flags[0].metrics[-1]
             assert (found.value, found.left_out) == (value, left_out)

@@ -28,13 +28,13 @@ import pipeline.worker
 import pipeline.write.checkpoint
 import sinks.storage.local
 from cli.main import command
-from pipeline.partition import Partition
+from pipeline.partition import PartitionReader
 from pipeline.read.consumer import WholeFetchConsumer
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
-from pipeline.write.unsaved import Unsaved
+from pipeline.write.unsaved import PartitionBuffer
 from sinks.committing.manifest import Manifest
-from sinks.maintenance.compaction import Compactor
+from sinks.maintenance.compaction import TableCompactor
 from sinks.storage import open_storage
 from tests.support.chaos.points import Plan, Points, WatchedStorage
 
@@ -50,8 +50,8 @@ def _watch(plan: Plan) -> None:
     points = Points(plan)
     storage = WatchedStorage(open_storage(load().lake), points)
     checkpoint, freeze, report = (
-        pipeline.write.checkpoint.Checkpointer.checkpoint,
-        Partition.freeze,
+        pipeline.write.checkpoint.CheckpointWriter.checkpoint,
+        PartitionReader.freeze,
         WholeFetchConsumer.commit_for_tools,
     )
 
@@ -64,7 +64,7 @@ def _watch(plan: Plan) -> None:
         finally:
             points.end(done=done)
 
-    compact = Compactor.compact
+    compact = TableCompactor.compact
 
     def watched_compact(*arguments: Any) -> Manifest | None:
         done = False
@@ -75,7 +75,7 @@ def _watch(plan: Plan) -> None:
         finally:
             points.end(done=done)
 
-    def watched_freeze(partition: Partition, mono: int) -> Unsaved:
+    def watched_freeze(partition: PartitionReader, mono: int) -> PartitionBuffer:
         points.reach("before freeze")
         unsaved = freeze(partition, mono)
         points.reach("after freeze")
@@ -86,26 +86,26 @@ def _watch(plan: Plan) -> None:
         await report(*arguments)
         points.reach("after report")
 
-    _replace(pipeline.write.checkpoint.Checkpointer, "checkpoint", watched_checkpoint)
-    _replace(Compactor, "compact", watched_compact)
-    _replace(Partition, "freeze", watched_freeze)
+    _replace(pipeline.write.checkpoint.CheckpointWriter, "checkpoint", watched_checkpoint)
+    _replace(TableCompactor, "compact", watched_compact)
+    _replace(PartitionReader, "freeze", watched_freeze)
     _replace(WholeFetchConsumer, "commit_for_tools", watched_report)
     _replace(pipeline.worker, "Worker", partial(pipeline.worker.Worker, storage=storage, on_step=points.begin))
 
 
 def _fill(is_full: Callable[[], bool]) -> None:
     """Make writes fail as on a full disk while `is_full()`; half of the data is still written."""
-    put = sinks.storage.local._put  # noqa: SLF001  # below it there is only the kernel
+    put = sinks.storage.local._write_all  # noqa: SLF001  # below it there is only the kernel
 
     def put_what_fits(file: "FileIO", path: Path, piece: memoryview) -> None:
         if not is_full():
             put(file, path, piece)
             return
         put(file, path, piece[: len(piece) // 2])
-        with sinks.storage.local._faults("write", path):  # noqa: SLF001
+        with sinks.storage.local._translate_errors("write", path):  # noqa: SLF001
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    _replace(sinks.storage.local, "_put", put_what_fits)
+    _replace(sinks.storage.local, "_write_all", put_what_fits)
 
 
 def _jump(seed: int) -> None:

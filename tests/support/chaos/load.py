@@ -19,8 +19,8 @@ from confluent_kafka import Producer
 
 from contracts.placement import murmur2_partition
 from contracts.times import format_time
-from operations.demo.traffic import Message
-from pipeline.runtime.kafka.producer import RELIABLE
+from operations.demo.traffic import SyntheticMessage
+from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from tests.support.deployment.deployment import Deployment
 
 MS: Final = 1_000
@@ -92,7 +92,7 @@ class Expected:
 class Story:
     """The messages of one unit with their event times, and their expected facts and fates."""
 
-    messages: Sequence[tuple[int, Message]]
+    messages: Sequence[tuple[int, SyntheticMessage]]
     expected: Expected
 
 
@@ -121,7 +121,7 @@ class Load:
         self._prelude = prelude
         self._stories = stories(seed, deployment.partitions, round(SPEED * SECOND / rate))
         self._next = next(self._stories)
-        self._waiting: list[tuple[int, int, Message]] = []
+        self._waiting: list[tuple[int, int, SyntheticMessage]] = []
         self._tie = itertools.count()
         self._at = BEGINNING
         self._stop = threading.Event()
@@ -159,7 +159,7 @@ class Load:
         except BaseException as fault:  # noqa: BLE001  # raised where the block ends
             self._fault = fault
 
-    def _until(self, end: int) -> list[Message]:
+    def _until(self, end: int) -> list[SyntheticMessage]:
         """Return the messages of the next chunk; stories that begin in it count as published."""
         self._at = end
         while self._next.messages[0][0] < end:
@@ -169,13 +169,13 @@ class Load:
             self._next = next(self._stories)
         return self._due()
 
-    def _due(self) -> list[Message]:
+    def _due(self) -> list[SyntheticMessage]:
         due = []
         while self._waiting and self._waiting[0][0] < self._at:
             due.append(heapq.heappop(self._waiting)[2])
         return due
 
-    def _publish(self, messages: Sequence[Message]) -> None:
+    def _publish(self, messages: Sequence[SyntheticMessage]) -> None:
         failed: list[str] = []
 
         def delivered(error: object, _message: object) -> None:
@@ -198,7 +198,7 @@ class Load:
     def _new_producer(self) -> Producer:
         return self._deployment.producer(
             **{
-                **RELIABLE,
+                **RELIABLE_PRODUCER_OPTIONS,
                 "message.timeout.ms": 0,  # an outage of the brokers is part of the load
                 "linger.ms": 2,
                 "log_level": 0,
@@ -216,7 +216,7 @@ class _Unit:
     rng: random.Random
     partitions: int
 
-    def exposure(self, at: int, variation: str = "control", **more: object) -> tuple[int, Message]:
+    def exposure(self, at: int, variation: str = "control", **more: object) -> tuple[int, SyntheticMessage]:
         route = {"control": "a", "candidate": "b"}[variation]
         body = {
             "event": "shown",
@@ -228,10 +228,10 @@ class _Unit:
         }
         return self._message("exposure", at, variation, body | more)
 
-    def outcome(self, at: int, variation: str = "control", **more: object) -> tuple[int, Message]:
+    def outcome(self, at: int, variation: str = "control", **more: object) -> tuple[int, SyntheticMessage]:
         return self._message("outcome", at, variation, {"event": "done", "resolved": True, "cost": 0.5} | more)
 
-    def guardrail(self, at: int, variation: str = "control") -> tuple[int, Message]:
+    def guardrail(self, at: int, variation: str = "control") -> tuple[int, SyntheticMessage]:
         body = {"event": "alarm", "guardrail": "latency", "value": 3, "severity": "warning"}
         return self._message("guardrail", at, variation, body)
 
@@ -242,15 +242,15 @@ class _Unit:
         right = int(murmur2_partition([self.name], self.partitions)[0])
         return (right + self.rng.randrange(1, self.partitions)) % self.partitions
 
-    def _message(self, kind: str, at: int, variation: str, body: dict[str, Any]) -> tuple[int, Message]:
+    def _message(self, kind: str, at: int, variation: str, body: dict[str, Any]) -> tuple[int, SyntheticMessage]:
         value = {"flagKey": "route", "unitId": self.name, "variation": variation, "timestamp": format_time(at)} | body
-        return at, Message(kind, self.name.encode(), json.dumps(value).encode(), 0)
+        return at, SyntheticMessage(kind, self.name.encode(), json.dumps(value).encode(), 0)
 
 
 SOLVED: Final = (("cost", 0.5), ("resolved", 1.0))
 
 
-def _story(messages: Sequence[tuple[int, Message]], facts: Sequence[Fact], **fates: int) -> Story:
+def _story(messages: Sequence[tuple[int, SyntheticMessage]], facts: Sequence[Fact], **fates: int) -> Story:
     return Story(sorted(messages, key=lambda each: each[0]), Expected([*facts], {}, Counter(fates)))
 
 
@@ -312,13 +312,13 @@ def _orphan(unit: _Unit) -> Story:
 
 def _broken(unit: _Unit) -> Story:
     kind = unit.rng.choice(("exposure", "outcome", "guardrail"))
-    return _story([(unit.at, Message(kind, unit.name.encode(), b"{", 0))], [], not_json=1)
+    return _story([(unit.at, SyntheticMessage(kind, unit.name.encode(), b"{", 0))], [], not_json=1)
 
 
 def _misplaced(unit: _Unit) -> Story:
     """Make an outcome in a partition that is not its unit's."""
     at, outcome = unit.outcome(unit.after(80), eventId=f"{unit.name}-done")
-    astray = Message(outcome.kind, outcome.key, outcome.value, 0, partition=unit.elsewhere())
+    astray = SyntheticMessage(outcome.kind, outcome.key, outcome.value, 0, partition=unit.elsewhere())
     fact = Fact(unit.name, "control", unit.at, outcomes=1, metrics=SOLVED)
     story = _story([unit.exposure(unit.at), (at, astray)], [fact], joined=2, rerouted=1)
     story.expected.without[unit.name] = Fact(unit.name, "control", unit.at)

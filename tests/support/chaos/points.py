@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from signal import SIGKILL, Signals
 from typing import Final
 
-from sinks.storage import Sink, Storage, StoredFile
+from sinks.storage import ChecksummedWriter, Storage, StoredFile
 
 CHECKPOINT_STEPS: Final = ("freeze", "stage", "flush", "commit", "publish", "prune", "report")
 
@@ -135,7 +135,7 @@ class WatchedStorage:
             return self._storage.create_once(name, data)
 
     @contextmanager
-    def write(self, name: str) -> Iterator[Sink]:
+    def write(self, name: str) -> Iterator[ChecksummedWriter]:
         with self._points.call("write") as here, self._storage.write(name) as sink:
             yield sink
             self._points.reach(f"within {here}")

@@ -83,6 +83,6 @@ def _tables_are_what_manifests_name(deployment: Deployment) -> None:
     named = Counter(file.name for manifest in manifests for file in table_files(storage, manifest))
     assert named == Counter(storage.list("tables"))
     assert storage.list("staging") == []
-    live = {name for manifest in manifests for name in manifest.live()}
+    live = {name for manifest in manifests for name in manifest.state_file_names()}
     kept = live | {file.name for manifest in manifests for file in manifest.retired}
     assert live <= set(storage.list("segments")) <= kept

@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import cast
 
 from contracts.flags import ContractBook
-from operations.dead_letters.corrections import UNCHANGED, Correction
+from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection
 from operations.dead_letters.decisions import ReplayJudge
 from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
@@ -38,7 +38,7 @@ def begin_at(lab: Lab, offset: int, partitions: int = 1) -> None:
         Lineage(lab.storage, number).commit(manifest)
 
 
-def judge_of(lab: Lab, partitions: int = 1, correction: Correction = UNCHANGED) -> ReplayJudge:
+def judge_of(lab: Lab, partitions: int = 1, correction: RecordCorrection = NO_CORRECTION) -> ReplayJudge:
     """Return a judge that uses the lab's lake and flag files as they are now."""
     root = cast("LocalStorage", lab.storage).root
     settings = Settings(lake=root, allowed_lateness="1h", max_future="52w")

@@ -19,9 +19,9 @@ from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.flags import read_contracts
 from operations.demo.publish import publish
-from operations.demo.traffic import Message
+from operations.demo.traffic import SyntheticMessage
 from pipeline.runtime.kafka import topics
-from pipeline.runtime.kafka.producer import RELIABLE
+from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.settings import Settings
 from signals.signal import Signal
 from sinks.committing.lineage import lineages
@@ -64,17 +64,17 @@ class Letter:
         return self.headers["__dlq.errors.group"]
 
 
-def exposure(unit: str, hour: float, variation: str = "control", **more: object) -> Message:
+def exposure(unit: str, hour: float, variation: str = "control", **more: object) -> SyntheticMessage:
     """Return an exposure of the lab's flag, `hour` hours into 2026-06-07."""
     return _message("exposure", unit, lab.exposure(unit, hour, variation, **more))
 
 
-def outcome(unit: str, hour: float, variation: str = "control", **more: object) -> Message:
+def outcome(unit: str, hour: float, variation: str = "control", **more: object) -> SyntheticMessage:
     """Return an outcome of the lab's flag."""
     return _message("outcome", unit, lab.outcome(unit, hour, variation, **more))
 
 
-def guardrail(unit: str, hour: float, variation: str = "control") -> Message:
+def guardrail(unit: str, hour: float, variation: str = "control") -> SyntheticMessage:
     """Return a guardrail event of the lab's flag."""
     body = json.loads(lab.outcome(unit, hour, variation))
     del body["resolved"]
@@ -82,13 +82,13 @@ def guardrail(unit: str, hour: float, variation: str = "control") -> Message:
     return _message("guardrail", unit, json.dumps(body).encode())
 
 
-def pair(unit: str, hour: float) -> list[Message]:
+def pair(unit: str, hour: float) -> list[SyntheticMessage]:
     """Return an exposure, and an outcome a quarter of an hour later: one clean fact."""
     return [exposure(unit, hour), outcome(unit, hour + 0.25)]
 
 
-def _message(kind: str, unit: str, value: bytes) -> Message:
-    return Message(kind, unit.encode(), value, time.time_ns() // 1_000_000)  # brokers delete old records
+def _message(kind: str, unit: str, value: bytes) -> SyntheticMessage:
+    return SyntheticMessage(kind, unit.encode(), value, time.time_ns() // 1_000_000)  # brokers delete old records
 
 
 @dataclass(frozen=True)
@@ -159,7 +159,7 @@ class Deployment:
         """Return the topic of a kind of event."""
         return dict(zip(KINDS, self.settings.topics, strict=True))[kind]
 
-    def publish(self, messages: Iterable[Message], **producer: object) -> None:
+    def publish(self, messages: Iterable[SyntheticMessage], **producer: object) -> None:
         """Publish the messages to the partitions that Java clients choose, each in a batch of its own.
 
         The embedded broker reports the right end of a partition only for batches of one record.
@@ -172,10 +172,10 @@ class Deployment:
 
         If it is idempotent or transactional, it loses nothing in new topics.
         """
-        usual = {name: RELIABLE[name] for name in ("partitioner", "max.in.flight")}
+        usual = {name: RELIABLE_PRODUCER_OPTIONS[name] for name in ("partitioner", "max.in.flight")}
         return Producer({**self.settings.librdkafka(), **usual, **configuration})
 
-    def produce(self, producer: Producer, messages: Iterable[Message]) -> None:
+    def produce(self, producer: Producer, messages: Iterable[SyntheticMessage]) -> None:
         """Send the messages and wait until they are delivered."""
         for message in messages:
             producer.produce(

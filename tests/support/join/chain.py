@@ -13,12 +13,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, utf8
+from contracts.columns import EVENT, plain_schema
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from pipeline.join.close import DEAD_LETTERS, MEMORY, close
-from pipeline.join.open_events import CloseInput, RowIds, rows_at, spans
+from pipeline.join.close import DEAD_LETTERS, DEFAULT_CLOSE_MEMORY, close
+from pipeline.join.open_events import CloseInput, RowIds, row_id_spans, rows_at
 from sinks.committing.manifest import Horizon
-from sinks.formats.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored
+from sinks.formats.segments import RESIDUE, SEGMENT, SegmentReader, in_memory_segment, open_segment, with_unit_hashes
 from sinks.formats.tables import EVENTS, FACTS, UNJOINED
 from sinks.storage import StoredFile
 from tests.support.join.events import Event, coded_table, plain_table
@@ -47,13 +47,13 @@ class Closed:
         return self.facts.select(RESIDUE.names[:-1])
 
 
-def close_whole(given: CloseInput, memory: int = MEMORY) -> Closed:
+def close_whole(given: CloseInput, memory: int = DEFAULT_CLOSE_MEMORY) -> Closed:
     """Close and concatenate the parts of the result."""
     schemas = {"facts": FACTS, "events": EVENTS, "unjoined": UNJOINED}
     tables = {name: [schema.empty_table()] for name, schema in schemas.items()}
 
     def write(name: str, rows: pa.Table) -> None:
-        assert utf8(rows.schema).equals(schemas[name])
+        assert plain_schema(rows.schema).equals(schemas[name])
         tables[name].append(rows.cast(schemas[name]))
 
     done = close(given, write, memory)
@@ -101,7 +101,7 @@ class Chain:
         used: Iterable[str] = (),
         directory: Path | None = None,
         *,
-        memory: int = MEMORY,
+        memory: int = DEFAULT_CLOSE_MEMORY,
     ) -> None:
         """Start with an empty chain."""
         self._memory = memory
@@ -184,7 +184,7 @@ class Chain:
             plain(rows_at(given.sources, _within(closed.waiting, span), EVENT.names))
             if len(_within(closed.forgotten, span))
             else table
-            for table, span in zip(kept.fresh, spans(given.sources)[len(given.old) :], strict=False)
+            for table, span in zip(kept.fresh, row_id_spans(given.sources)[len(given.old) :], strict=False)
         ]
         kept.closed_through = given.watermark
         kept.strict_through = kept.strict_through if given.allowed_earliness else given.watermark
@@ -200,12 +200,12 @@ class Chain:
         """Merge the old segments into one, without the events that are decided according to the horizon."""
         if len(self._kept.segments) > 1:
             merged = (
-                pa.concat_tables([each.cast(utf8(EVENT)) for each in self._kept.segments])
+                pa.concat_tables([each.cast(plain_schema(EVENT)) for each in self._kept.segments])
                 .sort_by("event_time")
                 .to_pylist()
             )
             open_rows = [row for row in merged if not self._behind(row["flag_key"], micros(row["event_time"]))]
-            self._kept.segments = [pa.Table.from_pylist(open_rows, schema=utf8(EVENT))]
+            self._kept.segments = [pa.Table.from_pylist(open_rows, schema=plain_schema(EVENT))]
 
     @property
     def horizons(self) -> Mapping[str, Horizon]:
@@ -220,7 +220,7 @@ class Chain:
     def _behind(self, flag_key: str, event_time: int) -> bool:
         return event_time <= self._kept.horizons[flag_key].decided_through
 
-    def _source(self, table: pa.Table) -> Source:
+    def _source(self, table: pa.Table) -> SegmentReader:
         self._files += 1
         return source(table, self._directory and self._directory / f"{self._files}.arrow")
 
@@ -233,20 +233,20 @@ def _is_past(rows: pa.Table, column: str, past: Mapping[str, int]) -> bool:
     return all(time <= past[flag] for flag, time in latest(rows, column))
 
 
-def source(rows: pa.Table, file: Path | None = None) -> Source:
+def source(rows: pa.Table, file: Path | None = None) -> SegmentReader:
     """Return events or closed windows as a close reads them: in memory, or from this new file."""
     schema = RESIDUE if "window_start" in rows.column_names else SEGMENT
-    rows = hashed(rows).cast(schema).unify_dictionaries()
+    rows = with_unit_hashes(rows).cast(schema).unify_dictionaries()
     if file is None:
-        return in_memory(rows)
+        return in_memory_segment(rows)
     with pa.ipc.new_file(str(file), schema) as new:
         new.write_table(rows)
-    return stored(StoredFile(name=file.name, rows=len(rows), size=0, crc32=0), str(file))
+    return open_segment(StoredFile(name=file.name, rows=len(rows), size=0, crc32=0), str(file))
 
 
 def plain(events: pa.Table) -> pa.Table:
     """Return the events without dictionary codes and hashes."""
-    return events.select(EVENT.names).cast(utf8(EVENT))
+    return events.select(EVENT.names).cast(plain_schema(EVENT))
 
 
 def waiting(given: CloseInput, closed: Closed) -> pa.Table:

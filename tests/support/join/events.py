@@ -7,7 +7,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, utf8
+from contracts.columns import EVENT, plain_schema
 from operations.audit import rows
 
 SECOND: Final = 1_000_000
@@ -35,7 +35,7 @@ class Event(rows.AuditedEvent):
 
 def plain_table(events: Iterable[Event]) -> pa.Table:
     """Return the events in this order as plain strings, as in a segment."""
-    return pa.Table.from_pylist([event.columns() for event in events], schema=utf8(EVENT))
+    return pa.Table.from_pylist([event.columns() for event in events], schema=plain_schema(EVENT))
 
 
 def coded_table(events: Iterable[Event]) -> pa.Table:
@@ -45,7 +45,7 @@ def coded_table(events: Iterable[Event]) -> pa.Table:
 
 def events_of(table: pa.Table) -> list[Event]:
     """Return the rows of a table of events, coded or plain."""
-    table = table.cast(utf8(EVENT))
+    table = table.cast(plain_schema(EVENT))
     for name in ("record_time", "event_time"):
         table = table.set_column(table.schema.get_field_index(name), name, pc.cast(table[name], pa.int64()))
     return [_event_of(row) for row in table.to_pylist()]

@@ -16,7 +16,7 @@ import pyarrow as pa
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
 from contracts.times import parse_time
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from tests.support import ROOT
 from tests.support.join.chain import Chain
 from tests.support.join.events import HOUR, SECOND, Event, events_of
@@ -55,7 +55,7 @@ def _decoded(contract: Contract, line: Mapping[str, Any], offset: int) -> list[E
     body = line["value"]
     sent = parse_time(line.get("timestamp") or body["timestamp"]) // 1000
     record = Record(offset, sent, 0, body["unitId"].encode(), json.dumps(body).encode())
-    decoder = Decoder(ContractBook([contract]), 1 << 20, HOUR)
+    decoder = BatchDecoder(ContractBook([contract]), 1 << 20, HOUR)
     decoded = decoder.decode(KINDS[line["topic"]], line["topic"], [record], sent * 1000 + SECOND)
     assert not decoded.refused
     return events_of(pa.Table.from_batches([decoded.events]))

@@ -11,7 +11,7 @@ from tests.support.join.events import Event
 
 
 @dataclass(slots=True)
-class Rows(join.Rows):
+class Rows(join.DecidedRows):
     """The published rows of closes, in no order: facts, events, unjoined and dead letters."""
 
     dead_letters: list[TableRow] = field(default_factory=list)
@@ -40,7 +40,7 @@ class Oracle:
         self._partition = partition
         self._closes: list[manifest.Close] = []
         self._used: dict[str, dict[str, int]] = {}  # by flag and version: the first close that had an event of it
-        self._units: dict[tuple[str, str], join.Unit] = {}
+        self._units: dict[tuple[str, str], join.UnitJoin] = {}
         self._arrived: dict[tuple[str, str], list[Event]] = {}  # since the last close
         self._records: dict[tuple[str, int], Event] = {}  # by topic and offset
         for version in used:
@@ -71,7 +71,7 @@ class Oracle:
             close = self.closes_of(flag_key)[-1]
             for key in {*self._units, *self._arrived}:
                 if key[0] == flag_key:
-                    unit = self._units.setdefault(key, join.Unit(self._contracts, self._partition))
+                    unit = self._units.setdefault(key, join.UnitJoin(self._contracts, self._partition))
                     unit.rows = rows
                     unit.arrive(self._arrived.pop(key, []), close)
                     unit.close(close)

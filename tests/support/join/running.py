@@ -3,9 +3,9 @@
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from contracts.columns import utf8
+from contracts.columns import plain_schema
 from contracts.flags import Contract
-from pipeline.join.close import MEMORY
+from pipeline.join.close import DEFAULT_CLOSE_MEMORY
 from sinks.formats import tables
 from tests.support.join.chain import Chain, published, rows_of, waiting
 from tests.support.join.comparing import differences, row_differences
@@ -22,7 +22,9 @@ def new_oracle(used: Sequence[Contract] = STEADY) -> Oracle:
     return Oracle(CONTRACTS, ALLOWED_LATENESS, PARTITION, [contract.version for contract in used])
 
 
-def new_chain(used: Sequence[Contract] = STEADY, directory: Path | None = None, memory: int = MEMORY) -> Chain:
+def new_chain(
+    used: Sequence[Contract] = STEADY, directory: Path | None = None, memory: int = DEFAULT_CLOSE_MEMORY
+) -> Chain:
     """Return an empty chain."""
     versions = [contract.version for contract in used]
     return Chain(CONTRACTS, ALLOWED_LATENESS, PARTITION, versions, directory, memory=memory)
@@ -63,7 +65,7 @@ def disagreements(
     used: Sequence[Contract] = STEADY,
     directory: Path | None = None,
     seen_as: Callable[[Rows], Rows] = lambda rows: rows,
-    memory: int = MEMORY,
+    memory: int = DEFAULT_CLOSE_MEMORY,
 ) -> list[str]:
     """Run oracle and chain in parallel; return the differences of the first close that differs.
 
@@ -124,7 +126,7 @@ def _close_both(
     lines += [
         f"{name}: schema differs"
         for name, kind in schemas.items()
-        if not utf8(getattr(closed, name).schema).equals(kind)
+        if not plain_schema(getattr(closed, name).schema).equals(kind)
     ]
     for flag_key, horizon in chain.horizons.items():
         decided = oracle.decided_through(flag_key)

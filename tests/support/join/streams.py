@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from hypothesis import strategies as st
 
-from contracts.flags import ALLOWED_EARLINESS, DIMENSIONS, Contract
+from contracts.flags import ALLOWED_EARLINESS, ROUTE_DIMENSIONS, Contract
 from tests.support.join.events import EPOCH, HOUR, Event
 from tests.support.join.flags import GROWING, STEADY
 
@@ -187,7 +187,7 @@ def _event(choices: Choices, unit: str, variations: int, contracts: Sequence[Con
             "model_route": choices.pick((route.model_route, route.model_route, "model_z")) or "model_a",
             "prompt_version": choices.pick((route.prompt_version, route.prompt_version, "p9")) or "p1",
             "retrieval_profile": choices.pick((route.retrieval_profile, route.retrieval_profile, "rich")) or "plain",
-            **choices.pick(({}, {}, {}, {"model_route": None}, dict.fromkeys(DIMENSIONS))),
+            **choices.pick(({}, {}, {}, {"model_route": None}, dict.fromkeys(ROUTE_DIMENSIONS))),
             "assignment_unit": choices.pick(("conversation", "conversation_id", "conversationId", "user")),
             "fallback_used": choices.pick((False, False, True)),
             "failed": choices.pick((None, False, True)),

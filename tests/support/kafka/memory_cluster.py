@@ -10,16 +10,16 @@ from contracts.flags import ContractBook
 from contracts.placement import murmur2_partition
 from contracts.records import Record, TopicOffsets
 from operations.audit.audit import audit
-from operations.audit.report import Report
-from operations.audit.topics import Topics
+from operations.audit.report import AuditReport
+from operations.audit.topics import AuditedTopics
 from operations.local_worker import LocalWorker
-from operations.topics.adoption import Adoption
-from pipeline.backlog import Backlog
-from pipeline.decode.decoder import Decoder
+from operations.topics.adoption import TopicAdoption
+from pipeline.backlog import RepartitionBacklog
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.join.watermark import END_TTL
-from pipeline.read.continuity import beginning, check_continuity
+from pipeline.read.continuity import check_continuity, initial_topic_state
 from pipeline.runtime.kafka.producer import OutgoingRecord
-from pipeline.write.checkpoint import Closes, first_manifest
+from pipeline.write.checkpoint import CloseMode, first_manifest
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
@@ -107,13 +107,13 @@ class World:
             for record in sorted(itertools.chain(*old.logs[name].values()), key=lambda record: record.timestamp):
                 self.cluster.append(kind, record)
 
-    def adoption(self, on_step: Callable[[str], None] = lambda _: None, storage=None) -> Adoption:
-        return Adoption(
+    def adoption(self, on_step: Callable[[str], None] = lambda _: None, storage=None) -> TopicAdoption:
+        return TopicAdoption(
             storage=storage or self.storage,
             reader=self.cluster,
             names=self.cluster.names,
             topic_offsets=self.cluster.offsets,
-            decoder=Decoder(ContractBook([self.contract]), SETTINGS.max_value_bytes, SETTINGS.max_future),
+            decoder=BatchDecoder(ContractBook([self.contract]), SETTINGS.max_value_bytes, SETTINGS.max_future),
             allowed_lateness=HOUR,
             clock=self.clock,
             new_id=self.new_id,
@@ -124,16 +124,16 @@ class World:
         """Take a partition over, as a worker does."""
         storage = storage or self.storage
         offsets = self.cluster.offsets()
-        topics = {kind: beginning(name, offsets[name], number) for kind, name in self.cluster.names.items()}
+        topics = {kind: initial_topic_state(name, offsets[name], number) for kind, name in self.cluster.names.items()}
         first = first_manifest(partition=number, lake_id="lake", group="evidence", version="1", topics=topics)
         writer = LocalWorker(storage, SETTINGS, self.clock, self.new_id, self.cluster.send, first)
         check_continuity(writer.base, offsets, "lake")
 
-        ContractStore(storage).keep(self.contract)
+        ContractStore(storage).save(self.contract)
         writer.use(ContractBook([self.contract]))
         return writer
 
-    def step(self, writer: LocalWorker, closes: Closes = "due", most: int = 10**6) -> None:
+    def step(self, writer: LocalWorker, closes: CloseMode = "due", most: int = 10**6) -> None:
         """Read up to `most` records of each topic, and commit."""
         partition = writer.partition
         writer.mono += 2 * END_TTL
@@ -141,14 +141,14 @@ class World:
             log = self.cluster.logs[writer.base.topics[kind].name][partition.number]
             writer.read(kind, log[start : start + most], at_end=start + most >= len(log))
 
-        backlog = Backlog(self.storage, self.cluster.offsets)
+        backlog = RepartitionBacklog(self.storage, self.cluster.offsets)
         if writer.base.awaits_backlog:
             backlog.refresh()
         if not backlog.allows_close(writer.base, partition.next_offsets):
             closes = "nothing"
         writer.commit(writer.freeze(), closes)
 
-    def work(self, closes: Closes = "due") -> None:
+    def work(self, closes: CloseMode = "due") -> None:
         """Read all partitions to their end, copies included."""
         writers = [*map(self.writer, range(self.cluster.partitions))]
         for mode in ("nothing", closes):
@@ -161,8 +161,8 @@ class World:
             results = [connection.sql(query).fetchall() for query in queries]
         return results if len(results) > 1 else results[0]
 
-    def audit(self) -> Report:
-        return audit(self.storage, Topics(self.cluster))
+    def audit(self) -> AuditReport:
+        return audit(self.storage, AuditedTopics(self.cluster))
 
     def assert_sound(self) -> None:
         report = self.audit()

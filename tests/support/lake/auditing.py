@@ -10,11 +10,11 @@ import pyarrow.parquet as pq
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.records import Record
 from operations.audit.audit import audit
-from operations.audit.report import Report
-from operations.audit.topics import Topics
+from operations.audit.report import AuditReport
+from operations.audit.topics import AuditedTopics
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import FileRef, Manifest
-from sinks.formats.parquet import Stamp, write_parquet
+from sinks.formats.parquet import FileOrigin, write_parquet
 from sinks.formats.tables import TABLES
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.lake.memory_storage import MemoryStorage
@@ -58,17 +58,17 @@ def reader_of(lab: Lab) -> MemoryReader:
     return MemoryReader(logs, batch=7)
 
 
-def topics_of(lab: Lab, **starts: int) -> Topics:
+def topics_of(lab: Lab, **starts: int) -> AuditedTopics:
     """Return the lab's topics, to be read from the offsets `starts`."""
-    return Topics(reader_of(lab), {(topic, 0): first for topic, first in starts.items()})
+    return AuditedTopics(reader_of(lab), {(topic, 0): first for topic, first in starts.items()})
 
 
-def audited(lab: Lab) -> Report:
+def audited(lab: Lab) -> AuditReport:
     """Audit the lab's lake with its topics."""
     return audit(lab.storage, topics_of(lab))
 
 
-def wrong(found: Report) -> dict[str, dict[str, int]]:
+def wrong(found: AuditReport) -> dict[str, dict[str, int]]:
     """Return the number of faults by kind, for each check that found any."""
     return {check.name: check.wrong for check in found.checks if check.wrong}
 
@@ -94,7 +94,7 @@ def rewrite(lab: Lab, table: str, change: Callable[[list[dict[str, Any]]], list[
     rows = pq.read_table(BytesIO(lab.storage.read(file.name))).to_pylist()
     lab.storage.delete(file.name)
     seq, writer = file.name.removesuffix(".parquet").rsplit("-", 2)[1:]
-    stamp = Stamp(manifest.lake_id, 0, int(seq), writer, manifest.pipeline_version, {})
+    stamp = FileOrigin(manifest.lake_id, 0, int(seq), writer, manifest.pipeline_version, {})
     written = write_parquet(lab.storage, file.name, pa.Table.from_pylist(change(rows), schema=schema), schema, stamp)
     changed = file.model_copy(update={"rows": written.rows, "size": written.size, "crc32": written.crc32})
     replace_manifest(lab.storage, with_file(manifest, file, changed))

@@ -5,10 +5,10 @@ from collections.abc import Callable
 from functools import cache
 from uuid import uuid4
 
-from sinks.committing.commit import MARKER, recover
+from sinks.committing.commit import COMPACTION_MARKER, recover_partition
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.formats.tables import TABLES
-from sinks.maintenance.compaction import Compactor
+from sinks.maintenance.compaction import TableCompactor
 from sinks.storage import Storage
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import NOON, Lab, exposure, outcome, unit_event
@@ -51,9 +51,9 @@ def compact_lake(
     storage: Storage, on_step: Callable[[str], None] = lambda _: None, on_end: Callable[[], None] = lambda: None
 ) -> None:
     """Compact partition 0 of a lake until nothing is left to merge."""
-    compactor = Compactor(storage, clock=lambda: NOON, new_id=lambda: uuid4().hex[:8], on_step=on_step)
+    compactor = TableCompactor(storage, clock=lambda: NOON, new_id=lambda: uuid4().hex[:8], on_step=on_step)
     while True:
-        newest = recover(storage, 0)
+        newest = recover_partition(storage, 0)
         assert newest is not None
         if compactor.compact(newest) is None:
             return
@@ -87,12 +87,12 @@ def assert_published(lab: Lab) -> None:
     """
     newest = Lineage(lab.storage, 0).newest()
     found = set(lab.storage.list("tables"))
-    markers = {name for name in found if MARKER in name}
+    markers = {name for name in found if COMPACTION_MARKER in name}
     there, marked = found - markers, {_directory(name) for name in markers}
     if newest is None:
         assert not there
         return
-    staged = {file.name for file in newest.unpublished()}
+    staged = {file.name for file in newest.unpublished_files()}
     named = {file.name for file in newest.files}
     assert named - staged <= there <= named | {*newest.replaced}
     for directory in {_directory(name) for name in newest.replaced} - marked:

@@ -4,7 +4,7 @@ import pyarrow as pa
 from pydantic import BaseModel
 
 from sinks.committing import manifest
-from sinks.committing.archives import SCHEMAS
+from sinks.committing.archives import ARCHIVE_SCHEMAS
 from sinks.formats.segments import RESIDUE, SEGMENT
 from sinks.formats.tables import TABLES
 
@@ -13,7 +13,12 @@ Format = dict[str, str]
 
 def formats() -> dict[str, Format]:
     """Return the columns of each kind of file, and the fields of each part of a manifest, with their types."""
-    schemas = {**TABLES, "segments": SEGMENT, "residue": RESIDUE, **{f"archived {k}": v for k, v in SCHEMAS.items()}}
+    schemas = {
+        **TABLES,
+        "segments": SEGMENT,
+        "residue": RESIDUE,
+        **{f"archived {k}": v for k, v in ARCHIVE_SCHEMAS.items()},
+    }
     parts = [each for each in vars(manifest).values() if isinstance(each, type) and issubclass(each, BaseModel)]
     return {
         **{name: _columns(schema) for name, schema in schemas.items()},

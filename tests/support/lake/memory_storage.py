@@ -15,7 +15,7 @@ from tempfile import mkdtemp
 
 from contracts.errors import StorageUnavailable
 from sinks.storage import StoredFile
-from sinks.storage.protocol import Sink, check_content, checked, last_of_each_directory
+from sinks.storage.protocol import ChecksummedWriter, check_content, last_of_each_directory, validate_name
 
 
 class MemoryStorage:
@@ -49,7 +49,7 @@ class MemoryStorage:
             self._files[name] = bytes(data)
 
     @contextmanager
-    def write(self, name: str) -> Iterator[Sink]:
+    def write(self, name: str) -> Iterator[ChecksummedWriter]:
         with self._calling("write", name):
             if name in self._files:
                 raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), name)
@@ -63,7 +63,7 @@ class MemoryStorage:
                     self._files[name] = buffer.getvalue()
 
         try:
-            yield Sink(put)
+            yield ChecksummedWriter(put)
         except BaseException:
             with self._lock:
                 self._files.pop(name, None)
@@ -114,7 +114,7 @@ class MemoryStorage:
 
     @contextmanager
     def _calling(self, operation: str, name: str) -> Iterator[None]:
-        self.on_call(operation, checked(name))
+        self.on_call(operation, validate_name(name))
         with self._lock:
             yield
 

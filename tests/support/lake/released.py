@@ -14,7 +14,7 @@ from operations.local_worker import LocalWorker
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
-from sinks.maintenance.compaction import Compactor
+from sinks.maintenance.compaction import TableCompactor
 from sinks.maintenance.takeover import take_over
 from sinks.storage import LocalStorage
 from tests.support import ROOT
@@ -63,7 +63,7 @@ class Release:
 
     def compact(self) -> None:
         """Merge files until there is nothing to merge."""
-        compactor = Compactor(self.storage, clock=lambda: self.now, new_id=self._new_id)
+        compactor = TableCompactor(self.storage, clock=lambda: self.now, new_id=self._new_id)
         for manifest in map(self.take_over, self.partitions):
             while manifest := compactor.compact(manifest):
                 pass

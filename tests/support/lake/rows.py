@@ -5,10 +5,10 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from contracts.columns import EVENT, TIMESTAMP, utf8
+from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef, TopicState
-from sinks.formats.parquet import Stamp, read_parquet
-from sinks.formats.segments import SEGMENT, hashed, write_segment
+from sinks.formats.parquet import FileOrigin, read_parquet
+from sinks.formats.segments import SEGMENT, with_unit_hashes, write_segment
 from sinks.formats.tables import TABLES
 from sinks.storage import Storage
 from tests.support.lake.memory_storage import MemoryStorage
@@ -36,7 +36,7 @@ def manifest(seq: int = 1, **fields: Any) -> Manifest:
     return Manifest(seq=seq, **{**values, **fields})
 
 
-def stamp(seq: int = 1, **fields: Any) -> Stamp:
+def stamp(seq: int = 1, **fields: Any) -> FileOrigin:
     values: dict[str, Any] = {
         "lake_id": "lake",
         "partition": 3,
@@ -44,7 +44,7 @@ def stamp(seq: int = 1, **fields: Any) -> Stamp:
         "pipeline_version": "0.1.0",
         "offsets": {"exposures": (0, 100)},
     }
-    return Stamp(seq=seq, **{**values, **fields})
+    return FileOrigin(seq=seq, **{**values, **fields})
 
 
 def table(name: str, *rows: Mapping[str, Any]) -> pa.Table:
@@ -54,10 +54,10 @@ def table(name: str, *rows: Mapping[str, Any]) -> pa.Table:
 
 def events(*rows: Mapping[str, Any]) -> pa.Table:
     """Return rows of a segment."""
-    return hashed(rows_of(utf8(EVENT), *rows)).cast(SEGMENT)
+    return with_unit_hashes(rows_of(plain_schema(EVENT), *rows)).cast(SEGMENT)
 
 
-def segment_of(storage: Storage, events: pa.Table, stamp: Stamp) -> SegmentRef:
+def segment_of(storage: Storage, events: pa.Table, stamp: FileOrigin) -> SegmentRef:
     """Write the events as a segment."""
     segment = write_segment(storage, [events], stamp)
     assert segment is not None

@@ -4,7 +4,7 @@ import random
 import zlib
 from dataclasses import dataclass, field
 
-from contracts.aggregates import AGGREGATES, traits
+from contracts.aggregates import AGGREGATES, aggregate_traits
 from tests.support.readout.releases import Play, at
 
 HOUR = 3_600
@@ -64,8 +64,8 @@ def draw_metrics(rng):
 
 
 def draw_metric(rng, aggregate, source):
-    own = traits("last" if aggregate == "each" else aggregate)
-    kinds = ["proportion"] * own.is_answer + ["mean", "quantile"] * (aggregate != "happened")
+    own = aggregate_traits("last" if aggregate == "each" else aggregate)
+    kinds = ["proportion"] * own.allows_proportion + ["mean", "quantile"] * (aggregate != "happened")
     metric = source | {"kind": rng.choice(kinds), "aggregate": aggregate, "window": rng.choice(["1h", "3h"])}
     metric["goal"] = rng.choice(["increase", "decrease"])
 

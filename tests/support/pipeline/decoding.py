@@ -9,20 +9,20 @@ import pyarrow as pa
 from contracts.columns import EVENT, Kind
 from contracts.durations import HOUR
 from contracts.flags import ContractBook
-from pipeline.decode.decoder import Decoded, Decoder, Record, Refusal
+from pipeline.decode.decoder import BatchDecoder, DecodedBatch, Record, RecordRefusal
 from tests.support.pipeline.records import BOOK, NOON
 
 MAX_FUTURE: Final = HOUR // 6
 
 
-def decode(kind: Kind, *records: Record, book: ContractBook = BOOK, now: int = NOON) -> Decoded:
+def decode(kind: Kind, *records: Record, book: ContractBook = BOOK, now: int = NOON) -> DecodedBatch:
     """Decode with a new decoder and check the result with `check`."""
-    decoded = Decoder(book, 1 << 20, MAX_FUTURE).decode(kind, kind + "s", records, now)
+    decoded = BatchDecoder(book, 1 << 20, MAX_FUTURE).decode(kind, kind + "s", records, now)
     check(decoded, records)
     return decoded
 
 
-def check(decoded: Decoded, records: Sequence[Record]) -> None:
+def check(decoded: DecodedBatch, records: Sequence[Record]) -> None:
     """Check that each record has one fate and that the columns match their schema."""
     all_offsets = [refusal.record.offset for refusal in decoded.refused]
     for events in (decoded.events, decoded.unit_events):
@@ -44,7 +44,7 @@ def check(decoded: Decoded, records: Sequence[Record]) -> None:
         assert len(refusal.details) < 32_768
 
 
-def row(decoded: Decoded) -> dict[str, Any]:
+def row(decoded: DecodedBatch) -> dict[str, Any]:
     """Return the only row, maps as dicts and times in µs."""
     assert decoded.refused == ()
     only: dict[str, Any]
@@ -54,7 +54,7 @@ def row(decoded: Decoded) -> dict[str, Any]:
     return only | {name: dict(only[name]) for name in ("values", "attributes") if only[name] is not None}
 
 
-def refusal(decoded: Decoded) -> Refusal:
+def refusal(decoded: DecodedBatch) -> RecordRefusal:
     """Return the only refusal."""
     (only,) = decoded.refused
     assert decoded.events.num_rows == 0

@@ -16,14 +16,14 @@ from contracts.errors import StorageUnavailable
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
 from operations.local_worker import LocalWorker
-from pipeline.join.close import MEMORY
+from pipeline.join.close import DEFAULT_CLOSE_MEMORY
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.runtime.settings import Settings
-from pipeline.write.checkpoint import Closes, first_manifest
-from pipeline.write.unsaved import Unsaved
+from pipeline.write.checkpoint import CloseMode, first_manifest
+from pipeline.write.unsaved import PartitionBuffer
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest, TopicState
-from sinks.maintenance.compaction import Compactor
+from sinks.maintenance.compaction import TableCompactor
 from sinks.storage import Storage
 from tests.support.lake.memory_storage import MemoryStorage
 
@@ -106,7 +106,7 @@ class Lab:
     sent: list[OutgoingRecord] = field(default_factory=list)
     published: list[pa.Table] = field(default_factory=list)  # the facts of each close, once they are committed
     lateness: int = HOUR
-    memory: int = MEMORY
+    memory: int = DEFAULT_CLOSE_MEMORY
     decode_bytes: int = 0
     now: int = NOON
     _ids: Iterator[int] = field(default_factory=lambda: itertools.count(1))
@@ -124,7 +124,7 @@ class Lab:
         """Recover the partition as a new worker does; `on_step` is called at each step of a checkpoint."""
         storage = storage or self.storage
         for each in self.contracts:
-            ContractStore(storage).keep(each)
+            ContractStore(storage).save(each)
         settings = SETTINGS.model_copy(update={"allowed_lateness": self.lateness, "memory_limit": self.memory})
         writer = LocalWorker(
             storage, settings, self.clock, self.new_id, self.sent.append, new_partition(), self.decode_bytes
@@ -150,10 +150,10 @@ class Lab:
         for topic in TOPICS:
             self.read(writer, topic, at_end=True)
 
-    def checkpoint(self, writer: LocalWorker, *, close: bool, everything: bool = False) -> Unsaved:
+    def checkpoint(self, writer: LocalWorker, *, close: bool, everything: bool = False) -> PartitionBuffer:
         """Freeze and commit; try again once if the storage fails. After any other error the writer counts as dead."""
         unsaved = writer.freeze()
-        closes: Closes = "everything" if everything else "due" if close else "nothing"
+        closes: CloseMode = "everything" if everything else "due" if close else "nothing"
         with suppress(StorageUnavailable):
             writer.commit(unsaved, closes)
             return unsaved
@@ -162,13 +162,13 @@ class Lab:
 
     def compactor(
         self, storage: Storage | None = None, fewest: int = 2, on_step: Callable[[str], None] = lambda _: None
-    ) -> Compactor:
+    ) -> TableCompactor:
         """Return a compactor that merges the files of a table and day once there are `fewest`."""
-        return Compactor(
+        return TableCompactor(
             storage or self.storage,
             clock=self.clock,
             new_id=self.new_id,
-            fewest=fewest,
+            min_files=fewest,
             on_step=on_step,
         )
 

@@ -3,12 +3,12 @@
 from typing import Any, Final
 
 from contracts.flags import ContractBook
-from pipeline.decode.decoder import Decoder
+from pipeline.decode.decoder import BatchDecoder
 from pipeline.owned_partitions import OwnedPartition, TopicFetches
-from pipeline.partition import Partition, PartitionOptions
+from pipeline.partition import PartitionOptions, PartitionReader
 from pipeline.telemetry.health import WorkerState
-from pipeline.write.dead_letters import DeadLetters
-from pipeline.write.unsaved import Unsaved
+from pipeline.write.dead_letters import DeadLetterFactory
+from pipeline.write.unsaved import PartitionBuffer
 from tests.support.pipeline.lab import NOON, TOPICS, new_partition
 
 SECOND: Final = 1_000_000
@@ -17,11 +17,13 @@ MONO: Final = 1_000 * MINUTE
 """The monotonic time of `worker`."""
 
 _RULES: Final = PartitionOptions(
-    DeadLetters("evidence", "1"), 12, reroute=True, out_of_orderness=0, idle_timeout=MINUTE
+    DeadLetterFactory("evidence", "1"), 12, reroute=True, out_of_orderness=0, idle_timeout=MINUTE
 )
 
 
-def partition(number: int = 0, unsaved: Unsaved | None = None, trouble: str = "", **changes: Any) -> OwnedPartition:
+def partition(
+    number: int = 0, unsaved: PartitionBuffer | None = None, trouble: str = "", **changes: Any
+) -> OwnedPartition:
     """Return a healthy partition, whose topics are read to their end at offset 10 and committed.
 
     `changes` are to its manifest.
@@ -30,10 +32,10 @@ def partition(number: int = 0, unsaved: Unsaved | None = None, trouble: str = ""
     topics = {kind: topic.model_copy(update={"next_offset": 10}) for kind, topic in base.topics.items()}
     times = {"watermark": NOON - MINUTE, "closed_through": NOON - 5 * MINUTE}
     base = base.model_copy(update={"topics": topics, **times, **changes})
-    reads = Partition(base, _RULES, Decoder(ContractBook(), 1, 1), lambda _: None)
-    reads.unsaved = unsaved or Unsaved()
+    reads = PartitionReader(base, _RULES, BatchDecoder(ContractBook(), 1, 1), lambda _: None)
+    reads.unsaved = unsaved or PartitionBuffer()
     fetches = {topic: TopicFetches(end=10, fetched_at=MONO, record_time=NOON) for topic in TOPICS}
-    return OwnedPartition(reads, base, fetches, closed_at=0, chores_at=0, trouble=trouble)
+    return OwnedPartition(reads, base, fetches, closed_at=0, chores_at=0, checkpoint_error=trouble)
 
 
 def worker(*partitions: OwnedPartition, **changes: Any) -> WorkerState:

@@ -3,20 +3,20 @@
 from dataclasses import replace
 from datetime import timedelta
 
-from contracts.comparison import Arm
+from contracts.comparison import ArmStats
 from readout.observed import (
+    EMPTY_SAMPLE,
     INCIDENTS,
-    NOTHING,
-    Calls,
-    MetricSeen,
-    Observed,
-    Sample,
-    Trial,
+    CandidateStats,
+    MetricSample,
+    MetricStats,
+    ObservedRelease,
+    RequestStats,
 )
 from readout.readout import readout
 from readout.result import PeriodRow
 from tests.support.readout.lakes import BEGIN
-from unit_metrics.population.cohort import Both
+from unit_metrics.population.cohort import ControlAndCandidate
 
 METRICS = {"solved": "increase", "reopened": "decrease", "refunds": "decrease", "cost": "decrease"}
 GUARDRAILS = "[reopened, refunds]"
@@ -46,10 +46,14 @@ def observation(shares, *, units=10_000, control="control", days=10, known=None,
     def sample(variation, metric):
         yes = {"solved": 0.6, **shares.get(variation, {})}.get(metric, 0.1)
         count = round(units * (known or {}).get(metric, 1)) if variation != control else units
-        return Sample(Arm(count, yes, yes * (1 - yes)), units, count, count / units) if counts[variation] else NOTHING
+        return (
+            MetricSample(ArmStats(count, yes, yes * (1 - yes)), units, count, count / units)
+            if counts[variation]
+            else EMPTY_SAMPLE
+        )
 
     def trial(name):
-        both = Both(counts[control], counts[name])
+        both = ControlAndCandidate(counts[control], counts[name])
         period = PeriodRow(
             variation=name,
             from_=BEGIN,
@@ -59,10 +63,13 @@ def observation(shares, *, units=10_000, control="control", days=10, known=None,
             weight=float(all(both)),
             is_declared=None,
         )
-        metrics = {each: MetricSeen(Both(sample(control, each), sample(name, each)), days=days) for each in METRICS}
-        return Trial(both, metrics, [period], metrics["solved"].overall)
+        metrics = {
+            each: MetricStats(ControlAndCandidate(sample(control, each), sample(name, each)), days=days)
+            for each in METRICS
+        }
+        return CandidateStats(both, metrics, [period], metrics["solved"].overall)
 
-    return Observed(
+    return ObservedRelease(
         flag_key="route",
         epoch=1,
         as_of=end,
@@ -99,4 +106,4 @@ def in_state(state, candidate, *, units=100_000, calls=None, **more):
     later = "" if state == phase else f", {{state: {state}, from: 2026-06-17T00:00:00Z}}"
     states = f"  states: [{{state: {phase}, from: 2026-06-08T00:00:00Z}}{later}]\n"
     observed = replace(observation({"candidate": candidate}, units=units, more=states, **more), phase=phase)
-    return with_trial(observed, calls=calls or Calls())
+    return with_trial(observed, calls=calls or RequestStats())

@@ -3,9 +3,9 @@
 import json
 
 from contracts.source_files import read_source_file
-from operations.relay.formats import Formats
+from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import encode_event
-from operations.relay.sources import Source
+from operations.relay.sources import RelaySource
 from pipeline.runtime.settings import Settings
 from tests.support.pages import ROOT
 from tests.support.relay.records import (
@@ -20,7 +20,7 @@ def source(text, **settings):
         text = (ROOT / "examples" / "sources" / f"{text}.yaml").read_text()
     definition, errors = read_source_file(text, "t.yaml")
     assert errors == []
-    return Source("t.yaml", definition, Formats(Settings(**settings)))
+    return RelaySource("t.yaml", definition, SourceDecoders(Settings(**settings)))
 
 
 def events(of, *record, **more):

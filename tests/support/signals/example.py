@@ -1,11 +1,11 @@
 """An example of a rollback signal."""
 
-from signals.signal import Evidence, OffsetRange, Scope, Signal, signal_id
+from signals.signal import Evidence, OffsetRange, Signal, SignalScope, signal_id
 
 DAY = 86_400_000_000
 NOON = 20_500 * DAY + DAY // 2
 SIGNAL = Signal(
-    id=signal_id(Scope("route", "fallbacks", "candidate", None), NOON),
+    id=signal_id(SignalScope("route", "fallbacks", "candidate", None), NOON),
     flag_key="route",
     rule="fallbacks",
     kind="fallbacks",

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from contracts.flags import Contract, load_contract
-from operations.demo.traffic import HarmName, Live, PlantedHarm
-from signals.backtest import History, backtest, read_history
+from operations.demo.traffic import HarmName, LiveTraffic, PlantedHarm
+from signals.backtest import BacktestEvents, backtest, read_history
 from signals.rules.kinds import detectors_of
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
@@ -29,11 +29,11 @@ CONTRACT: Final[Contract] = load_contract(
 
 def written(root: Path, harm: HarmName | None = None) -> Path:
     """Write a lake whose last windows are still open, and return its directory."""
-    live = Live(random.Random(1), [CONTRACT], PlantedHarm(harm, HARM) if harm else None)  # noqa: S311  # made-up traffic
+    live = LiveTraffic(random.Random(1), [CONTRACT], PlantedHarm(harm, HARM) if harm else None)  # noqa: S311  # made-up traffic
     storage, lab = LocalStorage(root), Lab(contracts=(CONTRACT,))
     open_lake(storage, lambda: "lake")
     for number in range(int(RATE * 3_600)):
-        for message in live.at(BEGIN + int(number / RATE * 1_000_000)):
+        for message in live.messages_at(BEGIN + int(number / RATE * 1_000_000)):
             lab.publish(TOPICS[message.kind], message.value)
     writer = lab.writer(storage)
     for topic in lab.logs:
@@ -50,5 +50,5 @@ def replayed(lake: Path) -> Json:
     return backtest(DETECTORS, history(lake))
 
 
-def history(lake: Path) -> History:
+def history(lake: Path) -> BacktestEvents:
     return read_history(lake, DETECTORS, CONTRACT.version, BEGIN, BEGIN + 60 * MINUTE)

@@ -11,9 +11,9 @@ from contracts.placement import murmur2_partition
 from contracts.records import TopicOffsets
 from sinks.committing.lineage import Lineage, lineages
 from sinks.committing.manifest import Manifest
-from sinks.formats.arrays import Integers, times
-from sinks.formats.parquet import Stamp
-from sinks.formats.segments import hashed, write_segment
+from sinks.formats.arrays import Integers, to_microseconds
+from sinks.formats.parquet import FileOrigin
+from sinks.formats.segments import with_unit_hashes, write_segment
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import TOPICS, new_partition
 
@@ -42,16 +42,16 @@ class Lake:
         offset = np.zeros(len(events), np.int64)
         for log in np.ndindex(len(KINDS), PARTITIONS):
             rows = np.flatnonzero((kind == log[0]) & (partition == log[1]))
-            offset[rows], self._logs[log] = np.arange(len(rows)), times(arrival)[rows]
+            offset[rows], self._logs[log] = np.arange(len(rows)), to_microseconds(arrival)[rows]
         topic = pa.array([*TOPICS]).take(pa.array(kind))
         known: dict[str, Any] = {name: events[name] for name in events.column_names}
         known |= {"topic": topic, "offset": pa.array(offset), "record_time": arrival}
         for name, value in ({"contract_version": "1", "value": b""} | missing).items():
             known[name] = pa.repeat(pa.scalar(value), len(events))
         columns = [known[each.name] if each.name in known else pa.nulls(len(events), each.type) for each in EVENT]
-        whole = hashed(pa.table(columns, names=EVENT.names).cast(EVENT))
+        whole = with_unit_hashes(pa.table(columns, names=EVENT.names).cast(EVENT))
         self._partitions = [whole.filter(pa.array(partition == number)) for number in range(PARTITIONS)]
-        self._arrivals = [times(part["record_time"]) for part in self._partitions]
+        self._arrivals = [to_microseconds(part["record_time"]) for part in self._partitions]
 
     def topics(self, now: int) -> dict[str, TopicOffsets]:
         """Return the state of the topics once the events before `now` have been published."""
@@ -73,9 +73,9 @@ class Lake:
         }
         changes: dict[str, Any] = {"topics": topics}
         if len(events):
-            segment = write_segment(self.storage, [events], Stamp("lake", number, base.seq + 1, "a", "1", {}))
+            segment = write_segment(self.storage, [events], FileOrigin("lake", number, base.seq + 1, "a", "1", {}))
             is_open = [each for each in base.segments if each.max_event_time >= now - _OPEN]
-            newest = int(times(events["event_time"]).max())
+            newest = int(to_microseconds(events["event_time"]).max())
             changes |= {"segments": (*is_open, segment), "watermark": max(base.watermark or 0, newest)}
             self.storage.delete(*{each.name for each in base.segments} - {each.name for each in is_open})
         lineage.commit(base.successor("a", now, (), **changes))
@@ -87,7 +87,7 @@ class Lake:
         lineage = Lineage(self.storage, number)
         if (base := lineage.newest()) is not None:
             rows = self._partitions[number].slice(0, int(np.searchsorted(self._arrivals[number], base.committed_at)))
-            merged = write_segment(self.storage, [rows], Stamp("lake", number, base.seq + 1, "b", "1", {}))
+            merged = write_segment(self.storage, [rows], FileOrigin("lake", number, base.seq + 1, "b", "1", {}))
             lineage.commit(base.successor("b", now, (), segments=(merged,)))
 
     def manifests(self) -> list[Manifest]:

@@ -8,7 +8,7 @@ import pyarrow as pa
 
 from contracts.flags import Contract
 from signals.rules.detector import TimeRange
-from signals.rules.episodes import episodes
+from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from tests.support.signals.traffic import MINUTE, START, contract_with
@@ -31,7 +31,7 @@ def raised(found: pa.Table, rules: str = RULES, minutes: int = 60, metrics: str 
 def signals_of(contract: Contract, found: pa.Table, minutes: int) -> list[Signal]:
     """Return the signals of all rules, as they were in the end."""
     stretch = TimeRange(START, START + minutes * MINUTE)
-    changes = [episodes(each, each.observe(found), stretch, {}) for each in detectors_of(contract)]
+    changes = [find_signal_changes(each, each.observe(found), stretch, {}) for each in detectors_of(contract)]
     return [*{signal.id: signal for signals in changes for signal in signals}.values()]
 
 

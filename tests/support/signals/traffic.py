@@ -7,7 +7,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.columns import EVENT, TIMESTAMP, utf8
+from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from contracts.flags import Contract, load_contract
 from tests.support.pipeline.records import EXAMPLE
 
@@ -16,7 +16,7 @@ START: Final = 1_780_272_000_000_000
 """Midnight, in µs."""
 
 Numbers = npt.NDArray[np.float64]
-_SCHEMA: Final = pa.schema([field.with_nullable(nullable=True) for field in utf8(EVENT)])
+_SCHEMA: Final = pa.schema([field.with_nullable(nullable=True) for field in plain_schema(EVENT)])
 
 
 def contract_with(rules: str, metrics: str = "") -> Contract:

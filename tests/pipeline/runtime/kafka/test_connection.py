@@ -21,9 +21,9 @@ from confluent_kafka.admin import AdminClient
 from contracts.errors import KafkaUnavailable, SettingsError
 from evidence_client import KafkaPublisher, Message
 from evidence_client.msk import iam_tokens
-from pipeline.runtime.kafka.connection import TokenProvider, connection
+from pipeline.runtime.kafka.connection import TokenProvider, aiokafka_options
 from pipeline.runtime.settings import Settings, load
-from pipeline.runtime.tokens import Token, Tokens
+from pipeline.runtime.tokens import AccessToken, TokenCache
 from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
 from tests.support.kafka.mock_brokers import mock_brokers
 from tests.support.kafka.unsecured_token import unsecured_token
@@ -34,7 +34,7 @@ MISSING = "exposure"  # misspelt
 
 def subscribe(settings: Settings) -> None:
     async def subscribing() -> None:
-        client = AIOKafkaClient(**connection(settings))  # that of the consumers
+        client = AIOKafkaClient(**aiokafka_options(settings))  # that of the consumers
         await client.bootstrap()
         await client.set_topics([MISSING])
         await client.close()
@@ -65,7 +65,7 @@ def test_no_client_creates_a_topic(settings_for: Callable[..., Settings], use: C
 
 
 def test_aiokafka_gets_the_current_token_and_its_extensions() -> None:
-    provider = TokenProvider(Tokens(lambda: Token("one", time.time() + 60), {"logicalCluster": "lkc-1"}))
+    provider = TokenProvider(TokenCache(lambda: AccessToken("one", time.time() + 60), {"logicalCluster": "lkc-1"}))
     assert asyncio.run(provider.token()) == "one"
     assert provider.extensions() == {"logicalCluster": "lkc-1"}
 
@@ -73,16 +73,16 @@ def test_aiokafka_gets_the_current_token_and_its_extensions() -> None:
 def test_aiokafka_tries_again_if_there_is_no_token() -> None:
     """Any other error than its own ends its background tasks."""
 
-    def refuse() -> Token:
+    def refuse() -> AccessToken:
         raise KafkaUnavailable("no token")
 
     with pytest.raises(KafkaConnectionError, match="no token") as error:
-        asyncio.run(TokenProvider(Tokens(refuse)).token())
+        asyncio.run(TokenProvider(TokenCache(refuse)).token())
     assert error.value.retriable
 
 
 def test_plain_connection_has_no_tls_context() -> None:
-    assert connection(Settings())["ssl_context"] is None
+    assert aiokafka_options(Settings())["ssl_context"] is None
 
 
 def test_tls_context_has_the_authority_and_the_client(tmp_path: Path) -> None:
@@ -95,7 +95,7 @@ def test_tls_context_has_the_authority_and_the_client(tmp_path: Path) -> None:
         kafka_ssl_key=files.client_key,
         kafka_ssl_key_password=KEY_PASSWORD,
     )
-    context = connection(settings)["ssl_context"]
+    context = aiokafka_options(settings)["ssl_context"]
     assert len(context.get_ca_certs()) == 1
     assert context.check_hostname
 
@@ -119,7 +119,7 @@ def test_unreadable_certificates_are_named(tmp_path: Path, broken: dict[str, str
         "kafka_ssl_key_password": KEY_PASSWORD,
     }
     with pytest.raises(SettingsError, match=expected) as error:
-        connection(load(**(fields | broken)))
+        aiokafka_options(load(**(fields | broken)))
     assert KEY_PASSWORD not in str(error.value)
 
 
@@ -132,11 +132,11 @@ class Source:
     def __init__(self) -> None:
         self.now, self.given, self.broken = 1_000.0, 0, False
 
-    def fetch(self) -> Token:
+    def fetch(self) -> AccessToken:
         if self.broken:
             raise KafkaUnavailable("no token")
         self.given += 1
-        return Token(f"token {self.given}", self.now + 100)
+        return AccessToken(f"token {self.given}", self.now + 100)
 
 
 @pytest.fixture
@@ -145,11 +145,11 @@ def source() -> Source:
 
 
 @pytest.fixture
-def tokens(source: Source) -> Tokens:
-    return Tokens(source.fetch, clock=lambda: source.now)
+def tokens(source: Source) -> TokenCache:
+    return TokenCache(source.fetch, clock=lambda: source.now)
 
 
-def test_a_token_is_renewed_before_it_expires(source: Source, tokens: Tokens) -> None:
+def test_a_token_is_renewed_before_it_expires(source: Source, tokens: TokenCache) -> None:
     given = {}
     for source.now in (1_000, 1_074, 1_075, 1_149, 1_150):
         given[source.now] = tokens.current().value
@@ -157,7 +157,7 @@ def test_a_token_is_renewed_before_it_expires(source: Source, tokens: Tokens) ->
 
 
 def test_the_last_token_is_used_while_there_is_no_other(
-    source: Source, tokens: Tokens, caplog: pytest.LogCaptureFixture
+    source: Source, tokens: TokenCache, caplog: pytest.LogCaptureFixture
 ) -> None:
     tokens.current()
     source.now, source.broken = 1_080, True
@@ -171,10 +171,10 @@ def test_the_last_token_is_used_while_there_is_no_other(
 
 
 def test_no_text_shows_a_token() -> None:
-    assert "secret" not in repr(Token("secret", 0))
+    assert "secret" not in repr(AccessToken("secret", 0))
 
 
-def token_from(**source: str) -> Token:
+def token_from(**source: str) -> AccessToken:
     """Return the token of a connection with these settings."""
     sasl = {"kafka_security_protocol": "SASL_SSL", "kafka_sasl_mechanism": "OAUTHBEARER"}
     return load(**sasl, **source).tokens().current()
@@ -183,7 +183,7 @@ def token_from(**source: str) -> Token:
 # commands
 
 
-def by_command(program: str) -> Token:
+def by_command(program: str) -> AccessToken:
     return token_from(kafka_token_command=f"{sys.executable} -c '{program}'")
 
 
@@ -252,7 +252,7 @@ def provider() -> Iterator[tuple[str, list[Any]]]:
         thread.join()
 
 
-def by_provider(url: str, secret: str) -> Token:
+def by_provider(url: str, secret: str) -> AccessToken:
     client = {"kafka_sasl_username": "the pipeline", "kafka_sasl_password": secret}
     return token_from(**client, kafka_token_url=url, kafka_token_scope="kafka")
 

@@ -15,9 +15,9 @@ from aiokafka.record.memory_records import MemoryRecords
 from aiokafka.structs import TopicPartition
 
 from contracts.errors import TopicsUnfit
-from contracts.records import LONGEST_VALUE, CutValue, Record
+from contracts.records import MAX_VALUE_BYTES, Record, TruncatedValue
 from pipeline.runtime.kafka import fetch
-from pipeline.runtime.kafka.fetch import MOST_BYTES, PART_BYTES, Fetch, FetchPart, new_scratch, unpack
+from pipeline.runtime.kafka.fetch import MAX_UNPACKED_BYTES, PART_BYTES, FetchPart, PartitionFetch, new_scratch, unpack
 from tests.support.kafka.batches import CODECS, batch_of, marker, same, values
 from tests.support.pipeline.lab import arrived
 
@@ -118,7 +118,7 @@ def test_record_times_are_the_brokers_if_it_sets_them() -> None:
 def test_both_parsers_read_the_same(codec: str, appended_at: int | None, monkeypatch: pytest.MonkeyPatch) -> None:
     batch = batch_of(RECORDS, codec, appended_at=appended_at)
     fast = records_in(batch)
-    monkeypatch.setattr(fetch, "MOST_BYTES", 10)
+    monkeypatch.setattr(fetch, "MAX_UNPACKED_BYTES", 10)
     assert list(map(same, records_in(batch))) == list(map(same, fast))
     assert type(records_in(batch)[0]) is Record is not type(fast[0])
 
@@ -139,22 +139,22 @@ def test_a_small_batch_with_gigabytes_in_it_takes_little_memory(codec: str) -> N
     tracemalloc.start()
     offsets = []
     for run, size in unpack(memoryview(batch), new_scratch()):
-        assert size <= MOST_BYTES
+        assert size <= MAX_UNPACKED_BYTES
         offsets += [record.offset for record in run if record.value == bytes(MIB)]
         del run
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert offsets == list(range(count))
-    assert peak < 3 * MOST_BYTES
+    assert peak < 3 * MAX_UNPACKED_BYTES
 
 
 def test_a_value_that_is_too_long_is_cut() -> None:
     """Its size and digest are kept for the dead letter; the other records are complete."""
-    long = b"0123456789" * (LONGEST_VALUE // 4)
+    long = b"0123456789" * (MAX_VALUE_BYTES // 4)
     first, cut, last = records_in(batch_of([arrived(0, b"a"), arrived(1, long), arrived(2, b"c")], "zstd"))
     assert (first.value, last.value) == (b"a", b"c")
-    assert isinstance(cut.value, CutValue)
-    assert cut.value == long[: LONGEST_VALUE + 1]
+    assert isinstance(cut.value, TruncatedValue)
+    assert cut.value == long[: MAX_VALUE_BYTES + 1]
     assert cut.value.whole == (len(long), hashlib.sha256(long).hexdigest())
 
 
@@ -180,11 +180,11 @@ def test_a_damaged_batch_raises(place: int, byte: int) -> None:
 FEW: Final = [arrived(offset, b"{}") for offset in (10, 11, 14, 15, 19)]
 
 
-def fetched(*batches: list[Record]) -> Fetch:
-    return Fetch(HERE, 9, 21, [memoryview(batch_of(each)) for each in batches if each], 30, at_end=True)
+def fetched(*batches: list[Record]) -> PartitionFetch:
+    return PartitionFetch(HERE, 9, 21, [memoryview(batch_of(each)) for each in batches if each], 30, at_end=True)
 
 
-def parts(of: Fetch) -> list[FetchPart]:
+def parts(of: PartitionFetch) -> list[FetchPart]:
     """Return the parts, with records as `Record`, so that they can be compared."""
     return [replace(each, records=[Record(*same(record)) for record in each.records]) for each in of.parts()]
 
@@ -216,7 +216,7 @@ def test_records_before_the_start_are_left_out() -> None:
 def test_large_records_make_small_parts() -> None:
     """In one batch, or in a batch each."""
     large = [arrived(9 + place, bytes([place]) * MIB) for place in range(40)]
-    for batches, most in (([large], MOST_BYTES), ([[record] for record in large], PART_BYTES)):
+    for batches, most in (([large], MAX_UNPACKED_BYTES), ([[record] for record in large], PART_BYTES)):
         sizes, offsets = [], []
         for each in replace(fetched(*batches), next_offset=49).parts():
             sizes.append(sum(len(record.value or b"") for record in each.records))

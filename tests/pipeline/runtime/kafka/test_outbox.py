@@ -11,7 +11,7 @@ from confluent_kafka import KafkaError
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.errors import KafkaUnavailable
-from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
+from pipeline.runtime.kafka.producer import OutgoingRecord, RetryingProducer
 from pipeline.runtime.settings import Settings
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.kafka.mock_brokers import mock_brokers
@@ -25,12 +25,12 @@ def letter(topic: str, value: bytes = b"v") -> OutgoingRecord:
 
 
 @pytest.fixture
-def outbox() -> Iterator[Callable[..., Outbox]]:
+def outbox() -> Iterator[Callable[..., RetryingProducer]]:
     """Give a function that makes an outbox for a broker's address."""
-    made: list[Outbox] = []
+    made: list[RetryingProducer] = []
 
-    def make(bootstrap: str, acknowledged: Acknowledged = lambda _letter, _offset: None) -> Outbox:
-        made.append(Outbox({"bootstrap.servers": bootstrap}, acknowledged))
+    def make(bootstrap: str, acknowledged: Acknowledged = lambda _letter, _offset: None) -> RetryingProducer:
+        made.append(RetryingProducer({"bootstrap.servers": bootstrap}, acknowledged))
         return made[-1]
 
     yield make
@@ -48,7 +48,7 @@ def never() -> bool:
 
 
 def test_flush_returns_when_all_is_acknowledged(
-    bootstrap: str, settings_for: Callable[..., Settings], outbox: Callable[..., Outbox]
+    bootstrap: str, settings_for: Callable[..., Settings], outbox: Callable[..., RetryingProducer]
 ) -> None:
     topic = settings_for(bootstrap).exposures_topic
     make_topic(bootstrap, topic)
@@ -61,7 +61,7 @@ def test_flush_returns_when_all_is_acknowledged(
 
 
 def test_nothing_is_sent_twice_by_a_second_flush(
-    bootstrap: str, settings_for: Callable[..., Settings], outbox: Callable[..., Outbox]
+    bootstrap: str, settings_for: Callable[..., Settings], outbox: Callable[..., RetryingProducer]
 ) -> None:
     topic = settings_for(bootstrap).exposures_topic
     make_topic(bootstrap, topic)
@@ -73,23 +73,23 @@ def test_nothing_is_sent_twice_by_a_second_flush(
     assert acknowledged == [0]
 
 
-def test_a_letter_waits_for_its_topic(
+def test_a_dead_letter_is_retried_until_its_topic_exists(
     apache: ApacheKafka,
     settings_for: Callable[..., Settings],
-    outbox: Callable[..., Outbox],
+    outbox: Callable[..., RetryingProducer],
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The outbox reports how long it has been waiting, and why."""
     topic = settings_for(apache.bootstrap).exposures_topic
     box = outbox(apache.bootstrap)
-    assert (box.waiting_s(), box.trouble) == (0, "")
+    assert (box.waiting_s(), box.waiting_reason) == (0, "")
     box.send(letter(topic))
     flushing = threading.Thread(target=box.flush, args=[never])
     flushing.start()
     until(lambda: "checkpoints wait until it accepts it" in caplog.text, what="the refusal in the log")
     assert flushing.is_alive()
     assert box.waiting_s() > 0.5
-    until(lambda: f"{topic} [0] refuses a record: " in box.trouble, what="the reason for waiting")
+    until(lambda: f"{topic} [0] refuses a record: " in box.waiting_reason, what="the reason for waiting")
     make_topic(apache.bootstrap, topic)
     flushing.join(30)
     assert not flushing.is_alive()
@@ -98,7 +98,7 @@ def test_a_letter_waits_for_its_topic(
 
 
 def test_a_letter_that_is_too_large_is_shortened_until_it_fits(
-    apache: ApacheKafka, settings_for: Callable[..., Settings], outbox: Callable[..., Outbox]
+    apache: ApacheKafka, settings_for: Callable[..., Settings], outbox: Callable[..., RetryingProducer]
 ) -> None:
     topic = settings_for(apache.bootstrap).exposures_topic
     make_topic(apache.bootstrap, topic, **{"max.message.bytes": "2000", "compression.type": "uncompressed"})
@@ -106,7 +106,7 @@ def test_a_letter_that_is_too_large_is_shortened_until_it_fits(
     rng = random.Random(1)  # noqa: S311 - random bytes do not compress
 
     def of(size: int) -> OutgoingRecord:
-        return replace(letter(topic, rng.randbytes(size)), shrunk=lambda: of(size // 4))
+        return replace(letter(topic, rng.randbytes(size)), shrink=lambda: of(size // 4))
 
     box = outbox(apache.bootstrap, lambda letter, _: taken.append(len(letter.value or b"")))
     box.send(of(16_000))
@@ -115,7 +115,7 @@ def test_a_letter_that_is_too_large_is_shortened_until_it_fits(
 
 
 @pytest.mark.parametrize("first", ["waiting_s", "flush"], ids=["the page of metrics", "a checkpoint"])
-def test_a_producer_that_fails_for_good_is_replaced(outbox: Callable[..., Outbox], first: str) -> None:
+def test_a_producer_is_replaced_after_a_fatal_error(outbox: Callable[..., RetryingProducer], first: str) -> None:
     """Librdkafka raises the error once, in any poll; after that the producer sends nothing more."""
     taken: list[int] = []
     with mock_brokers(["t"], [KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER], 0) as address:
@@ -129,7 +129,7 @@ def test_a_producer_that_fails_for_good_is_replaced(outbox: Callable[..., Outbox
     assert taken == [0, 1]
 
 
-def test_several_threads_may_wait_for_a_refused_letter(outbox: Callable[..., Outbox]) -> None:
+def test_several_threads_may_wait_for_a_refused_letter(outbox: Callable[..., RetryingProducer]) -> None:
     """As checkpoints of several partitions do if the lake is in a bucket."""
     taken: list[int] = []
     with mock_brokers(["t"], [KafkaError.TOPIC_AUTHORIZATION_FAILED], 0) as address:
@@ -140,7 +140,7 @@ def test_several_threads_may_wait_for_a_refused_letter(outbox: Callable[..., Out
     assert taken == [0]
 
 
-def test_the_error_after_giving_up_counts_the_unacknowledged_letters(outbox: Callable[..., Outbox]) -> None:
+def test_the_error_after_giving_up_counts_the_unacknowledged_letters(outbox: Callable[..., RetryingProducer]) -> None:
     box = outbox("127.0.0.1:1")
     box.send(letter("somewhere"))
     box.send(letter("somewhere"))

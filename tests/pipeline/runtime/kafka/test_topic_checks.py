@@ -5,14 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from pipeline.runtime.kafka.topic_checks import ENVELOPE_BYTES, Topic, TopicProblem, topic_problems
+from pipeline.runtime.kafka.topic_checks import ENVELOPE_BYTES, TopicDescription, TopicProblem, topic_problems
 
 SOURCES = ("exposures", "outcomes", "guardrails")
 HOUR_MS = 3_600_000
 NEEDED_MS = 25 * HOUR_MS
 
 
-def topic(name: str, partitions: int, retention_ms: int, message_bytes: int) -> Topic:
+def topic(name: str, partitions: int, retention_ms: int, message_bytes: int) -> TopicDescription:
     configs = {
         "cleanup.policy": "delete",
         "max.message.bytes": str(message_bytes),
@@ -20,17 +20,17 @@ def topic(name: str, partitions: int, retention_ms: int, message_bytes: int) -> 
         "retention.bytes": "-1",
         "retention.ms": str(retention_ms),
     }
-    return Topic(name, f"id of {name}", dict.fromkeys(range(partitions), True), configs)
+    return TopicDescription(name, f"id of {name}", dict.fromkeys(range(partitions), True), configs)
 
 
-def fit() -> dict[str, Topic]:
+def fit() -> dict[str, TopicDescription]:
     """Make six topics without any problem."""
     sources = [topic(name, 12, NEEDED_MS + 1, 1_000_000) for name in SOURCES]
     letters = [topic(f"{name}.dlq", 12, 2 * NEEDED_MS, 1_000_000 + ENVELOPE_BYTES) for name in SOURCES]
     return {topic.name: topic for topic in (*sources, *letters)}
 
 
-def configured(name: str, configs: Mapping[str, str]) -> dict[str, Topic]:
+def configured(name: str, configs: Mapping[str, str]) -> dict[str, TopicDescription]:
     """Make topics without problems, then change the configuration of one."""
     topics = fit()
     return topics | {name: replace(topics[name], configs={**topics[name].configs, **configs})}
@@ -40,7 +40,7 @@ def summary(problems: list[TopicProblem]) -> list[tuple[str, str]]:
     return [(problem.severity, problem.topic) for problem in problems]
 
 
-def test_fit_topics_have_no_problem() -> None:
+def test_correctly_configured_topics_have_no_problem() -> None:
     assert topic_problems(SOURCES, fit(), NEEDED_MS) == []
 
 
@@ -52,7 +52,7 @@ def test_missing_topic_is_an_error(name: str) -> None:
     assert problem == TopicProblem("error", name, "does not exist", "run: evidence topics create")
 
 
-def test_unequal_partition_counts_are_an_error_of_all() -> None:
+def test_unequal_partition_counts_are_one_error_for_all_topics() -> None:
     """It is not known which of the three is wrong."""
     topics = fit()
     for name in ("guardrails", "guardrails.dlq"):
@@ -104,7 +104,7 @@ def test_partition_without_leader_is_an_error() -> None:
         pytest.param("exposures.dlq", {"max.message.bytes": "1000000"}, "warning", id="dead-letters-too-large"),
     ],
 )
-def test_configuration_is_judged(name: str, configs: dict[str, str], severity: str) -> None:
+def test_unsuitable_topic_configuration_is_reported(name: str, configs: dict[str, str], severity: str) -> None:
     assert summary(topic_problems(SOURCES, configured(name, configs), NEEDED_MS)) == [(severity, name)]
 
 
@@ -117,7 +117,7 @@ def test_configuration_is_judged(name: str, configs: dict[str, str], severity: s
         ),
     ],
 )
-def test_configuration_is_fit(name: str, configs: dict[str, str]) -> None:
+def test_suitable_topic_configuration_is_accepted(name: str, configs: dict[str, str]) -> None:
     assert topic_problems(SOURCES, configured(name, configs), NEEDED_MS) == []
 
 
@@ -132,7 +132,7 @@ def test_a_broker_that_reports_no_configuration_gives_only_notes() -> None:
     assert {problem.severity for problem in topic_problems(SOURCES, topics, NEEDED_MS)} == {"note"}
 
 
-def test_worst_comes_first() -> None:
+def test_problems_are_sorted_by_severity() -> None:
     topics = configured("exposures", {"retention.bytes": "1000"})
     del topics["guardrails.dlq"]
     assert summary(topic_problems(SOURCES, topics, NEEDED_MS)) == [("error", "guardrails.dlq"), ("note", "exposures")]

@@ -51,7 +51,7 @@ def publish(settings: Settings, topic: str, partition: int, count: int) -> None:
     assert producer.flush(30) == 0
 
 
-def test_created_topics_are_fit(bootstrap: str, settings_for: SettingsFor) -> None:
+def test_created_topics_pass_the_checks(bootstrap: str, settings_for: SettingsFor) -> None:
     settings = settings_for(bootstrap)
     made = create_topics(settings, [Flag(DAY_US)], partitions=3, replication=1)
     expected = [name for topic in settings.topics for name in (topic, f"{topic}.dlq")]
@@ -68,7 +68,7 @@ def test_creating_again_changes_nothing(bootstrap: str, settings_for: SettingsFo
     ] * 7
 
 
-def test_new_topics_fit_an_existing_one(apache: ApacheKafka, settings_for: SettingsFor) -> None:
+def test_new_topics_match_an_existing_topic(apache: ApacheKafka, settings_for: SettingsFor) -> None:
     """All get its partitions; its dead letters a longer retention, and a larger limit for the added headers."""
     settings = settings_for(apache.bootstrap)
     source = settings.outcomes_topic
