@@ -1,7 +1,6 @@
 """Temporary tables on disk, queried with DuckDB, so that a partition of any size is audited in little memory."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import repeat
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
@@ -30,7 +29,8 @@ class ScratchTables:
         self._queries: dict[str, str] = {}
         self._database = duckdb.connect(config={"temp_directory": self._temporary.name})
         limit_memory(self._database, _MEMORY_LIMIT_MB)
-        self._writers = {table: self._writer(table, schema) for table, schema in schemas.items()}
+        self._schemas = schemas
+        self._writers: dict[str, pq.ParquetWriter] = {}
 
     def close(self) -> None:
         for writer in self._writers.values():
@@ -40,15 +40,17 @@ class ScratchTables:
 
     def add(self, table: str, rows: Sequence[tuple[object, ...]]) -> None:
         """Add rows to a table, as tuples in the order of its columns."""
-        writer = self._writers[table]
-        columns = zip(*rows, strict=True) if rows else repeat((), len(writer.schema))
-        arrays = [pa.array(column, field.type) for column, field in zip(columns, writer.schema, strict=True)]
-        writer.write_table(pa.table(arrays, schema=writer.schema))
+        if rows:
+            self.add_table(table, pa.table([*zip(*rows, strict=True)], schema=self._schemas[table]))
 
     def add_table(self, table: str, rows: pa.Table) -> None:
         """Add rows that have at least the columns of the table."""
-        writer = self._writers[table]
-        writer.write_table(rows.select(writer.schema.names).cast(writer.schema))
+        if not len(rows):
+            return
+        schema = self._schemas[table]
+        if table not in self._writers:
+            self._writers[table] = _open_writer(self._new_file(table), schema)
+        self._writers[table].write_table(rows.select(schema.names).cast(schema))
 
     def add_file(self, table: str, name: str, data: bytes) -> None:
         """Add the rows of a Parquet file of the lake to its table."""
@@ -56,20 +58,24 @@ class ScratchTables:
 
     def define(self, sql: str = "") -> None:
         """Finish the tables, and define views on them in SQL; no rows can be added afterwards."""
-        for table, writer in self._writers.items():
+        for writer in self._writers.values():
             writer.close()
-            self._database.execute(f"CREATE VIEW {table} AS {empty_select(writer.schema)}")
-        self._database.execute(sql)  # each view opens all files below it, so there are none yet
-        for table, writer in self._writers.items():
-            files = literal(str(self._directory / table / "*.parquet"))
-            rows = select_list(writer.schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
-            query = f"SELECT {rows} FROM {parquet_rows(files, writer.schema)}"  # noqa: S608 - names from above
-            self._database.execute(f"CREATE OR REPLACE VIEW {table} AS {query}")
-            self._queries[table] = query
+
+        # Defining a view opens all files that it reads, so the views are defined while the tables are still empty.
+        for table, schema in self._schemas.items():
+            self._define_table(table, empty_select(schema))
+        self._database.execute(sql)
+
+        # A table without rows gets no files, so that DuckDB removes its joins from the query plans.
+        for table, schema in self._schemas.items():
+            if (self._directory / table).exists():
+                files = literal(str(self._directory / table / "*.parquet"))
+                columns = select_list(schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
+                self._define_table(table, f"SELECT {columns} FROM {parquet_rows(files, schema)}")  # noqa: S608 - our own names
 
     def restrict(self, table: str, condition: str) -> None:
         """Hide the rows of a finished table that do not meet a condition in SQL."""
-        self._database.execute(f"CREATE OR REPLACE VIEW {table} AS FROM ({self._queries[table]}) WHERE {condition}")
+        self._define_table(table, f"FROM ({self._queries[table]}) WHERE {condition}")
 
     def query(self, sql: str) -> list[tuple[Any, ...]]:
         """Return all rows of a query, which must fit into memory."""
@@ -83,15 +89,20 @@ class ScratchTables:
         result = self._database.sql(sql).to_arrow_reader(_BATCH_ROWS)
         file = self._directory / f"{self._files}.ordered"
         self._files += 1
-        with pq.ParquetWriter(file, result.schema, compression="lz4", write_statistics=False) as writer:
+        with _open_writer(file, result.schema) as writer:
             for batch in result:
                 writer.write_batch(batch)
         yield from pq.ParquetFile(file).iter_batches(_BATCH_ROWS)
 
-    def _writer(self, table: str, schema: pa.Schema) -> pq.ParquetWriter:
-        (self._directory / table).mkdir()
-        return pq.ParquetWriter(self._new_file(table), schema, compression="lz4", write_statistics=False)
+    def _define_table(self, table: str, query: str) -> None:
+        self._database.execute(f"CREATE OR REPLACE VIEW {table} AS {query}")
+        self._queries[table] = query
 
     def _new_file(self, table: str, name: str = ".parquet") -> Path:
+        (self._directory / table).mkdir(exist_ok=True)
         self._files += 1
         return self._directory / table / f"{self._files}{name}"
+
+
+def _open_writer(file: Path, schema: pa.Schema) -> pq.ParquetWriter:
+    return pq.ParquetWriter(file, schema, compression="lz4", write_statistics=False)
