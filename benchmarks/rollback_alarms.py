@@ -16,7 +16,7 @@ from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.statistics.silence import find_silence
 from signals.statistics.spans import SpanMeans, SpanShares
-from signals.statistics.threshold_test import ThresholdTest, span_lengths
+from signals.statistics.threshold_significance import ThresholdTest, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP
 from tests.support.signals.traffic import contract_with
 from unit_metrics.unit_values.observations import EXPOSED, EventArrays, concatenate

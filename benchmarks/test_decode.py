@@ -14,7 +14,7 @@ from pytest_benchmark.fixture import BenchmarkFixture
 from benchmarks.stream import EXAMPLE, SHAPES, START, Stream
 from contracts.columns import Kind
 from contracts.flags import read_contracts
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.kafka.fetch import PART_RECORDS
 from tests.support.pipeline.envelope_forms import record_of

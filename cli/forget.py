@@ -18,8 +18,8 @@ from rich.text import Text
 from cli.console import ExitCode, JsonOption, decode_argument, print_result, print_table, progress_bar
 from contracts.errors import KafkaError, SettingsError, UnreadableTable
 from contracts.text import safe_text
-from operations.erasure import ErasureRequest
-from operations.forgetting import ExternalCopy, await_workers, copies_outside, source_topics
+from operations.forget.external_data import ExternalCopy, await_workers, copies_outside, source_topics
+from operations.forget.request import ErasureRequest
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_checks import TopicDescription
 from pipeline.runtime.kafka.topics import describe_topics

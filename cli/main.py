@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, NamedTuple
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from cli import former
+from cli import deprecated
 from cli.console import enable_encoding_fallback, exit_on_error, print_result
 from cli.startup import collect_rarely, import_command, trim_libraries
 
@@ -85,15 +85,15 @@ def main() -> None:
 
 def load_command(name: str) -> Any:  # noqa: ANN401 - typer has no public name for its type
     """Import a command and return it as typer runs it."""
-    if name in former.COMMANDS:
-        return typer.main.get_command(former.placeholder_command(name))
+    if name in deprecated.COMMANDS:
+        return typer.main.get_command(deprecated.placeholder_command(name))
     app = getattr(import_command(COMMANDS[name].module), COMMANDS[name].name)
     if not isinstance(app, typer.Typer):
         function = app
         app = typer.Typer(add_completion=False)
         app.command(name)(function)
     loaded = typer.main.get_command(app)
-    former.add_options(name, loaded)
+    deprecated.add_options(name, loaded)
     return loaded
 
 
@@ -109,7 +109,7 @@ def _evidence(
     _: Annotated[bool, typer.Option("--version", help="Print the version.", callback=_print_version)] = False,
 ) -> None:
     """A/B tests and canary releases for AI features, from Kafka to a release decision."""
-    former.drop_settings()
+    deprecated.drop_settings()
 
 
 def _hide_type_of_switches(command: Any, ctx: typer.Context) -> None:  # noqa: ANN401 - see `load_command`
@@ -139,7 +139,7 @@ class _LazyCommandGroup(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - see `load_command`
         for words in (2, 1):  # `signals` takes an ID, so it cannot be the group of `signals ack`
             name = " ".join(args[:words])
-            if name in COMMANDS or name in former.COMMANDS:
+            if name in COMMANDS or name in deprecated.COMMANDS:
                 command = load_command(name)
                 _hide_type_of_switches(command, ctx)
                 return name, command, args[words:]

@@ -11,8 +11,8 @@ import typer
 from cli.console import JsonOption, print_result, print_table
 from contracts.comparison import ArmStats
 from contracts.errors import LakeError, SettingsError, UnknownFlag
-from contracts.figures import amount, in_unit
 from contracts.flags import Contract, load_contract
+from contracts.formatting import amount, in_unit
 from contracts.margins import Margin
 from pipeline.flag_directory import load_contracts
 from pipeline.runtime.settings import load

@@ -17,7 +17,7 @@ from rich.text import Text
 
 from cli.console import ExitCode, JsonOption, print_result, print_table
 from contracts.errors import SettingsError
-from contracts.figures import duration
+from contracts.formatting import duration
 from contracts.text import safe_text, shorten
 from contracts.times import format_time
 from operations.status import PipelineStatus, read_status

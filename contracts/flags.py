@@ -33,7 +33,7 @@ from contracts.flag_files import (
 )
 from contracts.flag_reader import read_flag_file
 from contracts.margins import Margin
-from contracts.models import model_name_pattern
+from contracts.model_names import model_name_pattern
 from contracts.route_settings import read_settings, step_models
 from contracts.times import MAX_TIME
 from contracts.wire_forms import as_text

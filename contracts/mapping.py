@@ -25,6 +25,7 @@ from contracts.conversions import (
 )
 from contracts.durations import HOUR
 from contracts.record_paths import Fields, Finder, make_expander, make_finder
+from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.source_files import (
     ATTRIBUTE_PREFIX,
     EVENT_FIELDS,
@@ -36,7 +37,6 @@ from contracts.source_files import (
     paths_of,
 )
 from contracts.times import to_datetime, to_microseconds
-from contracts.versions import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.wire_forms import as_number
 
 _MAX_ID_LENGTH: Final = 256

@@ -19,7 +19,7 @@ from pipeline.runtime.settings import Settings
 from pipeline.suppression import SuppressionRules
 from pipeline.write.checkpoint import CheckpointWriter, CloseMode, first_manifest
 from pipeline.write.dead_letters import DeadLetterFactory
-from pipeline.write.unsaved import PartitionBuffer
+from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.archives import ranges_by_log, read_ranges
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake

@@ -9,8 +9,8 @@ from typing import Final, Literal
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import HOUR
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
-from contracts.figures import duration
 from contracts.flags import Contract
+from contracts.formatting import duration
 from contracts.records import TopicOffsets
 from contracts.text import safe_text
 from pipeline.flag_directory import FlagFiles

@@ -16,8 +16,8 @@ from contracts.durations import MINUTE
 from contracts.errors import KafkaError
 from contracts.flags import ContractBook
 from contracts.times import record_time
+from pipeline.background_job import BackgroundJob
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.lane import BackgroundJob
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings

@@ -35,7 +35,7 @@ from pipeline.runtime.kafka.topics import topic_offsets
 from pipeline.runtime.settings import Settings
 from pipeline.suppression import SuppressionRules
 from pipeline.write.checkpoint import first_manifest
-from pipeline.write.unsaved import PartitionBuffer
+from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.archives import ranges_by_log, read_ranges
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest

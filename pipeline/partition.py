@@ -16,18 +16,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, RecordRefusal, wrong_field
-from contracts.placement import partition_of_hashes, partitioner_of, unit_hashes
+from contracts.partitioners import partition_of_hashes, partitioner_of, unit_hashes
 from contracts.records import Record
 from contracts.times import MAX_TIME, format_time, record_time
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.decode.judge import extract_names
+from pipeline.decode.validator import extract_names
 from pipeline.join.watermark import JointWatermark
 from pipeline.runtime.kafka.fetch import FetchPart
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.runtime.kafka.relay_progress import RelayLimit
 from pipeline.suppression import SuppressionRules
 from pipeline.write.dead_letters import DeadLetterFactory
-from pipeline.write.unsaved import PartitionBuffer, RefusedRecord
+from pipeline.write.partition_buffer import PartitionBuffer, RefusedRecord
 from sinks.committing.manifest import Manifest
 from sinks.formats.segments import UNIT_HASH
 from sinks.maintenance.tombstones import NOT_FORGOTTEN

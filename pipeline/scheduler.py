@@ -26,8 +26,8 @@ from pipeline.runtime.settings import Settings
 from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.triggers import PAUSE_FACTOR, BufferLimits, close_is_due
 from pipeline.write.checkpoint import CheckpointWriter, CloseMode
+from pipeline.write.partition_buffer import PartitionBuffer
 from pipeline.write.staging import MaintenanceStep
-from pipeline.write.unsaved import PartitionBuffer
 from sinks.committing.manifest import Manifest
 from sinks.storage import is_bucket
 

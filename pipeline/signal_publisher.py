@@ -19,7 +19,7 @@ import pyarrow as pa
 from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
-from pipeline.lane import BackgroundJob
+from pipeline.background_job import BackgroundJob
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
 from pipeline.runtime.settings import Settings

@@ -13,9 +13,9 @@ from typing import Final, Literal
 from contracts.comparison import ArmStats, units_needed
 from contracts.flags import Metric, RatioMetric
 from contracts.margins import DEFAULT_MARGIN, Margin
+from readout.missing_data import MissingData, find_missing_data
 from readout.observed import MetricSample, SamplePair
-from readout.responses import among_respondents
-from readout.shortfalls import MissingData, find_missing_data
+from readout.optional_values import among_respondents
 from readout.statistics import (
     ConfidenceInterval,
     ConfidenceLevel,

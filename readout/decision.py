@@ -12,10 +12,10 @@ from readout.halts import EnrolmentHalt, awaits_values, find_halt
 from readout.objections import ReleaseObjection
 from readout.observed import metrics_by_role
 from readout.proofs.assignment import prove_assignment
-from readout.proofs.control import prove_safety
 from readout.proofs.evidence import prove_evidence
 from readout.proofs.execution import prove_execution
 from readout.proofs.proof import Proof
+from readout.proofs.safety import prove_safety
 from readout.result import GOOD_VERDICTS, NextStep, ProofName, Proposal, ReasonCode, ReasonRow
 from readout.states import STATE_POLICIES, StatePolicy
 from readout.statistics import CANARY_HARM_LEVEL

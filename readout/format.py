@@ -6,7 +6,7 @@ from datetime import UTC, date, datetime, timedelta
 from typing import Final
 from urllib.parse import quote
 
-from contracts.figures import amount, in_unit
+from contracts.formatting import amount, in_unit
 from readout.result import EffectRow
 
 _NEGLIGIBLE_PERCENT: Final = 1e-3

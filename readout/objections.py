@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from string import Formatter
 from typing import Any, Final, NamedTuple
 
-from contracts.figures import amount, share
+from contracts.formatting import amount, share
 from readout.format import change, day, moment, plain, shortlist
 from readout.result import ReasonCode
 

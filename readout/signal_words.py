@@ -7,7 +7,7 @@ from pathlib import PurePath
 from typing import Any
 
 from contracts.durations import MINUTE, format_duration
-from contracts.figures import amount, duration
+from contracts.formatting import amount, duration
 from readout import format as figures
 
 Json = Mapping[str, Any]

@@ -6,9 +6,9 @@ from typing import Final, Literal, NamedTuple, get_args
 
 from contracts.flags import Metric, RatioMetric
 from readout.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare
+from readout.missing_data import MissingData
 from readout.observed import EMPTY_SAMPLE, InfluentialUnit, MetricStats, SamplePair
 from readout.result import GOOD_VERDICTS, Verdict
-from readout.shortfalls import MissingData
 from readout.silences import SilentSubgroup, find_silence
 from readout.thresholds import (
     COMPLETE_SHARE,

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from contracts.figures import duration
+from contracts.formatting import duration
 from contracts.margins import Margin
 from readout.format import day, format_value, future_day, join_names, label, moment, unit_name
 from readout.reasons import reasons, shared_reasons, variation_reasons

@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, UnknownFlag
 from contracts.flags import Contract, Metric
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.times import to_datetime
 from sinks.committing.archives import ARCHIVE_SCHEMAS, file_list
 from sinks.committing.contract_store import stored_contracts

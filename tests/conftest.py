@@ -38,7 +38,7 @@ SLOW = (
     "tests/stored_lakes/",
     "tests/sinks/test_compaction.py",
     "tests/sinks/test_delta_log.py",
-    "tests/operations/test_erasure.py",
+    "tests/operations/test_forget.py",
     "tests/sinks/test_forgetting.py",
     "tests/sinks/test_retention.py",
     "tests/test_demo.py",

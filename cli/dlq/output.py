@@ -11,7 +11,7 @@ from rich.text import Text
 
 from contracts.dead_letters import REASONS, DeadLetter, read_problems, wrong_field
 from contracts.durations import MINUTE
-from contracts.figures import duration
+from contracts.formatting import duration
 from contracts.text import safe_bytes, safe_text, shorten
 from contracts.times import format_time
 from operations.dead_letters.replay import LedgerAction, LedgerEntry

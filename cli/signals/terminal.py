@@ -11,7 +11,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from contracts.figures import amount
+from contracts.formatting import amount
 from contracts.text import safe_text
 from contracts.times import format_time
 from readout import signal_words as words

@@ -15,7 +15,7 @@ from contracts.columns import EVENT, KINDS, Kind, plain_schema
 from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, strip_dlq_headers
 from contracts.errors import OffsetsLost
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.records import Record
 from contracts.times import MAX_TIME
 from operations.audit.offsets import ReroutedRecords

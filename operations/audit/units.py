@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from contracts.flags import Contract
 from contracts.times import format_time
-from operations.audit import former
+from operations.audit import legacy_results
 from operations.audit.join import FlagClose, InheritedProgress, closes_of, join
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import AuditReport
@@ -117,7 +117,7 @@ def compare_units(
             if unit_rows["removed_units"] or any(offset < starts.get(topic, 0) for topic, offset in stored_versions):
                 report.count("facts", "units left out")
                 continue
-            former.allow_numbers(unit_rows)
+            legacy_results.allow_numbers(unit_rows)
             joined, still_open = join(
                 history.arrivals(unit_rows.pop("records"), stored_versions), closes, history.contracts, partition
             )
@@ -125,9 +125,9 @@ def compare_units(
                 joined.unjoined, unit_rows["unjoined"] = map(
                     _as_outside_window, (joined.unjoined, unit_rows["unjoined"])
                 )
-            former.allow_drift(joined.facts, joined.events, unit_rows["facts"], history.contracts)
-            former.allow_order(joined.facts, joined.events, unit_rows["facts"], history.contracts)
-            former.allow_shares(joined.facts, joined.events, unit_rows["facts"], history.contracts)
+            legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], history.contracts)
+            legacy_results.allow_order(joined.facts, joined.events, unit_rows["facts"], history.contracts)
+            legacy_results.allow_shares(joined.facts, joined.events, unit_rows["facts"], history.contracts)
             for table in _KEYS:
                 expected = history.retained_rows(flag_key, table, getattr(joined, table))
                 stored = history.retained_rows(flag_key, table, unit_rows[table])

@@ -21,7 +21,7 @@ from contracts.dead_letters import (
     RecordRefusal,
 )
 from contracts.flags import ContractBook
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.records import Header, Record
 from contracts.times import MAX_TIME, format_time
 from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection

@@ -17,7 +17,7 @@ from typing import Any, Final
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.fates import UNJOINED_REASONS
 from contracts.flags import Contract
-from contracts.placement import crc32_partition, murmur2_partition
+from contracts.partitioners import crc32_partition, murmur2_partition
 from contracts.times import format_time
 from operations.demo.ramp import CANARY, INTERNAL, share_at
 from operations.demo.traffic import ANY_PARTITION, WORSE, EventFactory, SyntheticMessage, encode

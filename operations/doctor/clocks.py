@@ -7,8 +7,8 @@ from typing import Final
 import numpy as np
 
 from contracts.durations import MINUTE
-from contracts.figures import duration
 from contracts.flags import ALLOWED_EARLINESS
+from contracts.formatting import duration
 from contracts.times import format_time
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, PassedCheck, SampleShare
 from operations.doctor.sample import FlagSample, SampledEvent, SampledRefusal, SampledTopic, TopicsSample

@@ -9,8 +9,8 @@ from statistics import median
 from typing import Final
 
 from contracts.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
-from contracts.figures import duration
 from contracts.flags import Metric
+from contracts.formatting import duration
 from contracts.lookalikes import closest_name
 from contracts.times import format_time
 from operations.doctor.findings import (

@@ -10,7 +10,7 @@ import pyarrow as pa
 from contracts.events import MODELS
 from contracts.flags import ContractBook
 from contracts.lookalikes import closest_name
-from contracts.placement import crc32_partition, fnv1a_partition, murmur2_partition
+from contracts.partitioners import crc32_partition, fnv1a_partition, murmur2_partition
 from contracts.text import safe_bytes, shorten
 from operations.doctor.clocks import wrong_time_unit
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare

@@ -9,8 +9,8 @@ from typing import Any, Final
 import numpy as np
 
 from contracts.durations import HOUR, MINUTE
-from contracts.figures import duration
 from contracts.flag_files import GuardrailRule
+from contracts.formatting import duration
 from contracts.lookalikes import closest_name
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck
 from operations.doctor.sample import FlagSample

@@ -20,7 +20,7 @@ from contracts.flags import Contract, ContractBook, Metric
 from contracts.records import Record
 from contracts.wire_forms import OddField
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.decode.judge import extract_fields, extract_names
+from pipeline.decode.validator import extract_fields, extract_names
 from pipeline.join.preview import preview_join
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from contracts.durations import HOUR
-from contracts.figures import percent
+from contracts.formatting import percent
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
 from operations.doctor.requests import last_attempts
 from operations.doctor.sample import FlagSample, SampledEvent

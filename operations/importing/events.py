@@ -20,9 +20,9 @@ from contracts.events import MODELS, Event, Exposure, Outcome
 from contracts.flags import ContractBook
 from contracts.mapping import SourceMapping, mark_unreadable
 from contracts.record_paths import Fields
+from contracts.relay_markers import DELETED_MARKER, MARKER_PREFIX, SEQUENCE_MARKER
 from contracts.source_files import EVENT_FIELDS
 from contracts.times import MIN_TIME, to_datetime
-from contracts.versions import DELETED_MARKER, MARKER_PREFIX, SEQUENCE_MARKER
 from contracts.wire_forms import standardize
 from operations.importing.spool import EventSpool, SkippedRow, SpooledEvent
 from operations.importing.starter import FieldProfile, FlagProfile

@@ -13,9 +13,9 @@ from ruamel.yaml import YAML
 
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
-from contracts.figures import duration
 from contracts.flag_files import Goal
 from contracts.flags import Contract, load_contract
+from contracts.formatting import duration
 from contracts.limits import MAX_MESSAGE_LENGTH, MAX_QUOTED_LENGTH
 from contracts.lookalikes import hidden_in_name
 from contracts.text import safe_text, shorten

@@ -14,7 +14,7 @@ from confluent_kafka import Message
 
 from contracts.columns import KINDS, Kind
 from contracts.mapping import MappedEvent
-from contracts.versions import DELETED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
+from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
 from pipeline.runtime.kafka.ranges import read_ranges
 from pipeline.runtime.kafka.topics import offsets_since, topic_offsets
 from pipeline.runtime.settings import Settings

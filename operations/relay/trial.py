@@ -18,14 +18,14 @@ from contracts.flags import ContractBook, Metric
 from contracts.mapping import MappedEvent, mark_unreadable
 from contracts.record_paths import Fields, elements_of, list_paths, make_finder
 from contracts.records import Record
+from contracts.relay_markers import UNREADABLE_PREFIX
 from contracts.source_files import EventEntry, Format, paths_of
-from contracts.versions import UNREADABLE_PREFIX
 from operations.relay.connect import is_row_change
 from operations.relay.formats import SourceDecoders
 from operations.relay.framing import UnreadableRecord
 from operations.relay.publisher import encode_event
 from operations.relay.sources import RelaySource, load_sources, no_sources_error, source_texts, with_envelope
-from pipeline.decode.judge import RecordValidator
+from pipeline.decode.validator import RecordValidator
 from pipeline.flag_directory import read_flag_files
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import read_ranges

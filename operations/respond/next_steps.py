@@ -14,7 +14,7 @@ import msgspec
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, StorageUnavailable
-from contracts.figures import amount
+from contracts.formatting import amount
 from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from operations.respond.notifications import Notification, Notifier
 from pipeline.flags_in_use import read_released

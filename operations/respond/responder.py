@@ -16,8 +16,8 @@ from urllib.parse import quote
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, KafkaError
-from contracts.figures import duration
 from contracts.flags import ContractBook
+from contracts.formatting import duration
 from operations.respond.deadline import CallDeadline
 from operations.respond.journal import ResponseJournal
 from operations.respond.notifications import Notification, Notifier

@@ -13,7 +13,7 @@ from contracts.events import HEARTBEAT_UNIT_PREFIX
 from contracts.records import Record
 from contracts.times import record_time
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.decode.judge import extract_names
+from pipeline.decode.validator import extract_names
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from signals.signal import Signal
 

@@ -19,7 +19,7 @@ from contracts.records import Record
 from contracts.times import MAX_TIME, record_time
 from operations.audit.scratch import ScratchTables
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.decode.judge import extract_names
+from pipeline.decode.validator import extract_names
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.suppression import SuppressionRules
 from sinks.committing.archives import table_files

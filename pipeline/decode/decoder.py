@@ -32,8 +32,8 @@ from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudev
 from pipeline.decode.event_batch import EventRows, NameCombinations, build_event_batch, checksums_of
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.insights import InsightReader
-from pipeline.decode.judge import LOG_APPEND_TIME, RecordValidator, copied_time
 from pipeline.decode.spellings import SpellingReader
+from pipeline.decode.validator import LOG_APPEND_TIME, RecordValidator, copied_time
 
 _VALUE = attrgetter("value")
 _HEADERS = attrgetter("headers")

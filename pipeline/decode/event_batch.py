@@ -22,7 +22,7 @@ from contracts.flags import Contract, ContractBook
 from contracts.records import Headers, Record
 from pipeline.decode.envelopes import InvalidRecord
 from pipeline.decode.fast_reader import FastReader, Struct
-from pipeline.decode.judge import resolve_assignment
+from pipeline.decode.validator import resolve_assignment
 from sinks.formats.arrays import list_offsets
 
 _NAME_COLUMNS: Final[dict[Kind, tuple[str, ...]]] = {

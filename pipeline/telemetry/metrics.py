@@ -18,8 +18,8 @@ from contracts.fates import UNJOINED_REASONS
 from contracts.flags import ContractBook
 from pipeline.runtime.monitor import PrometheusMetric
 from pipeline.telemetry.health import WorkerState, why_not_ready
+from pipeline.write.partition_buffer import PartitionBuffer
 from pipeline.write.staging import MaintenanceStep
-from pipeline.write.unsaved import PartitionBuffer
 from signals.signal import Signal
 from sinks.committing.manifest import Manifest
 

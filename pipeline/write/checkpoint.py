@@ -27,8 +27,8 @@ import pyarrow as pa
 from pipeline.join.close import DEFAULT_CLOSE_MEMORY
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.write.dead_letters import DeadLetterFactory
+from pipeline.write.partition_buffer import PartitionBuffer
 from pipeline.write.staging import FailureHandler, StagedCheckpoint
-from pipeline.write.unsaved import PartitionBuffer
 from sinks.committing.archives import archive_long_lists
 from sinks.committing.commit import COMMIT_STEPS, ManifestCommitter, detect_fencing
 from sinks.committing.contract_store import ContractStore

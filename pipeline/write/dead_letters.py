@@ -8,7 +8,7 @@ from typing import Any, Final
 from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, RecordRefusal, replay_count
 from contracts.records import Record, TruncatedValue
 from contracts.times import record_time
-from pipeline.decode.judge import RecordNames
+from pipeline.decode.validator import RecordNames
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from sinks.committing.manifest import PartitionLog
 

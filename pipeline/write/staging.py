@@ -25,7 +25,7 @@ import pyarrow as pa
 from pipeline.join.close import CloseResult, close
 from pipeline.join.open_events import CloseInput, row_id_spans, rows_where
 from pipeline.join.parts import PART_EVENTS
-from pipeline.write.unsaved import PartitionBuffer
+from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import (
     Close,

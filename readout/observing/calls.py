@@ -7,7 +7,7 @@ import numpy as np
 from contracts.durations import DAY
 from readout.observed import MetricSample, MetricStats, RequestStats
 from readout.observing.differences import read_difference
-from readout.observing.dominants import InfluenceFinder
+from readout.observing.influential_units import InfluenceFinder
 from readout.observing.samples import MetricSampler, sample_of
 from readout.thresholds import MIN_UNITS_FOR_ROUTE
 from sinks.formats.arrays import Booleans

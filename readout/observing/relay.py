@@ -7,7 +7,7 @@ from typing import Final
 from contracts.durations import HOUR
 from contracts.flags import Contract, Metric
 from contracts.mapping import LostEvent
-from contracts.versions import UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.relay_markers import UNREADABLE_PREFIX, VERSION_MARKER
 from readout.observed import RecordLosses
 from sinks.relay_losses import RelayLosses
 from unit_metrics.population.population import ExperimentPopulation

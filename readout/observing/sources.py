@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 import duckdb
 import numpy as np
 
-from contracts.figures import share
 from contracts.flags import Metric, RatioMetric
+from contracts.formatting import share
 from contracts.times import to_datetime
 from readout.observed import SourceCoverage, SourceStop
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE, PLACEHOLDER_SHARE

@@ -10,9 +10,9 @@ from pydantic import BaseModel
 
 from contracts.comparison import ArmStats
 from contracts.durations import DAY, HOUR
-from contracts.figures import share
 from contracts.flags import Contract
-from contracts.models import parse_model
+from contracts.formatting import share
+from contracts.model_names import parse_model
 from contracts.times import to_datetime
 from readout.format import join_names, moment, round_significant, to_second
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, metrics_by_role

@@ -24,7 +24,7 @@ from readout.observed import (
 from readout.observing.calls import read_calls
 from readout.observing.days import days_with_values
 from readout.observing.dilution import contrast_of, undiluted_quantiles
-from readout.observing.dominants import InfluenceFinder
+from readout.observing.influential_units import InfluenceFinder
 from readout.observing.samples import MetricSampler
 from readout.observing.segments import SegmentMembers, find_segments
 from readout.observing.sources import coverage_of

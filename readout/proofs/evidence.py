@@ -4,16 +4,16 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from contracts.figures import amount, share
 from contracts.flags import Metric, RatioMetric
+from contracts.formatting import amount, share
 from readout.assessment import CandidateAssessment
 from readout.format import join_names, moment, plain, shortlist
+from readout.missing_data import MissingData
 from readout.objections import ReleaseObjection
 from readout.observed import InfluentialUnit, metrics_by_role
+from readout.optional_values import is_optional, response_rates
 from readout.proofs.proof import Proof
-from readout.responses import is_optional, response_rates
 from readout.rows import effect_row
-from readout.shortfalls import MissingData
 from readout.thresholds import MAX_LOST_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE, MAX_UNRELAYED_SHARE
 
 

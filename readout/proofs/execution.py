@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from contracts.figures import amount, share
+from contracts.formatting import amount, share
 from contracts.margins import Margin
 from readout.assessment import CandidateAssessment
 from readout.comparison import ComparisonCriteria, compare, has_margin

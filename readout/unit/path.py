@@ -9,7 +9,7 @@ import duckdb
 import msgspec
 
 from contracts.errors import UnknownUnit
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.times import format_time
 from readout.unit.result import PathOfUnit, RecordOfUnit, UnitUnderFlag
 from readout.unit.under_flag import Row, UnitRows, as_assigned_unit, as_other_units

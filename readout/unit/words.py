@@ -9,7 +9,7 @@ from itertools import count
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from contracts.figures import amount, in_unit
+from contracts.formatting import amount, in_unit
 from readout.format import capitalize_first, day, join_names, moment
 from readout.unit.result import LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 

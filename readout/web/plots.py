@@ -8,7 +8,7 @@ from functools import partial
 from itertools import groupby, pairwise
 from typing import Final, NamedTuple
 
-from contracts.figures import digits, share
+from contracts.formatting import digits, share
 from readout.format import format_value, label, moment, with_unit
 from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
 from readout.web.causes import INCIDENT_TITLES, TRAFFIC, causes

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
-from contracts.figures import amount, duration
+from contracts.formatting import amount, duration
 from readout import format as figures
 
 _AGE: Final = "<!-- age -->"

@@ -6,14 +6,14 @@ import pyarrow as pa
 
 from contracts.columns import Kind
 from contracts.durations import DAY, HOUR
-from contracts.figures import percent
 from contracts.flag_files import MetricRule
 from contracts.flags import Metric
+from contracts.formatting import percent
 from signals.rules.detector import WAITED_MINUTES, ChartScale, wait_of
 from signals.rules.queries import by_variation_sql
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal
-from signals.statistics.threshold_test import LONGEST_SPAN, span_lengths
+from signals.statistics.threshold_significance import LONGEST_SPAN, span_lengths
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Integers
 from unit_metrics.unit_values.observations import EventArrays

@@ -6,8 +6,8 @@ from typing import ClassVar, Final, TypeVar
 import numpy as np
 import pyarrow as pa
 
-from contracts.figures import percent
 from contracts.flag_files import FailureRule, FallbackRule
+from contracts.formatting import percent
 from signals.rules.detector import ChartScale, SignalNumbers
 from signals.rules.queries import by_variation_sql, signal_events_sql, signal_window_sql
 from signals.rules.thresholds import ThresholdDetector, round_numbers

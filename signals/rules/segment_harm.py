@@ -18,8 +18,8 @@ import pyarrow.compute as pc
 from contracts.aggregates import aggregate_traits
 from contracts.comparison import sequential_boundary, tuned_to, units_needed
 from contracts.durations import DAY, HOUR
-from contracts.figures import amount
 from contracts.flag_files import SegmentRule
+from contracts.formatting import amount
 from contracts.margins import Margin
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import ChartScale, RuleSeries, SignalNumbers, TimeRange, wait_as_numbers

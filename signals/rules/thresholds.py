@@ -13,15 +13,15 @@ from typing import Literal, TypeVar
 import numpy as np
 
 from contracts.durations import MINUTE
-from contracts.figures import amount, duration, percent
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
+from contracts.formatting import amount, duration, percent
 from signals.rules.detector import Detector, RuleSeries, SignalNumbers, TimeRange, wait_as_numbers
 from signals.signal import Signal
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.target import TargetComparison, target_of
-from signals.statistics.threshold_test import WINDOW_SPAN, ThresholdTest, span_lengths
+from signals.statistics.threshold_significance import WINDOW_SPAN, ThresholdTest, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP, sum_by_window
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.unit_values.observations import EventArrays, Floats

@@ -11,7 +11,7 @@ import numpy as np
 
 from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER, Signal
-from signals.statistics.threshold_test import ThresholdTest
+from signals.statistics.threshold_significance import ThresholdTest
 from sinks.formats.arrays import Booleans
 from unit_metrics.unit_values.observations import Floats
 

@@ -21,7 +21,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import EVENT, TIMESTAMP
-from contracts.placement import unit_hashes
+from contracts.partitioners import unit_hashes
 from sinks.committing.manifest import ResidueRef, SegmentRef
 from sinks.formats import version_1
 from sinks.formats.parquet import BUFFER_BYTES, FileOrigin, coalesce_tables

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from contracts.records import TopicOffsets
-from operations.erasure_subjects import units_with_attributes
-from operations.forgetting import unread_partitions
+from operations.forget.external_data import unread_partitions
+from operations.forget.subjects import units_with_attributes
 from sinks.storage import LocalStorage
 from tests.support.lake.compacting import copy_lake
 from tests.support.lake.rows import manifest, topic

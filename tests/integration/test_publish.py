@@ -13,7 +13,7 @@ from confluent_kafka import Consumer, Message, TopicPartition
 from contracts.columns import KINDS
 from contracts.errors import KafkaUnavailable
 from contracts.flags import load_contract
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from operations.demo.demo import EXAMPLE
 from operations.demo.planted import PlantedTraffic, generate_traffic
 from operations.demo.publish import publish, run_traffic

@@ -15,7 +15,7 @@ import pytest
 from confluent_kafka import Consumer, Message, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from tests.support.kafka.brokers import JAVA, ApacheKafka, BrokerMissing, kafka_jars
 from tests.support.pages import ROOT, Terminal, blocks, docs, exchanges
 from tests.support.pipeline.decoding import decode, row

@@ -8,7 +8,7 @@ import yaml
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.source_files import read_source_file
 from contracts.times import format_time, parse_time
 from operations.relay import relay as relay_module

@@ -12,11 +12,11 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import TopicPartition
 
-from operations.erasure import ErasureRequest
+from operations.forget.request import ErasureRequest
 from operations.relay import relay as relay_module
 from operations.relay.retry import RelayRetry
 from operations.relay.trial import try_sources
-from pipeline.relay_account import read_letters, waiting_offsets
+from pipeline.relay_loss_recorder import read_letters, waiting_offsets
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topics import offsets_of
 from readout.lake import observe

@@ -1,8 +1,8 @@
 """Versions, deletions and unreadable values of the relay mean the same to rules as to the readout."""
 
 from contracts.durations import DAY, HOUR
+from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.times import to_microseconds
-from contracts.versions import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from signals.backtest import read_history
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of

@@ -6,7 +6,7 @@ import pytest
 
 from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER
 from contracts.flags import ContractBook
-from contracts.placement import crc32_partition, murmur2_partition
+from contracts.partitioners import crc32_partition, murmur2_partition
 from contracts.records import Record
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.partition import PartitionOptions, PartitionReader

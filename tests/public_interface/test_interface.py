@@ -15,7 +15,7 @@ import pytest
 
 import evidence_client
 import evidence_pipeline
-from cli import former
+from cli import deprecated
 from cli.console import ExitCode
 from cli.main import COMMANDS, load_command
 from contracts.events import json_schema
@@ -41,10 +41,10 @@ KINDS = ("exposure", "outcome", "guardrail")
 
 
 def test_commands_and_options_stay() -> None:
-    found = {f"command {name}": {"--json"} for name, each in former.COMMANDS.items() if each.json}
+    found = {f"command {name}": {"--json"} for name, each in deprecated.COMMANDS.items() if each.json}
     for name in COMMANDS:
         found |= {f"command {path}": {*parameters(command)} for path, command in leaves(name, load_command(name))}
-    for name, options in former.OPTIONS.items():
+    for name, options in deprecated.OPTIONS.items():
         found[f"command {name}"] -= {option for option, each in options.items() if each.is_refused}
     assert_kept(found)
 
@@ -72,7 +72,7 @@ def test_exit_codes_stay() -> None:
 
 
 def test_settings_stay() -> None:
-    assert_kept({"settings": {row.name for row in describe_settings()} | former.SETTINGS.keys()})
+    assert_kept({"settings": {row.name for row in describe_settings()} | deprecated.SETTINGS.keys()})
 
 
 def test_metrics_stay() -> None:

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from contracts.columns import KINDS, Kind
 from contracts.flags import Contract, ContractBook, load_contract
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.records import Record
 from contracts.times import format_time, parse_time
 from operations.demo.traffic import EventFactory, encode

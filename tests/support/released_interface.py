@@ -13,7 +13,7 @@ from tests.support import ROOT
 
 LIST: Final = ROOT / "tests" / "public_interface" / "interface.txt"
 REMEDY: Final = (
-    "Programs that were written for a released version need it. Keep it, or accept it in cli/former.py if it is a "
+    "Programs that were written for a released version need it. Keep it, or accept it in cli/deprecated.py if it is a "
     "setting, a command or an option. If it must go, remove its line from tests/public_interface/interface.txt, "
     "and say in docs/upgrading.md what replaces it."
 )

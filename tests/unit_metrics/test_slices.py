@@ -8,8 +8,8 @@ import pyarrow as pa
 import pytest
 
 from unit_metrics.population.slices import drop_duplicates, slice_by_unit
+from unit_metrics.query.parallel_queries import run_queries_in_parallel
 from unit_metrics.query.session import with_threads
-from unit_metrics.query.together import run_queries_in_parallel
 
 THREADS = "SELECT current_setting('threads')"
 

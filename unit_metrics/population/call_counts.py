@@ -8,7 +8,7 @@ import numpy.typing as npt
 
 from sinks.formats.arrays import Booleans
 from unit_metrics.query.metrics import MAX_COUNT
-from unit_metrics.unit_values.entering import ENTRY_COLUMN_PATTERN, FirstExposures
+from unit_metrics.unit_values.first_exposures import ENTRY_COLUMN_PATTERN, FirstExposures
 from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, min_by_group
 from unit_metrics.unit_values.requests import find_last_attempts
 

@@ -20,12 +20,12 @@ from unit_metrics.population.routes import reported_routes
 from unit_metrics.population.slices import CALLS_PER_SLICE, SliceReader, drop_duplicates, slice_by_unit
 from unit_metrics.population.traffic import TimeSpan
 from unit_metrics.query.metrics import EventName, MetricColumn, MetricGroup, group_by_source
+from unit_metrics.query.parallel_queries import run_queries_in_parallel
 from unit_metrics.query.session import with_threads
 from unit_metrics.query.templates import render
-from unit_metrics.query.together import run_queries_in_parallel
-from unit_metrics.unit_values.aftermaths import OutageIntervals
-from unit_metrics.unit_values.entering import FirstExposures, count_members
+from unit_metrics.unit_values.first_exposures import FirstExposures, count_members
 from unit_metrics.unit_values.measuring import measure
+from unit_metrics.unit_values.outages import OutageIntervals
 from unit_metrics.unit_values.pairs import number_units
 
 _BATCH_ROWS: Final = 250_000

@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.flags import Route
-from contracts.models import is_snapshot_of
+from contracts.model_names import is_snapshot_of
 from unit_metrics.population.history import ExperimentHistory
 
 RouteReport = tuple[str | None, str | None, str | None, str | None]

@@ -8,7 +8,7 @@ from typing import Final
 import duckdb
 
 from contracts.flags import Contract, Metric
-from contracts.versions import MARKER_PREFIX
+from contracts.relay_markers import MARKER_PREFIX
 from sinks.sql_text import literal, quote_identifier
 from unit_metrics.query.flag_views import metric_columns
 from unit_metrics.query.templates import render

@@ -6,7 +6,7 @@ from typing import Final
 
 from contracts.aggregates import aggregate_traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
-from contracts.versions import UNREADABLE_PREFIX
+from contracts.relay_markers import UNREADABLE_PREFIX
 from unit_metrics.query.conditions import conditions_sql, in_entries, in_map
 from unit_metrics.unit_values.aggregating import aggregate_sql, as_counted_sql
 

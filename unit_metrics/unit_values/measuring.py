@@ -12,7 +12,7 @@ from contracts.flags import ALLOWED_EARLINESS, Metric
 from sinks.formats.arrays import Booleans
 from unit_metrics.query.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
 from unit_metrics.unit_values.aggregating import Numbers, aggregate_groups, as_counted
-from unit_metrics.unit_values.entering import FirstExposures
+from unit_metrics.unit_values.first_exposures import FirstExposures
 from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, first_rows, min_by_group
 
 ONLY_UNREADABLE: Final = -np.inf

@@ -25,8 +25,8 @@ from contracts.aggregates import aggregate_traits
 from contracts.columns import Kind
 from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.flags import Contract, Metric, RatioMetric
-from contracts.placement import unit_hashes
-from contracts.versions import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.partitioners import unit_hashes
+from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from sinks.formats.arrays import (
     Booleans,
     DictionaryColumn,

@@ -12,10 +12,10 @@ from contracts.durations import DAY
 from contracts.flag_files import Goal
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, RatioMetric
 from sinks.formats.arrays import Booleans, Integers, is_run_start
-from unit_metrics.unit_values.aftermaths import OutageIntervals
-from unit_metrics.unit_values.entering import first_calls
+from unit_metrics.unit_values.first_exposures import first_calls
 from unit_metrics.unit_values.observations import ANY_VARIATION, OFFLINE, UNIT_HASH_COUNT, EventArrays
 from unit_metrics.unit_values.observing import states_at
+from unit_metrics.unit_values.outages import OutageIntervals
 from unit_metrics.unit_values.readings import (
     MetricReadings,
     UnitValues,

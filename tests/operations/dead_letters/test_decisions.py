@@ -7,9 +7,9 @@ from typing import Final
 import pytest
 
 from contracts.dead_letters import ORIGIN_HEADER, REPLAY_COUNT_HEADER, REPLAYED_HEADER, TIMESTAMP_HEADER, DeadLetter
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from operations.dead_letters.decisions import DecisionCode, ReplayDecision, replay_headers
-from operations.erasure import ErasureRequest
+from operations.forget.request import ErasureRequest
 from tests.support.dead_letters.lakes import begin_at, judge_of, lab_on_disk
 from tests.support.dead_letters.letters import letter
 from tests.support.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome

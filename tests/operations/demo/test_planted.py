@@ -16,7 +16,7 @@ import pytest
 from contracts.dead_letters import REASONS
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import Contract, ContractBook, load_contract
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.records import Record
 from operations.demo.demo import EXAMPLE
 from operations.demo.planted import ARTICLE_UNIT, PlantedCounts, PlantedTraffic, generate_traffic

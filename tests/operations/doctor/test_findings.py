@@ -9,7 +9,7 @@ import pytest
 
 from contracts.errors import KafkaError
 from contracts.flags import load_contract
-from contracts.placement import crc32_partition, fnv1a_partition
+from contracts.partitioners import crc32_partition, fnv1a_partition
 from contracts.records import Record
 from contracts.times import format_time
 from operations.doctor.findings import EXPLANATIONS

@@ -12,7 +12,7 @@ from contracts.errors import SettingsError
 from contracts.flags import load_contract
 from evidence_client import Assignment, Evidence, MemoryPublisher
 from evidence_pipeline import open_lake
-from operations.forgetting import copies_outside
+from operations.forget.external_data import copies_outside
 from operations.results.export import ExportDestination, export_flag
 from pipeline.runtime.settings import Settings
 from signals.store import SignalStore

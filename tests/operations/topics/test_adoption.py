@@ -11,7 +11,7 @@ from deltalake import DeltaTable
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, Fenced, TopicsUnfit
 from operations.dead_letters.reading import DeadLetterFilter, read_letters
-from operations.erasure import ErasureRequest
+from operations.forget.request import ErasureRequest
 from readout.lake import observe
 from readout.readout import readout
 from readout.unit.path import read_unit_path

@@ -13,7 +13,7 @@ from contracts.events import MODELS
 from contracts.flags import ContractBook
 from pipeline.decode import decoder as decoding
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.decode.judge import RecordValidator
+from pipeline.decode.validator import RecordValidator
 from tests.support.pipeline import lab
 from tests.support.pipeline.decoding import MAX_FUTURE, check
 from tests.support.pipeline.envelope_forms import CE_TIME, FORMS, METRIC, SERVED, insight, record_of

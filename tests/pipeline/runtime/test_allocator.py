@@ -7,9 +7,9 @@ from pathlib import Path
 PROGRAM = """
 import resource
 import pyarrow as pa
-from pipeline.runtime.allocator import hold_memory
+from pipeline.runtime.allocator import retain_freed_memory
 
-hold_memory()
+retain_freed_memory()
 assert pa.default_memory_pool().backend_name == "system"
 
 def faults():

@@ -10,7 +10,7 @@ from contracts.flags import ContractBook
 from pipeline.owned_partitions import TopicFetches
 from pipeline.telemetry.health import WorkerState
 from pipeline.telemetry.metrics import METRICS, WorkerMetrics
-from pipeline.write.unsaved import PartitionBuffer
+from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.manifest import SegmentRef
 from tests.support.pipeline.lab import HOUR, NOON, TOPICS, Lab, contract, exposure, outcome
 from tests.support.pipeline.worker_states import MONO, SECOND, partition, worker

@@ -17,7 +17,7 @@ from pipeline.runtime.web_server import MAX_CONNECTIONS, WebServer
 from pipeline.telemetry.health import DiskSpace, WorkerState
 from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.telemetry.web import worker_pages
-from pipeline.write.unsaved import PartitionBuffer
+from pipeline.write.partition_buffer import PartitionBuffer
 from tests.support.pipeline.lab import TOPICS
 from tests.support.pipeline.worker_states import MONO, partition, worker
 

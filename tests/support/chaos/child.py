@@ -21,9 +21,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+import pipeline.rule_scheduler
 import pipeline.runtime.kafka.producer
 import pipeline.scheduler
-import pipeline.signaller
 import pipeline.worker
 import pipeline.write.checkpoint
 import sinks.storage.local
@@ -32,7 +32,7 @@ from pipeline.partition import PartitionReader
 from pipeline.read.consumer import WholeFetchConsumer
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
-from pipeline.write.unsaved import PartitionBuffer
+from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.compaction import TableCompactor
 from sinks.storage import open_storage

@@ -17,7 +17,7 @@ from typing import Any, Final, Self
 
 from confluent_kafka import Producer
 
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.times import format_time
 from operations.demo.traffic import SyntheticMessage
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from contracts.columns import KINDS
 from contracts.flags import ContractBook
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.records import Record, TopicOffsets
 from operations.audit.audit import audit
 from operations.audit.report import AuditReport

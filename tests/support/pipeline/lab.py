@@ -20,7 +20,7 @@ from pipeline.join.close import DEFAULT_CLOSE_MEMORY
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import CloseMode, first_manifest
-from pipeline.write.unsaved import PartitionBuffer
+from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest, TopicState
 from sinks.maintenance.compaction import TableCompactor

@@ -8,7 +8,7 @@ from pipeline.owned_partitions import OwnedPartition, TopicFetches
 from pipeline.partition import PartitionOptions, PartitionReader
 from pipeline.telemetry.health import WorkerState
 from pipeline.write.dead_letters import DeadLetterFactory
-from pipeline.write.unsaved import PartitionBuffer
+from pipeline.write.partition_buffer import PartitionBuffer
 from tests.support.pipeline.lab import NOON, TOPICS, new_partition
 
 SECOND: Final = 1_000_000

@@ -7,7 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import EVENT, KINDS
-from contracts.placement import murmur2_partition
+from contracts.partitioners import murmur2_partition
 from contracts.records import TopicOffsets
 from sinks.committing.lineage import Lineage, lineages
 from sinks.committing.manifest import Manifest

@@ -23,7 +23,7 @@ import msgspec
 
 from contracts.errors import DamagedFile, Fenced
 from contracts.flags import Metric
-from operations.erasure_subjects import Attribute, units_with_attributes
+from operations.forget.subjects import Attribute, units_with_attributes
 from sinks.committing.commit import detect_fencing
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import Lineage, lineages, newest_manifests, read_lake_id

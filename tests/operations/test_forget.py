@@ -12,7 +12,7 @@ from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
 from operations.dead_letters.replay import ReplayLedger
-from operations.erasure import ErasureRequest, ErasureResult
+from operations.forget.request import ErasureRequest, ErasureResult
 from tests.support.kafka.memory_cluster import Killed, World
 from tests.support.pipeline.lab import FLAG, contract, exposure, outcome, unit_event
 

@@ -19,7 +19,7 @@ from typing import Final, Literal, NamedTuple
 from contracts.aggregates import aggregate_traits
 from contracts.flags import Metric, RatioMetric
 from readout.observed import MetricSample, SamplePair
-from readout.responses import is_optional
+from readout.optional_values import is_optional
 from readout.statistics import proportions_differ, rates_differ
 from readout.thresholds import (
     COMPLETE_SHARE,

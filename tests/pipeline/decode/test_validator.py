@@ -15,7 +15,7 @@ from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
 from contracts.records import Record
 from pipeline.decode.decoder import BatchDecoder, DecodedBatch
-from pipeline.decode.judge import RecordNames, RecordValidator, extract_names
+from pipeline.decode.validator import RecordNames, RecordValidator, extract_names
 from tests.support.pipeline.decoding import MAX_FUTURE, check
 from tests.support.pipeline.envelope_forms import FORMS, Headers, insight, record_of
 from tests.support.pipeline.lab import outcome

@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.durations import format_duration, parse_duration
-from contracts.figures import amount, duration
+from contracts.formatting import amount, duration
 
 
 @pytest.mark.parametrize(

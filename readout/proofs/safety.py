@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from contracts.aggregates import aggregate_traits
-from contracts.figures import amount
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
 from contracts.flags import Metric, RatioMetric
+from contracts.formatting import amount
 from readout.assessment import CandidateAssessment
 from readout.comparison import has_enough_values
 from readout.objections import ReleaseObjection

@@ -9,8 +9,8 @@ import msgspec
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.errors import KafkaError, NotPermitted
-from contracts.figures import duration
 from contracts.flags import Metric
+from contracts.formatting import duration
 from contracts.records import TopicOffsets
 from contracts.source_files import check_sources
 from operations.relay.sources import source_texts

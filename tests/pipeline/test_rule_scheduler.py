@@ -6,9 +6,9 @@ import threading
 import pytest
 
 from contracts.flags import ContractBook, load_contract
+from pipeline.rule_scheduler import RuleScheduler
 from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
-from pipeline.signaller import RuleScheduler
 from signals.rule_progress import read_progress
 from signals.rules.segment_harm import SegmentHarmDetector
 from signals.store import SignalStore
@@ -27,7 +27,7 @@ class Worker:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.lake = Lake(traffic(minutes=30, fallbacks=during((20, 30))), flag_key=FLAG)
         self.published = []
-        monkeypatch.setattr("pipeline.signaller.topic_offsets", lambda _: self.lake.topics(self.time))
+        monkeypatch.setattr("pipeline.rule_scheduler.topic_offsets", lambda _: self.lake.topics(self.time))
         monkeypatch.setattr("pipeline.signal_publisher.deliver", self._deliver)
         self.publisher = SignalPublisher(Settings(), SignalStore(self.lake.storage), self)
         self.signaller = RuleScheduler(Settings(), self.lake.storage, self, self.publisher)

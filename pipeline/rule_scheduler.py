@@ -12,7 +12,7 @@ from typing import Final
 from contracts.durations import DAY, MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
-from pipeline.lane import BackgroundJob
+from pipeline.background_job import BackgroundJob
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topics import topic_offsets
 from pipeline.runtime.settings import Settings

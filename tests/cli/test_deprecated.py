@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from cli.former import COMMANDS, OPTIONS, SETTINGS
+from cli.deprecated import COMMANDS, OPTIONS, SETTINGS
 from cli.main import load_command, main
 from contracts.errors import SettingsError
 from pipeline.runtime.settings import describe_settings
