@@ -5,29 +5,31 @@ NEWEST_PYTHON ?= 3.15
 BIN := .venv/bin
 # uv installs in a tenth of the time of pip; behind a mirror, name it in UV_DEFAULT_INDEX
 INSTALL := $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python --no-deps
-# four files of tests at a time, on two processors: many of them wait for brokers; those come first
-BESIDE := -n 4 --dist loadfile --no-loadscope-reorder
+# Four test files at a time on two cores, because many slow tests wait for a broker. These tests start first.
+IN_PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
 COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header
 
 # Images often set this; without compiled files each start of a command takes three times as long.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo quick test newest guarantees chaos fmt lint bench recovery broker lock release
+.PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint bench recovery broker lock release
 
 help: ## list these recipes
-	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 10
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 12
 
 venv: $(BIN)/evidence ## build .venv from the locks, with the project in it
 
 demo: venv ## run a sample A/B test on an embedded broker, and check the result
 	$(BIN)/evidence demo
 
-quick: venv ## the tests that need no broker and are not marked slow; about two minutes on two cores
-	HYPOTHESIS_PROFILE=ci $(BIN)/pytest $(BESIDE) --quiet -m "not (slow or kafka or embedded)"
+test: lint quick ## lint and the quick tests; needs only Python, and takes under five minutes on two cores
 
-test: lint ## what CI runs: lint, and all tests with both brokers
-	$(BIN)/pytest $(BESIDE)
+quick: venv ## the tests of `make test`, without lint
+	HYPOTHESIS_PROFILE=ci $(BIN)/pytest -n 2 --dist loadfile --quiet -m "not slow"
+
+test-slow: venv ## all other tests: Apache Kafka, a browser, Node.js, crashes and large lakes
+	$(BIN)/pytest $(IN_PARALLEL) -m slow
 
 newest: venv ## install as a user would, without locks or a compiler, on the newest supported Python, and run the demo
 	$(BIN)/uv venv --quiet --clear --python $(NEWEST_PYTHON) build/newest
@@ -36,7 +38,7 @@ newest: venv ## install as a user would, without locks or a compiler, on the new
 	build/newest/bin/evidence demo --events 2000 --home build/newest/demo
 
 guarantees: venv ## run the tests that docs/guarantees.md names
-	CI=true CHAOS_MINUTES=1 $(BIN)/pytest $(BESIDE) $$(sed -nE 's/.*\[`(\w+)`\]\(\.\.\/(.+)\).*/\2::\1/p' docs/guarantees.md)
+	CI=true CHAOS_MINUTES=1 $(BIN)/pytest $(IN_PARALLEL) $$(sed -nE 's/.*\[`(\w+)`\]\(\.\.\/(.+)\).*/\2::\1/p' docs/guarantees.md)
 
 chaos: venv ## kill, hang and starve workers and brokers for CHAOS_MINUTES (60), by CHAOS_SEED; see tests/chaos/README.md
 	CHAOS_MINUTES=$(or $(CHAOS_MINUTES),60) $(BIN)/pytest tests/chaos

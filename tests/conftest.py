@@ -21,32 +21,8 @@ from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, 
 from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
 from tests.support.requirements import CI, missing
 
-SLOW = (
-    "tests/benchmarks/",
-    "tests/chaos/",
-    "tests/cli/signals/",
-    "tests/integration/",
-    "tests/monitoring/test_alerts.py",
-    "tests/operations/audit/",
-    "tests/operations/demo/",
-    "tests/operations/doctor/test_findings.py",
-    "tests/operations/doctor/test_healthy.py",
-    "tests/operations/serve/test_browser.py",
-    "tests/operations/topics/",
-    "tests/pipeline/join/test_large_closes.py",
-    "tests/readout/",
-    "tests/stored_lakes/",
-    "tests/sinks/test_compaction.py",
-    "tests/sinks/test_delta_log.py",
-    "tests/operations/test_forget.py",
-    "tests/sinks/test_forgetting.py",
-    "tests/sinks/test_retention.py",
-    "tests/test_demo.py",
-)
-"""What `make quick` skips besides the tests with a broker: these build whole lakes, or start other programs."""
-
-QUICK = tuple(f"tests/readout/test_{name}.py" for name in ("decision", "reasons", "statistics", "verdicts"))
-"""Exceptions to `SLOW`."""
+SLOW_FIXTURES = {"apache", "bootstrap", "browser", "embedded", "node", "start_apache"}
+"""A test that uses one of these is slow without a mark: it waits for a broker, or needs more than Python."""
 
 hypothesis.settings.register_profile("dev", max_examples=50, deadline=None)
 hypothesis.settings.register_profile("ci", max_examples=20, deadline=None, derandomize=True, print_blob=True)
@@ -54,14 +30,14 @@ hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if CI
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark slow tests and those that use a broker. The latter run first: they mostly wait, so they overlap well."""
+    """Mark tests by their fixtures. Tests with a broker run first: they mostly wait, so they overlap well."""
     for item in items:
         fixtures = getattr(item, "fixturenames", ())
         if {"apache", "own_apache", "bootstrap"} & {*fixtures}:
             item.add_marker(pytest.mark.kafka)
         if "embedded" in fixtures:
             item.add_marker(pytest.mark.embedded)
-        if item.nodeid.startswith(SLOW) and not item.nodeid.startswith(QUICK):
+        if SLOW_FIXTURES.intersection(fixtures):
             item.add_marker(pytest.mark.slow)
     items.sort(key=lambda item: not {"kafka", "embedded"} & {mark.name for mark in item.iter_markers()})
 

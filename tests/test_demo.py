@@ -68,6 +68,7 @@ def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[
         assert rows(terminal.type("python analyse.py")) == rows(shown.text)
 
 
+@pytest.mark.slow
 def test_the_scripts_for_facts_find_the_units_of_a_flag_without_states(tmp_path: Path) -> None:
     flag = re.sub(r"  states:\n(    - .*\n)+", "", FLAG)
     units = [Unit(f"u{number}", ("control", "candidate")[number % 2], number, resolved=True) for number in range(60)]

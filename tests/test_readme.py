@@ -46,6 +46,7 @@ def test_commands_for_a_cluster_are_also_on_the_page_on_running_workers() -> Non
 # a first readout
 
 
+@pytest.mark.slow
 def test_a_file_of_tickets_becomes_the_readout_that_is_shown(tmp_path: Path) -> None:
     page = docs("first-readout")
     [sample] = blocks("", "text", page)
@@ -53,6 +54,7 @@ def test_a_file_of_tickets_becomes_the_readout_that_is_shown(tmp_path: Path) -> 
     rehearse(Terminal(tmp_path), exchanges("", page))
 
 
+@pytest.mark.slow
 def test_the_import_and_the_query_print_what_the_readme_shows(tmp_path: Path) -> None:
     rehearse(Terminal(tmp_path), [*exchanges("Your own data"), *exchanges("How it works")])
 
@@ -87,6 +89,7 @@ def test_the_client_example_publishes_valid_events(tmp_path: Path, settings_for:
 # contracts
 
 
+@pytest.mark.slow
 def test_commands_for_flag_files_print_what_is_shown(tmp_path: Path) -> None:
     page = docs("flag-files")
     rehearse(Terminal(tmp_path), [each for chapter in ("Check", "Change") for each in exchanges(chapter, page)])

@@ -7,6 +7,7 @@ import sys
 import time
 from contextlib import contextmanager
 
+import pytest
 from confluent_kafka import Producer
 
 from signals.signal import SIGNALS_TOPIC
@@ -14,6 +15,8 @@ from tests.support import ROOT
 from tests.support.flag_services.apis import webhook
 from tests.support.kafka.mock_brokers import mock_brokers
 from tests.support.signals.example import SIGNAL
+
+pytestmark = pytest.mark.slow
 
 SCRIPT = ROOT / "examples" / "roll_back.py"
 

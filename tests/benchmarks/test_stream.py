@@ -14,6 +14,8 @@ from contracts.flags import load_contract
 from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import Lab
 
+pytestmark = pytest.mark.slow
+
 EVENTS = 3_000
 
 

@@ -22,6 +22,8 @@ from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_smal
 from tests.support.waiting import until
 from unit_metrics.views import connect
 
+pytestmark = pytest.mark.slow
+
 END_S = 60.0
 
 

@@ -16,6 +16,8 @@ from sinks.committing.manifest import Manifest
 from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 
+pytestmark = pytest.mark.slow
+
 SEED = 11
 UNITS = [f"u{number}" for number in range(120)]
 FLIPS = 2

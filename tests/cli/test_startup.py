@@ -1,6 +1,10 @@
 """Commands start without the libraries that they do not use."""
 
+import pytest
+
 from tests.support.commands import run
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_worker_starts_without_pandas_and_the_sql_libraries() -> None:

@@ -118,20 +118,17 @@ async def test_python(url, name):
     assert_published([*published.exposures, *published.outcomes], name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.parametrize("service", ["ai", "ai-without-telemetry", "openai", "openai-helpers"])
 def test_typescript(played_in_typescript, service, name):
     assert_published(played_in_typescript[f"{service}/{name}"], name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", ["lint", "test"])
 def test_typescript_passes_its_linter_types_and_own_tests(node, script):
     run("npm", "run", script)
 
 
-@pytest.mark.slow
 def test_the_packed_typescript_client_works_without_any_other_package(node, tmp_path):
     run("npm", "pack", "--pack-destination", tmp_path)
     (tmp_path / "package.json").write_text('{"type": "module"}')

@@ -154,6 +154,7 @@ def refusals(published: MemoryPublisher) -> list[tuple[str, str, bytes]]:
     return found
 
 
+@pytest.mark.slow
 @given(st.lists(calls(), min_size=CALLS, max_size=CALLS))
 def test_arbitrary_arguments_never_raise_or_produce_invalid_events(drawn: list[Evidential]) -> None:
     """Except for unknown flags and variations: the client has no flag files."""
@@ -167,6 +168,7 @@ def test_arbitrary_arguments_never_raise_or_produce_invalid_events(drawn: list[E
     assert counts.recorded == counts.acknowledged + sum(counts.dropped.values())
 
 
+@pytest.mark.slow
 def test_five_thousand_random_calls() -> None:
     """Each value is valid for some argument, but may be passed for any."""
     rng = random.Random(7)  # noqa: S311  # made-up calls

@@ -17,6 +17,7 @@ from tests.support.client.responses import GPT_CALL, ending_with
 
 pytestmark = pytest.mark.slow
 
+
 CLAUDE_CALL = ("claude-haiku-4-5", 100, 20, pytest.approx(164e-6))
 WAYS = ["whole", "stream", "chunk by chunk"]
 

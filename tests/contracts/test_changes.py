@@ -140,6 +140,7 @@ _EDITS = [
 ]
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(_EDITS), max_size=4), st.lists(st.sampled_from(_EDITS), max_size=4))
 def test_two_contracts_share_an_epoch_unless_a_change_between_them_starts_one(
     first: list[tuple[str, str]], second: list[tuple[str, str]]

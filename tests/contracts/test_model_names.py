@@ -50,6 +50,7 @@ def test_dates_and_providers_name_the_same_model_unless_pinned(planned, same, ot
     assert [name for name in f"{same} {other}".split() if accepts(Route(planned), name)] == same.split()
 
 
+@pytest.mark.slow
 @settings(max_examples=100, derandomize=True, deadline=None)
 @given(st.lists(st.sampled_from([*"a/.:@-(*\\[|é \n", "openai", "0613", "latest", "-v1:0"]), min_size=1).map("".join))
 def test_any_name_matches_itself_and_is_no_pattern(name):

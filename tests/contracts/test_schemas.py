@@ -227,6 +227,7 @@ PLACES: Final[list[tuple[tuple[str | int, ...], list[Any]]]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES, ids=lambda place: ".".join(map(str, place[0])))
 def test_the_schema_of_flag_files_accepts_what_loads(place: tuple[tuple[str | int, ...], list[Any]]) -> None:
     path, values = place
@@ -237,6 +238,7 @@ def test_the_schema_of_flag_files_accepts_what_loads(place: tuple[tuple[str | in
         assert FILE.is_valid(changed) is loads(changed), (path, value)
 
 
+@pytest.mark.slow
 @given(st.data())
 @example(None)
 def test_schema_and_reader_agree_on_any_two_changes_of_a_flag_file(data: st.DataObject | None) -> None:

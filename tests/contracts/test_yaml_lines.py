@@ -57,6 +57,7 @@ def test_ambiguous_yaml_is_refused_in_one_line(text: str, error: str) -> None:
     assert str(refused.value) == f"f:{error}"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("piece", ["[", "- ", "? ", "{a: 1,", "a: b\n", "&a ", "# x\n", "'", "|\n", "a", "\n"])
 def test_any_file_is_read_quickly(piece: str) -> None:

@@ -46,6 +46,7 @@ def documents(text: str) -> Iterator[dict[str, Any]]:
     yield from yaml.safe_load_all(text)
 
 
+@pytest.mark.slow
 def test_manifests_are_valid(resources: dict[str, Any]) -> None:
     for resource in resources.values():
         assert_valid(resource)
@@ -141,6 +142,7 @@ def test_commands_run(
         assert process.wait(STARTED_S) == 0, log.read_text()
 
 
+@pytest.mark.slow
 def test_the_pages_need_a_password(manifests: Path, kustomization: dict[str, Any], tmp_path: Path) -> None:
     assert "serve.yaml" in kustomization["resources"]
     deployment, service = documents((manifests / "serve.yaml").read_text())

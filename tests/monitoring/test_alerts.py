@@ -15,6 +15,8 @@ from tests.support.deployment.prometheus import ALERTS, PrometheusMissing, promt
 from tests.support.pages import docs
 from tests.support.requirements import missing
 
+pytestmark = pytest.mark.slow
+
 CASES: Final = [Path(__file__).with_name(name) for name in ("alerts.yml", "silence.yml")]
 SERVER: Final = '{{ or $externalLabels.evidence_url "http://localhost:8080" }}'
 PAGE: Final = docs("alerts")

@@ -28,6 +28,8 @@ from tests.support.readout.releases import BEGIN, row
 from unit_metrics.views import connect
 from unit_metrics.warehouse.observations import add_table_rows
 
+pytestmark = pytest.mark.slow
+
 SECOND = 1_000_000
 START = to_microseconds(BEGIN)
 LOOK = 7 * HOUR

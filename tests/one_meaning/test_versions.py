@@ -1,5 +1,7 @@
 """Versions, deletions and unreadable values of the relay mean the same to rules as to the readout."""
 
+import pytest
+
 from contracts.durations import DAY, HOUR
 from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.times import to_microseconds
@@ -7,6 +9,8 @@ from signals.backtest import read_history
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from tests.support.readout.releases import BEGIN, MINUTE, Play, metric
+
+pytestmark = pytest.mark.slow
 
 OUTCOMES = [
     ("updated", None, "a", {"v": 1_000}),

@@ -69,6 +69,7 @@ IDS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=2, phases=[Phase.explicit, Phase.generate])  # each takes seconds
 @given(identifier=IDS, keep_facts=st.booleans())
 @example(identifier="48151623", keep_facts=True)
@@ -123,6 +124,7 @@ def test_ids_that_are_not_found_or_cannot_be_removed_are_reported(tmp_path: Path
     ]
 
 
+@pytest.mark.slow
 def test_a_customer_is_forgotten_with_the_units_that_a_flag_file_ties_to_them(tmp_path: Path) -> None:
     world = World(tmp_path, 1)
     refunds = "{event: refund, unit: customer_id, kind: mean, aggregate: count, window: 24h, goal: decrease}"

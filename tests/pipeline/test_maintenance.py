@@ -25,6 +25,7 @@ def fail(*_) -> None:
     raise ValueError("unforeseen")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "module", "function"), [("merge", staging, "read_needed_rows"), ("archive", archives, "_move_to_archive")]
 )

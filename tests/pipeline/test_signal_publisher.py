@@ -112,6 +112,7 @@ def test_a_duplicate_signal_that_the_lake_refuses_is_ended(fleet, recover):
     assert len(recorded) == 1
 
 
+@pytest.mark.slow
 def test_threads_that_report_the_same_harm_raise_one_signal(fleet):
     def work(thread):
         worker = fleet.workers[thread % 2]

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -104,6 +105,7 @@ def test_the_close_reads_files_as_it_reads_tables(steps: list[Step]) -> None:
         assert not disagreements(steps, directory=Path(directory))
 
 
+@pytest.mark.slow
 @SOME
 @given(st.integers(0, 2**32))
 def test_the_close_equals_the_oracle_with_many_units(seed: int) -> None:

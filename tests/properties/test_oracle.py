@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -44,6 +45,7 @@ def growing_stream(choices: Choices) -> list[Step]:
     return with_last_close(steps_with_growth(choices, 12), GROWING[:1])
 
 
+@pytest.mark.slow
 @OFTEN
 @given(drawn(two_orders))
 def test_facts_do_not_depend_on_the_order_of_arrival_or_on_when_closes_ran(
@@ -54,6 +56,7 @@ def test_facts_do_not_depend_on_the_order_of_arrival_or_on_when_closes_ran(
     assert not differences(without_offsets(once), without_offsets(often))
 
 
+@pytest.mark.slow
 @OFTEN
 @given(drawn(any_stream))
 def test_every_event_has_exactly_one_fate(steps: list[Step]) -> None:
@@ -61,6 +64,7 @@ def test_every_event_has_exactly_one_fate(steps: list[Step]) -> None:
     assert fates(oracle_rows(steps)) == expected
 
 
+@pytest.mark.slow
 @OFTEN
 @given(drawn(growing_stream))
 def test_every_event_has_exactly_one_fate_while_windows_grow(steps: list[Step]) -> None:
@@ -69,6 +73,7 @@ def test_every_event_has_exactly_one_fate_while_windows_grow(steps: list[Step]) 
     assert fates(oracle_rows(steps, GROWING[:1])) == expected
 
 
+@pytest.mark.slow
 @OFTEN
 @given(drawn(any_stream))
 def test_late_events_change_no_fact(steps: list[Step]) -> None:
@@ -81,6 +86,7 @@ def test_late_events_change_no_fact(steps: list[Step]) -> None:
     assert not differences(rows, oracle_rows(kept))
 
 
+@pytest.mark.slow
 @OFTEN
 @given(drawn(any_stream))
 def test_skipping_closes_in_the_audit_does_not_change_its_result(steps: list[Step]) -> None:

@@ -7,6 +7,8 @@ import pytest
 
 from tests.support.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
 
+pytestmark = pytest.mark.slow
+
 SECOND = MINUTE / 60
 TOTAL = COST | {"aggregate": "sum", "margin": "30%"}
 SILENT = {"modelRoute": None, "promptVersion": None, "retrievalProfile": None}

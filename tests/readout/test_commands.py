@@ -28,6 +28,8 @@ from tests.support.released_interface import assert_fields_kept
 from tests.support.signals.example import SIGNAL
 from tests.support.web_server import served
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def lake(tmp_path_factory: pytest.TempPathFactory) -> Path:

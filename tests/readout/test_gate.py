@@ -37,6 +37,7 @@ def test_with_many_cases_the_interval_is_the_paired_t_interval():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("situation", SITUATIONS)
 def test_a_candidate_at_its_margin_rarely_passes(situation):
     assert pass_rate(situation, cases=100, margins=1, gates=100) <= 0.05
@@ -77,6 +78,7 @@ def record(play, right):
     record_result(play.storage, judge(play.contract(), evaluation, "control", "candidate", at(play.now)))
 
 
+@pytest.mark.slow
 def test_internal_traffic_follows_a_pass_for_the_current_route(tmp_path):
     play = Play(tmp_path, states=[("offline", 0), ("internal", 5)], offlineGate=GATE)
     assert "has no result yet" in said(play.read())
@@ -96,6 +98,7 @@ def test_internal_traffic_follows_a_pass_for_the_current_route(tmp_path):
     assert "<h2>candidate needs a new result" in page(play.read())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("states", [[("offline", 0), ("ab", 5)], [("ab", 5)], [("offline", 0)]])
 def test_candidate_traffic_before_the_first_live_state_pauses_until_it_has_stopped(tmp_path, states):
     play = Play(tmp_path, states=states)

@@ -31,6 +31,7 @@ def harms(result):
     return [(harm.metric, harm.attribute, harm.value) for harm in result.harms if harm.kind == "segment"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("state", "share", "ran", "text"),
     [
@@ -52,6 +53,7 @@ def test_a_winner_that_stops_answering_after_its_rollout_is_paused(tmp_path, sta
     assert text in said(result)
 
 
+@pytest.mark.slow
 def test_failures_of_the_last_day_stay_known_after_a_rollback(tmp_path):
     play = Play(tmp_path, allocation=None)
     play.traffic(0, 4, 1_200, gain=0.2)
@@ -60,6 +62,7 @@ def test_failures_of_the_last_day_stay_known_after_a_rollback(tmp_path):
     assert status(play.read(), "execution") == "broken"
 
 
+@pytest.mark.slow
 def test_an_outage_of_both_variations_is_no_fault_of_the_candidate(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 4, 1_200, gain=0.2)
@@ -67,6 +70,7 @@ def test_an_outage_of_both_variations_is_no_fault_of_the_candidate(tmp_path):
     assert "last day of traffic" not in said(play.read())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("close", [True, False], ids=["facts", "open events"])
 @pytest.mark.parametrize(
     ("names", "attribute"), [("segments", "segment"), ("attributes and segments", "plan")], ids=["named", "both"]
@@ -79,6 +83,7 @@ def test_the_segments_that_exposures_name_are_checked_once(tmp_path, names, attr
     assert [each.value for each in result.segments] == ["free", "enterprise"]
 
 
+@pytest.mark.slow
 def test_named_segments_of_a_large_lake_are_found_in_a_sample_and_compared_in_full(tmp_path, monkeypatch):
     monkeypatch.setattr("readout.observing.segments._SAMPLE_SIZE", 1_000)
     play = Play(tmp_path)
@@ -108,6 +113,7 @@ def test_likely_harm_to_a_segment_holds_the_release_and_shown_harm_stops_it(solv
     assert readout(replace(observed, trials={"candidate": trial})).next_step == step
 
 
+@pytest.mark.slow
 def test_the_readout_names_an_excluded_segment(tmp_path):
     play = Play(tmp_path, exclusions=["enterprise"])
     with_plans(play, 0, 5, 1_000, enterprise=(0.2, 1), others=(0.8, 1), names="segments")
@@ -116,6 +122,7 @@ def test_the_readout_names_an_excluded_segment(tmp_path):
     assert "The result does not hold for the excluded segments: enterprise." in said(result)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("other_cost", "step", "harmed"), [(1, "exclude_segment", [("cost", "plan", "enterprise")]), (2, "pause", [])]
 )
@@ -128,6 +135,7 @@ def test_a_segment_is_to_blame_for_a_worse_guardrail_if_the_others_are_fine(tmp_
     assert "no harm shows" not in result.proofs[-1].text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("others", "step"), [(0.8, "exclude_segment"), (0.1, "pause")])
 def test_a_segment_that_turns_bad_is_found_in_recent_traffic(tmp_path, others, step):
     play = Play(tmp_path, metrics={"solved": SOLVED | {"margin": 0.05}, "cost": COST})
@@ -138,6 +146,7 @@ def test_a_segment_that_turns_bad_is_found_in_recent_traffic(tmp_path, others, s
     assert ("for plan enterprise in the last 3 days" in said(result)) == (step == "exclude_segment")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names_flag", [True, False], ids=["outcomes", "events without a flag"])
 def test_late_outcomes_of_calls_during_an_outage_are_left_out_with_them(tmp_path, names_flag):
     metrics = {"solved": SOLVED, "cost": metric("amount", "mean", "sum", "decrease", "3d", event="billed")}

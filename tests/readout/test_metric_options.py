@@ -51,6 +51,7 @@ def play(tmp_path) -> Play:
     return play
 
 
+@pytest.mark.slow
 def test_open_and_closed_units_have_the_same_values_everywhere(play) -> None:
     for close in (False, True):
         play.work(close=close)
@@ -92,6 +93,7 @@ def test_rules_read_the_same_events(play) -> None:
         assert outcomes["unit_id"].filter(pa.array(seen.value != IGNORED)).to_pylist() == units
 
 
+@pytest.mark.slow
 def test_events_without_a_flag_keep_their_texts_too(tmp_path) -> None:
     play = play_of(tmp_path, {"escalated": ESCALATED})
     play.lab.storage = play.storage
@@ -104,6 +106,7 @@ def test_events_without_a_flag_keep_their_texts_too(tmp_path) -> None:
     assert audited(play.lab).clean
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "is_better"), [({"status": "closed"}, True), ({}, False)])
 def test_zero_matching_events_is_a_win_only_if_the_field_is_still_sent(tmp_path, status, is_better) -> None:
     play = play_of(tmp_path, {"escalated": ESCALATED}, minimumUnits=100)
@@ -113,6 +116,7 @@ def test_zero_matching_events_is_a_win_only_if_the_field_is_still_sent(tmp_path,
     assert (row(play.read(), "escalated").verdict == "better") == is_better
 
 
+@pytest.mark.slow
 def test_scores_belong_to_the_call_with_their_trace(tmp_path) -> None:
     helpful = {"table": "scores.csv", "columns": {"trace": "trace", "value": "value"}, "where": {"name": "helpful"}}
     helpful |= {"kind": "mean", "aggregate": "mean", "window": "1h", "goal": "increase"}
@@ -151,6 +155,7 @@ def test_contradictions_are_refused(tmp_path, definition, rule, message) -> None
         play_of(tmp_path, {"m": definition}, rollbackWhen={"r": {"metric": "m", **rule}} if rule else None)
 
 
+@pytest.mark.slow
 def test_the_audit_accepts_what_earlier_releases_made_of_quoted_numbers_and_thumbs(tmp_path, monkeypatch) -> None:
     play = play_of(tmp_path, {"liked": metric("thumb", "proportion", "each", "increase", where={"release": "1.1"})})
     play.lab.storage = play.storage

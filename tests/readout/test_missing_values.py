@@ -5,6 +5,8 @@ import pytest
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, metric, row, said
 from tests.support.readout.scenarios import UNSAFE, better, check, guarded
 
+pytestmark = pytest.mark.slow
+
 RETRIES = metric(None, "mean", "count", "decrease", event="retry", missing=0)
 USAGE = metric("usd", "mean", "sum", "decrease", event="usage")
 

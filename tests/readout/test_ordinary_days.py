@@ -13,6 +13,8 @@ from readout.reasons import reasons
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import BEGIN, joined
 
+pytestmark = pytest.mark.slow
+
 HEAD = """\
 flag:
   key: route

@@ -11,6 +11,8 @@ from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import BEGIN, FLAG, joined
 from tests.support.web_server import overview
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("too_large", "of_eight"), [(1e300, 2), (1.7e308, 8)])
 def test_a_flag_that_cannot_be_read_does_not_hide_the_others(tmp_path, too_large, of_eight):

@@ -112,6 +112,7 @@ def test_a_worse_metric_has_the_traces_of_the_worst_calls(slow, tmp_path):
     assert readout(read_saved(tmp_path / "saved.json", "route")).traces == result.traces
 
 
+@pytest.mark.slow
 def test_scores_lead_to_the_call_that_was_scored(tmp_path):
     helpful = {"table": "scores.csv", "columns": {"trace": "trace", "value": "value"}}
     helpful |= {"kind": "mean", "aggregate": "mean", "window": "1h", "goal": "increase"}
@@ -145,6 +146,7 @@ def test_values_have_the_unit_that_the_flag_file_or_the_field_names(tmp_path, sl
     assert format_value(2, row(readout(replace(slow, contract=contract.text)), "latency")) == written
 
 
+@pytest.mark.slow
 def test_commands_become_links_where_pages_are_served():
     text = "<b>Refused: see evidence dlq ls, or evidence signals ack 5dd5 --why TEXT."
     assert with_links("Answer with --ignore x.", "a", None) == "Answer with <code>--ignore x</code>."

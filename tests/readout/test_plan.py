@@ -137,6 +137,7 @@ def test_a_test_is_planned_before_there_is_a_lake(evidence) -> None:  # type: ig
     assert "Resolved takes longest" in output
 
 
+@pytest.mark.slow
 def test_a_running_test_is_planned_from_the_lake(tmp_path: Path) -> None:
     written(tmp_path / "lake", experiment(2_000), FLAG)
     ended = run({"EVIDENCE_LAKE": str(tmp_path / "lake")}, "plan", "answers", "--detect", "5%", "--json")

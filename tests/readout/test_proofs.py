@@ -22,6 +22,7 @@ def test_attributes_that_differ_at_entry_break_the_assignment(tmp_path):
     assert "The variations differ at entry" in said(result)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_by_account", "assignment"), [(True, "broken"), (False, "shown")])
 def test_many_small_accounts_that_are_assigned_as_a_whole_break_the_assignment(tmp_path, is_by_account, assignment):
     play = Play(tmp_path, attributes=["account"])
@@ -31,6 +32,7 @@ def test_many_small_accounts_that_are_assigned_as_a_whole_break_the_assignment(t
     assert status(play.read(), "assignment") == assignment
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mark", "share", "execution"),
     [("failed", 0.2, "broken"), ("cancelled", 0.2, "broken"), ("failed", 0.018, "not_shown")],
@@ -44,6 +46,7 @@ def test_calls_without_an_answer_count_against_the_execution(tmp_path, mark, sha
     assert result.proposal != "expand"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ran", "contrast"), [({"modelRoute": "gpt-4o"}, 0.4), ({"fallbackUsed": True}, 0.4), ({}, 1)])
 def test_calls_that_ran_another_route_lower_the_contrast(tmp_path, ran, contrast):
     play = Play(tmp_path)
@@ -54,6 +57,7 @@ def test_calls_that_ran_another_route_lower_the_contrast(tmp_path, ran, contrast
     assert result.proposal == ("expand" if contrast == 1 else "continue")
 
 
+@pytest.mark.slow
 def test_customers_who_meet_both_variations_cannot_show_non_inferiority(tmp_path):
     play = guarded(tmp_path, refunded=BY_CUSTOMER)
     for number, (day, unit, variation, rate) in enumerate(better(play, count=4_000)):
@@ -63,6 +67,7 @@ def test_customers_who_meet_both_variations_cannot_show_non_inferiority(tmp_path
     assert "each customer_id meets both variations" in said(result)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("attributes", "problem"),
     [
@@ -82,6 +87,7 @@ def test_an_attribute_that_cannot_name_customers_is_named(tmp_path, attributes, 
     assert problem in said(result)
 
 
+@pytest.mark.slow
 def test_a_customer_who_logs_in_at_the_second_call_counts(tmp_path):
     play = guarded(tmp_path, refunded=BY_CUSTOMER)
     for day, unit, variation, rate in better(play, count=100):
@@ -92,6 +98,7 @@ def test_a_customer_who_logs_in_at_the_second_call_counts(tmp_path):
     assert play.ask("SELECT min(refunded), count(refunded) > 50 FROM units_route") == [(1, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("delivers", "evidence", "text"),
     [
@@ -115,6 +122,7 @@ def test_a_missing_row_is_a_zero_only_while_its_source_delivers(tmp_path, delive
     assert text in said(result)
 
 
+@pytest.mark.slow
 def test_a_feed_whose_ids_change_is_not_called_silent(tmp_path):
     play = guarded(tmp_path, refunded=REFUNDED)
     for day, unit, variation, rate in better(play, days=6, count=1_200):
@@ -124,6 +132,7 @@ def test_a_feed_whose_ids_change_is_not_called_silent(tmp_path):
     assert "though rows have come; one has the ID 'crm-u1" in said(play.read())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("missing", "is_left_out"), [({8, 9, 10}, True), ({5, 6}, False)], ids=["days", "a weekend"])
 def test_days_without_rows_inside_long_windows_are_no_zeros(tmp_path, missing, is_left_out):
     play = guarded(tmp_path, refunded=REFUNDED | {"window": "5d"})
@@ -137,6 +146,7 @@ def test_days_without_rows_inside_long_windows_are_no_zeros(tmp_path, missing, i
     assert ("refunded of units from 12 June 06:00 to 17 June 18:00 UTC" in said(result)) == is_left_out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rows", "proposal"), [(0, "expand"), (3, "expand"), (200, "continue")])
 def test_rare_rows_are_accepted_but_many_unjoined_rows_are_a_problem(tmp_path, rows, proposal):
     play = guarded(tmp_path, refunded=REFUNDED)
@@ -149,6 +159,7 @@ def test_rare_rows_are_accepted_but_many_unjoined_rows_are_a_problem(tmp_path, r
     assert ("none of 200 refund events joins" in said(result)) == (proposal == "continue")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", [0.04, 1])
 def test_feedback_that_one_variation_may_have_lost_names_no_winner_and_pauses_nothing(tmp_path, share):
     play = guarded(tmp_path, liked=metric("up", "proportion", "last", "increase", event="thumb"))
@@ -162,6 +173,7 @@ def test_feedback_that_one_variation_may_have_lost_names_no_winner_and_pauses_no
     assert "renamed" not in said(result)
 
 
+@pytest.mark.slow
 def test_refused_records_count_against_their_own_phase_until_they_are_replayed(tmp_path):
     play = Play(tmp_path, states=[("internal", -1), ("ab", 0)])
     play.traffic(-1, 0, 100, {"candidate": 1}, ran={"fallbackUsed": "maybe"})
@@ -179,6 +191,7 @@ def test_refused_records_count_against_their_own_phase_until_they_are_replayed(t
     assert (result.proposal, sum(result.units.values())) == ("expand", 2_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attributes", [None, ["plan"]])
 def test_harm_to_a_segment_proposes_the_scoped_action_and_excluding_it_keeps_the_result(tmp_path, attributes):
     play = Play(tmp_path, attributes=attributes, rollbackAction={"scoped": "take the plan out"})
@@ -195,6 +208,7 @@ def test_harm_to_a_segment_proposes_the_scoped_action_and_excluding_it_keeps_the
     assert play.read().proposal == "expand"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["internal", "ab"])
 def test_a_threshold_that_is_exceeded_over_the_whole_phase_is_harm(tmp_path, state):
     play = Play(tmp_path, states=[(state, 0)], rollbackWhen={"dear": {"metric": "cost", "above": 0.9, "window": "15m"}})
@@ -203,6 +217,7 @@ def test_a_threshold_that_is_exceeded_over_the_whole_phase_is_harm(tmp_path, sta
     assert (result.proposal, [harm.value for harm in result.harms]) == ("pause", ["dear"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["acknowledge", "change the route"])
 def test_a_severe_issue_holds_the_release_long_after_its_signal(tmp_path, remedy):
     play = Play(tmp_path)

@@ -10,6 +10,8 @@ from evidence_client import Assignment, Evidence, MemoryPublisher, Route
 from tests.support import ROOT
 from tests.support.readout.releases import SOLVED, Play, at, metric, row
 
+pytestmark = pytest.mark.slow
+
 PAGE = (ROOT / "docs" / "recipes.md").read_text()
 SECTIONS = dict(section.split("\n", 1) for section in PAGE.split("\n## ")[1:])
 MEASURED = {

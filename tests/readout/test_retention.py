@@ -5,6 +5,8 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
+
 from contracts.durations import DAY
 from contracts.flags import load_contract
 from readout.lake import observe
@@ -35,6 +37,7 @@ def observed_after(root: Path, keep: RetentionPolicy, *, knows_flag: bool = True
     return observe(root, "answers", END)
 
 
+@pytest.mark.slow
 def test_metrics_that_need_deleted_events_have_no_value(tmp_path: Path) -> None:
     found = observed_after(tmp_path, RetentionPolicy(events=6 * DAY))
     assert sum(found.units.values()) == 400
@@ -45,6 +48,7 @@ def test_metrics_that_need_deleted_events_have_no_value(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_deleted_events_without_a_flag_are_no_zeros(tmp_path: Path) -> None:
     """All of them are deleted here, since they came on the first day."""
     observed_after(tmp_path, RetentionPolicy(events=6 * DAY), knows_flag=False)
@@ -53,6 +57,7 @@ def test_deleted_events_without_a_flag_are_no_zeros(tmp_path: Path) -> None:
         assert old.fetchall() == [(True, 0)]
 
 
+@pytest.mark.slow
 def test_units_whose_facts_were_deleted_are_not_counted(tmp_path: Path) -> None:
     found = observed_after(tmp_path, RetentionPolicy(facts=6 * DAY))
     assert 150 < sum(found.units.values()) < 250

@@ -11,6 +11,8 @@ from readout.readout import readout
 from readout.saved import read_saved, text_to_save
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, split
 
+pytestmark = pytest.mark.slow
+
 METRICS = {
     "solved": SOLVED,
     "cost": COST | {"aggregate": "sum", "window": "1d"},

@@ -74,6 +74,7 @@ def test_intervals_equal_growthbooks(control: ArmStats, treatment: ArmStats, int
     assert (found.absolute.low, found.absolute.high) == pytest.approx(interval, abs=3e-4)
 
 
+@pytest.mark.slow
 def test_the_width_equals_tea_tastings_in_standard_errors() -> None:
     import tea_tasting as tt  # noqa: PLC0415 - takes as long as all other imports of the tests
     from tea_tasting.aggr import Aggregates  # noqa: PLC0415
@@ -143,6 +144,7 @@ def test_a_guardrail_shares_five_percent_with_the_final_analysis_if_there_is_one
     assert unplanned.guardrail_limit.alpha == pytest.approx(2 * 0.05)
 
 
+@pytest.mark.slow
 def test_a_final_analysis_needs_little_more_than_a_fixed_horizon_test() -> None:
     assert 1.2 < units_for_power(0.6, 0.05, experiments=400, has_final=True) < 1.5
 
@@ -232,6 +234,7 @@ def test_the_limits_of_a_quantile_cover_the_true_one() -> None:
     assert 0.935 < np.mean([low < true < high for low, high in limits]) < 0.97
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("split", SPLITS.values())
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
 def test_healthy_experiments_raise_few_false_alarms(kind, split: float) -> None:  # type: ignore[no-untyped-def]
@@ -239,6 +242,7 @@ def test_healthy_experiments_raise_few_false_alarms(kind, split: float) -> None:
     assert false_verdicts(kind, split, experiments=60, units=4_000, looks=20) <= 0.05
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["proportion, 50%", "mean, heavy tail", "p95"])
 def test_a_guardrail_that_is_worse_by_its_margin_seldom_passes(name: str) -> None:
     assert 0 < false_passes(KINDS[name], 0.5, experiments=300, units=4_000, looks=5) <= 0.05

@@ -6,6 +6,7 @@ from io import BytesIO
 
 import pyarrow as pa
 import pyarrow.parquet as pq
+import pytest
 import yaml
 from obstore.store import from_url
 
@@ -13,6 +14,8 @@ from readout.lake import observe
 from readout.readout import readout
 from tests.support.pages import blocks, docs
 from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
+
+pytestmark = pytest.mark.slow
 
 REFUNDS = (
     "{table: refunds.csv, columns: {unit: conversation, time: refunded at, value: amount}, kind: mean, aggregate: sum, "

@@ -10,6 +10,7 @@ from tests.support.readout.releases import COST, MODELS, SOLVED, Play, at, metri
 BY_USER = {"solved": metric("solved", "mean", "mean", "increase", "3d"), "cost": COST | {"window": "3d"}}
 
 
+@pytest.mark.slow
 def test_a_ramp_over_a_rising_base_rate_makes_no_winner(tmp_path):
     play = Play(tmp_path, allocation=None)
     for since, share, base in (0, 0.05, 0.4), (3, 0.3, 0.6), (6, 0.8, 0.8):
@@ -20,6 +21,7 @@ def test_a_ramp_over_a_rising_base_rate_makes_no_winner(tmp_path):
     assert "unchecked" in result.proofs[0].text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("share", "step"), [(0.8, "expand"), (1, "make_default")])
 def test_the_result_is_unchanged_after_expanding_as_advised(tmp_path, share, step):
     play = Play(tmp_path)
@@ -34,6 +36,7 @@ def test_the_result_is_unchanged_after_expanding_as_advised(tmp_path, share, ste
     ]
 
 
+@pytest.mark.slow
 def test_a_short_rollback_has_no_weight(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 3, 1_500)
@@ -44,6 +47,7 @@ def test_a_short_rollback_has_no_weight(tmp_path):
     assert (result.proposal, result.grade) == ("continue", "clean")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("days", "assignment"), [(0.3, "shown"), (1.5, "broken")])
 def test_an_undeclared_split_breaks_the_assignment_once_it_lasts(tmp_path, days, assignment):
     play = Play(tmp_path)
@@ -54,6 +58,7 @@ def test_an_undeclared_split_breaks_the_assignment_once_it_lasts(tmp_path, days,
     assert status(result, "assignment") == assignment
 
 
+@pytest.mark.slow
 def test_a_test_that_begins_in_the_file_hours_before_the_flag_service_is_split_as_declared(tmp_path):
     play = Play(tmp_path, states=[("canary", 0)], allocation=split(0.1))
     play.traffic(0, 1, 400, split(0.1))
@@ -63,6 +68,7 @@ def test_a_test_that_begins_in_the_file_hours_before_the_flag_service_is_split_a
     assert status(play.read(), "assignment") == "shown"
 
 
+@pytest.mark.slow
 def test_a_flag_file_that_follows_days_later_can_still_declare_the_split(tmp_path):
     play = Play(tmp_path, states=[("internal", 0)], allocation=split(1))
     play.traffic(0, 2, 1_000, split(0.2))
@@ -73,6 +79,7 @@ def test_a_flag_file_that_follows_days_later_can_still_declare_the_split(tmp_pat
     assert status(play.read(), "assignment") == "shown"
 
 
+@pytest.mark.slow
 def test_a_later_allocation_can_declare_a_missed_ramp_despite_a_rollback(tmp_path):
     play = Play(tmp_path, allocation=split(0.2))
     play.traffic(0, 2, 600, split(0.2))
@@ -90,6 +97,7 @@ def test_a_candidate_without_any_exposure_is_a_sample_ratio_mismatch(tmp_path):
     assert "Sample ratio mismatch: candidate got 0%" in said(play.read())
 
 
+@pytest.mark.slow
 def test_each_state_compares_its_own_units(tmp_path):
     play = Play(tmp_path, states=[("internal", 0), ("canary", 1), ("ab", 3), ("decision", 6), ("cleanup", 7)])
     seen = []
@@ -112,6 +120,7 @@ def test_each_state_compares_its_own_units(tmp_path):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("routes", "winner"),
     [({"control": None}, "candidate"), ({"control": {"modelRoute": MODELS["candidate"]}}, "control")],
@@ -134,6 +143,7 @@ def test_a_harmful_canary_is_stopped_before_any_window_has_ended(tmp_path):
     assert (result.proposal, row(result, "cost").verdict) == ("pause", "worse")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("goal", ["increase", "decrease"])
 def test_a_canary_shows_harm_in_events_with_a_long_window(tmp_path, goal):
     marked = metric(None, "proportion", "happened", goal, "7d", event="marked")
@@ -147,6 +157,7 @@ def test_a_canary_shows_harm_in_events_with_a_long_window(tmp_path, goal):
     assert play.read().proposal == "roll_back"
 
 
+@pytest.mark.slow
 def test_corrected_states_apply_to_the_past_and_are_marked(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 2, 800, gain=0.2)
@@ -160,6 +171,7 @@ def test_corrected_states_apply_to_the_past_and_are_marked(tmp_path):
     assert "Edited afterwards" in said(result)
 
 
+@pytest.mark.slow
 def test_a_newer_flag_file_is_used_before_a_worker_has_read_it(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 2, 1_500, gain=0.2, cost=1.3)
@@ -168,6 +180,7 @@ def test_a_newer_flag_file_is_used_before_a_worker_has_read_it(tmp_path):
     assert play.read(newer=newer).proposal == "expand"
 
 
+@pytest.mark.slow
 def test_another_route_restarts_only_its_own_comparison(tmp_path):
     three = {"control": 0.34, "candidate": 0.33, "third": 0.33}
     play = Play(tmp_path, allocation=three)
@@ -180,6 +193,7 @@ def test_another_route_restarts_only_its_own_comparison(tmp_path):
     assert "The comparison of candidate restarted" in said(result)
 
 
+@pytest.mark.slow
 def test_a_route_that_the_file_announces_early_counts_from_its_first_call(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 1, 300, gain=-0.3)
@@ -189,6 +203,7 @@ def test_a_route_that_the_file_announces_early_counts_from_its_first_call(tmp_pa
     assert play.read().units["candidate"] == pytest.approx(300, abs=30)
 
 
+@pytest.mark.slow
 def test_a_route_that_the_file_does_not_know_is_not_expanded(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 4, 1_600, gain=0.2)
@@ -198,6 +213,7 @@ def test_a_route_that_the_file_does_not_know_is_not_expanded(tmp_path):
     assert (result.proposal, status(result, "execution")) == ("continue", "not_shown")
 
 
+@pytest.mark.slow
 def test_harm_stays_known_after_a_rollback_that_interrupts_every_window(tmp_path):
     play = Play(tmp_path, metrics=BY_USER)
     for day, user, bucket in play.visits(600, 0, 10, 0.5):
@@ -207,6 +223,7 @@ def test_harm_stays_known_after_a_rollback_that_interrupts_every_window(tmp_path
     assert (result.proposal, [harm.metric for harm in result.harms]) == ("pause", ["solved"])
 
 
+@pytest.mark.slow
 def test_correcting_the_name_of_a_route_restarts_nothing(tmp_path):
     play = Play(tmp_path, prompt="typo")
     play.traffic(0, 3, 1_500, gain=0.2, ran={"promptVersion": "p1"})
@@ -215,6 +232,7 @@ def test_correcting_the_name_of_a_route_restarts_nothing(tmp_path):
     assert play.read().proposal == "expand"
 
 
+@pytest.mark.slow
 def test_an_earlier_experiment_stays_readable(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 3, 1_500, gain=0.2)
@@ -228,6 +246,7 @@ def test_an_earlier_experiment_stays_readable(tmp_path):
         play.read(experiment="third")
 
 
+@pytest.mark.slow
 def test_users_who_return_enter_fairly_after_a_canary(tmp_path):
     """Daily users solve more. Those who switch open a new window at once, while control's are still open."""
     play = Play(tmp_path, states=[("canary", 0), ("ab", 1)], metrics=BY_USER)
@@ -239,6 +258,7 @@ def test_users_who_return_enter_fairly_after_a_canary(tmp_path):
     assert row(result).effect == pytest.approx(0, abs=0.06)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later", [0.8, 0])
 def test_a_ramp_or_a_rollback_does_not_cut_windows_short(tmp_path, later):
     calls = metric(None, "mean", "count", "increase", "3d")
@@ -250,6 +270,7 @@ def test_a_ramp_or_a_rollback_does_not_cut_windows_short(tmp_path, later):
     assert row(play.read(), "calls").relative == pytest.approx(0, abs=0.07)
 
 
+@pytest.mark.slow
 def test_recent_traffic_of_returning_users_vetoes_a_winner(tmp_path):
     play = Play(tmp_path, metrics=BY_USER)
     for day, user, bucket in play.visits(600, 0, 9, 1):
@@ -266,6 +287,7 @@ def test_recent_traffic_of_returning_users_vetoes_a_winner(tmp_path):
     assert [(harm.kind, harm.metric, harm.value) for harm in result.harms] == [("recent", "cost", "last day")]
 
 
+@pytest.mark.slow
 def test_minimum_days_counts_days_with_evidence(tmp_path):
     play = Play(tmp_path, metrics=BY_USER, minimumDays=4)
     play.traffic(0, 5, 2_000, gain=0.3)
@@ -274,6 +296,7 @@ def test_minimum_days_counts_days_with_evidence(tmp_path):
     assert play.read().proposal == "expand"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_moved", "step"), [(False, "keep_control"), (True, "continue")])
 def test_only_a_date_that_was_fixed_in_advance_gets_a_final_analysis(tmp_path, is_moved, step):
     play = Play(tmp_path, decisionDate=str(at(5 if is_moved else 2).date()))
@@ -288,6 +311,7 @@ def test_only_a_date_that_was_fixed_in_advance_gets_a_final_analysis(tmp_path, i
         assert [value for (value,) in final] == pytest.approx([row(result).value, row(result).control_value])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("planned", "actual", "is_final"), [(2, 2, True), (5, 2, False), (2, 5, False), (2.5, 2, True)]
 )
@@ -302,6 +326,7 @@ def test_a_test_that_ends_before_its_decision_date_gets_a_final_analysis_if_that
         assert row(play.read()).is_final == is_final
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("date", "planned_end"), [(-3, None), (3, at(3))])
 def test_a_decision_date_before_the_first_unit_plans_no_end(tmp_path, date, planned_end):
     play = Play(tmp_path, decisionDate=str(at(date).date()))
@@ -310,6 +335,7 @@ def test_a_decision_date_before_the_first_unit_plans_no_end(tmp_path, date, plan
     assert observe(tmp_path, "route", at(1)).planned_end == planned_end
 
 
+@pytest.mark.slow
 def test_the_final_analysis_does_not_wait_for_windows_that_a_full_rollout_has_dropped(tmp_path):
     play = Play(tmp_path, metrics=BY_USER, decisionDate=str(at(6).date()))
     for day, user, bucket in play.visits(600, 0, 7.5, per_day=0.7):
@@ -318,6 +344,7 @@ def test_the_final_analysis_does_not_wait_for_windows_that_a_full_rollout_has_dr
     assert row(play.read(close=False)).is_final
 
 
+@pytest.mark.slow
 def test_a_test_that_is_rolled_back_for_a_day_resumes_with_its_evidence(tmp_path):
     play = Play(tmp_path, minimumUnits=500)
     play.traffic(0, 2, 700, gain=0.2)
@@ -330,6 +357,7 @@ def test_a_test_that_is_rolled_back_for_a_day_resumes_with_its_evidence(tmp_path
     assert play.read().next_step == "expand"
 
 
+@pytest.mark.slow
 def test_the_timeline_has_each_days_own_values_and_new_model_versions(tmp_path):
     play = Play(tmp_path)
     for day, unit, variation in play.units(0, 6, 600):
@@ -346,6 +374,7 @@ def test_the_timeline_has_each_days_own_values_and_new_model_versions(tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_when_nothing_counts_the_readout_says_where_the_records_went(tmp_path):
     play = Play(tmp_path, states=[("ab", 2)])
     play.traffic(0, 1, 30)

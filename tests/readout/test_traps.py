@@ -26,6 +26,7 @@ def checks(found: dict[str, Any]) -> dict[str, bool]:
     return {check["name"]: check["ok"] for check in found["checks"]}
 
 
+@pytest.mark.slow
 def test_a_better_candidate_is_expanded(tmp_path: Path) -> None:
     found = read(written(tmp_path, experiment(4_000, control=0.55, candidate=0.7)))
     assert (found["proposal"], found["grade"]) == ("expand", "clean")
@@ -34,14 +35,17 @@ def test_a_better_candidate_is_expanded(tmp_path: Path) -> None:
     assert {name for name, ok in checks(found).items() if not ok} == set()
 
 
+@pytest.mark.slow
 def test_a_worse_candidate_is_rolled_back(tmp_path: Path) -> None:
     assert read(written(tmp_path, experiment(4_000, control=0.7, candidate=0.55)))["proposal"] == "roll_back"
 
 
+@pytest.mark.slow
 def test_equal_variations_continue(tmp_path: Path) -> None:
     assert read(written(tmp_path, experiment(4_000)))["proposal"] == "continue"
 
 
+@pytest.mark.slow
 def test_fallbacks_on_hard_units_make_no_winner(tmp_path: Path) -> None:
     """The candidate has no effect, but falls back on conversations that cannot be resolved."""
     units = [
@@ -55,6 +59,7 @@ def test_fallbacks_on_hard_units_make_no_winner(tmp_path: Path) -> None:
     assert found["clean"][0]["verdict"] == "better", "clean units alone would name a winner"
 
 
+@pytest.mark.slow
 def test_missing_outcomes_contaminate_the_readout(tmp_path: Path) -> None:
     """Half of the unresolved conversations of the candidate have no outcome."""
     units = [
@@ -66,6 +71,7 @@ def test_missing_outcomes_contaminate_the_readout(tmp_path: Path) -> None:
     assert not checks(found)["answered"]
 
 
+@pytest.mark.slow
 def test_a_unit_without_an_outcome_has_no_value(tmp_path: Path) -> None:
     """Half of the units of both variations have no outcome."""
     units = [replace(unit, resolved=None) if n % 2 else unit for n, unit in enumerate(experiment(6_000))]
@@ -75,6 +81,7 @@ def test_a_unit_without_an_outcome_has_no_value(tmp_path: Path) -> None:
     assert found["grade"] == "clean"
 
 
+@pytest.mark.slow
 def test_a_canary_before_the_test_does_not_count(tmp_path: Path) -> None:
     """All conversations became easier when the test began. With the canary included, its split would make a winner."""
     canary = [
@@ -86,6 +93,7 @@ def test_a_canary_before_the_test_does_not_count(tmp_path: Path) -> None:
     assert found["metrics"][0]["verdict"] == "open"
 
 
+@pytest.mark.slow
 def test_units_that_return_count_once(tmp_path: Path) -> None:
     units = experiment(2_000)
     again = [replace(unit, minute=unit.minute + 3 * 60, resolved=True) for unit in units[:500]]
@@ -94,6 +102,7 @@ def test_units_that_return_count_once(tmp_path: Path) -> None:
     assert found["metrics"][0]["control_value"] == pytest.approx(0.6, abs=0.05), "the first window counts"
 
 
+@pytest.mark.slow
 def test_calls_that_fail_count_against_their_variation(tmp_path: Path) -> None:
     """Every fifth call of the candidate fails, and its conversation is not resolved."""
     units = [
@@ -105,11 +114,13 @@ def test_calls_that_fail_count_against_their_variation(tmp_path: Path) -> None:
     assert not checks(found)["failure"]
 
 
+@pytest.mark.slow
 def test_a_wrong_split_blocks(tmp_path: Path) -> None:
     found = read(written(tmp_path, experiment(4_000, candidate=0.8, share=0.45)))
     assert (found["proposal"], found["grade"]) == ("pause", "blocked")
 
 
+@pytest.mark.slow
 def test_a_readout_with_too_few_units_estimates_when_there_are_enough(tmp_path: Path) -> None:
     found = read(written(tmp_path, experiment(1_000, control=0.4, candidate=0.8)), days=10)
     assert found["proposal"] == "continue"
@@ -118,6 +129,7 @@ def test_a_readout_with_too_few_units_estimates_when_there_are_enough(tmp_path: 
     assert found["needed"]["ready_at"][:10] in {f"2026-06-{day}" for day in range(27, 31)}
 
 
+@pytest.mark.slow
 def test_a_harmed_segment_is_named(tmp_path: Path) -> None:
     units = [
         replace(unit, resolved=False) if unit.variation == "candidate" and unit.plan == "enterprise" else unit
@@ -127,12 +139,14 @@ def test_a_harmed_segment_is_named(tmp_path: Path) -> None:
     assert {row["value"]: row["verdict"] for row in found["segments"]} == {"team": "better", "enterprise": "worse"}
 
 
+@pytest.mark.slow
 def test_three_variations_are_each_compared_with_control(tmp_path: Path) -> None:
     flag = FLAG.replace("candidate: {modelRoute: b}", "candidate: {modelRoute: b}\n    other: {modelRoute: a}")
     found = read(written(tmp_path, experiment(4_000, control=0.5, candidate=0.7), flag))
     assert found["proposals"] == {"candidate": "expand"}, "one without a share of the traffic takes no part"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flag", "units", "message"),
     [

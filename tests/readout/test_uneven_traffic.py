@@ -16,6 +16,7 @@ from tests.support.readout.scenarios import UNSAFE, better, check, guarded
 UNSAFE |= {"goal": "decrease", "margin": 0.05}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_checked", "proposal", "text"),
     [
@@ -37,6 +38,7 @@ def test_a_check_that_also_reports_false_is_required_in_both_variations(tmp_path
     assert text in said(result)
 
 
+@pytest.mark.slow
 def test_a_guardrail_that_reports_only_harm_may_be_silent(tmp_path):
     play = guarded(tmp_path, unsafe=UNSAFE)
     for day, unit, variation, rate in better(play):
@@ -46,6 +48,7 @@ def test_a_guardrail_that_reports_only_harm_may_be_silent(tmp_path):
     assert row(play.read(), "unsafe").verdict == "better"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("silent", "verdict"), [((3, 5), "unfit"), ((1, 3), "as_good")], ids=["since", "for a while"])
 def test_an_event_that_the_candidate_stops_sending_is_no_gain(tmp_path, silent, verdict):
     play = guarded(tmp_path, retried=metric(None, "proportion", "happened", "decrease", event="retry", margin=0.15))
@@ -57,6 +60,7 @@ def test_an_event_that_the_candidate_stops_sending_is_no_gain(tmp_path, silent, 
     assert (retried.verdict, retried.value) == (verdict, pytest.approx(0.4, abs=0.05))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("aggregate", "missing"), [("sum", {}), ("sum", {"missing": 0}), ("each", {})])
 def test_calls_without_a_price_do_not_make_the_candidate_cheap(tmp_path, aggregate, missing):
     play = Play(tmp_path, metrics={"solved": SOLVED, "cost": COST | {"aggregate": aggregate} | missing})
@@ -70,6 +74,7 @@ def test_calls_without_a_price_do_not_make_the_candidate_cheap(tmp_path, aggrega
     assert "50% of candidate's events for cost lack the field, 0% of control's" in said(result)
 
 
+@pytest.mark.slow
 def test_a_candidate_that_fails_less_than_control_is_expanded(tmp_path):
     play = Play(tmp_path)
     for day, unit, variation, rate in better(play):
@@ -80,6 +85,7 @@ def test_a_candidate_that_fails_less_than_control_is_expanded(tmp_path):
     assert play.read().proposal == "expand"
 
 
+@pytest.mark.slow
 def test_a_bot_in_control_neither_hides_failures_nor_causes_a_win(tmp_path):
     play = Play(tmp_path, metrics={"solved": SOLVED | {"aggregate": "each", "window": "1d"}, "cost": COST})
     for day, unit, variation, _ in better(play, count=1_000):
@@ -91,6 +97,7 @@ def test_a_bot_in_control_neither_hides_failures_nor_causes_a_win(tmp_path):
     assert "rests on the unit 'script'" in " ".join([*(proof.text for proof in result.proofs), *result.notes])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attributes", [None, ["customer_id"]])
 @pytest.mark.parametrize(("gain_of_others", "proposal"), [(0, "continue"), (0.15, "expand")])
 def test_no_win_rests_on_one_customer(tmp_path, attributes, gain_of_others, proposal):
@@ -110,6 +117,7 @@ def test_no_win_rests_on_one_customer(tmp_path, attributes, gain_of_others, prop
     assert ("rests on the customer_id 'acme'" in said(result)) == (proposal == "continue")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attribute", ["tenant", "org_uuid", "accountId"])
 def test_no_win_rests_on_two_customers(tmp_path, attribute):
     play = Play(tmp_path)
@@ -122,6 +130,7 @@ def test_no_win_rests_on_two_customers(tmp_path, attribute):
     assert "' and 1 more, with 4" in said(result)
 
 
+@pytest.mark.slow
 def test_a_uniform_gain_is_not_attributed_to_the_largest_customers(tmp_path):
     play = Play(tmp_path)
     for number, (day, unit, variation) in enumerate(play.units(0, 5, 1_800)):
@@ -131,6 +140,7 @@ def test_a_uniform_gain_is_not_attributed_to_the_largest_customers(tmp_path):
     assert row(play.read()).verdict == "better"
 
 
+@pytest.mark.slow
 def test_no_win_rests_on_a_small_customer_with_much_of_the_total(tmp_path):
     play = Play(tmp_path, primaryMetric="cost", guardrailMetrics=[], metrics={"cost": COST | {"margin": "1%"}})
     for number, (day, unit, variation) in enumerate(play.units(0, 5, 4_000)):
@@ -140,6 +150,7 @@ def test_no_win_rests_on_a_small_customer_with_much_of_the_total(tmp_path):
     assert "rests on the customer_id 'acme'" in said(play.read())
 
 
+@pytest.mark.slow
 def test_a_script_in_the_denominator_of_a_ratio_hides_no_harm(tmp_path):
     counts = {name: metric(None, "mean", "count", "decrease", "1d", event=name) for name in ("error", "done")}
     errors = {"kind": "ratio", "numerator": "error", "denominator": "done", "goal": "decrease"}
@@ -154,6 +165,7 @@ def test_a_script_in_the_denominator_of_a_ratio_hides_no_harm(tmp_path):
     assert (row(result, "errors").verdict, row(result, "errors").cause) == ("open", "dominant")
 
 
+@pytest.mark.slow
 def test_units_whose_events_have_their_own_id_are_not_copies_of_each_other(tmp_path):
     play = Play(tmp_path)
     for day, unit, variation in play.units(0, 0.02, 50):
@@ -163,6 +175,7 @@ def test_units_whose_events_have_their_own_id_are_not_copies_of_each_other(tmp_p
     assert play.ask("SELECT count(*), count(solved) FROM comparison_route") == [(51, 50)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("goal", "factor", "is_good"),
     [("decrease", 1, True), ("decrease", 1.3, False), ("increase", 1, True), ("increase", 0.75, False)],
@@ -180,6 +193,7 @@ def test_routes_that_fall_back_to_each_other_get_a_verdict_on_a_quantile(tmp_pat
     assert (row(play.read(), "speed").verdict == "as_good") == is_good
 
 
+@pytest.mark.slow
 def test_no_date_is_promised_if_fallbacks_may_hide_the_whole_margin(tmp_path):
     play = guarded(tmp_path, latency=metric("ms", "quantile", "max", "decrease", quantile=0.95, margin="5%"))
     for day, unit, variation, rate in better(play, count=1_500):
@@ -190,6 +204,7 @@ def test_no_date_is_promised_if_fallbacks_may_hide_the_whole_margin(tmp_path):
     assert "the values of other routes may hide a loss" in said(result)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("slower", "verdict"), [(1, "as_good"), (1.4, "open")])
 def test_a_quantile_is_judged_by_its_worst_case_if_fallbacks_dilute_it(tmp_path, slower, verdict):
     play = guarded(tmp_path, latency=metric("ms", "quantile", "max", "decrease", quantile=0.95, margin="35%"))
@@ -201,6 +216,7 @@ def test_a_quantile_is_judged_by_its_worst_case_if_fallbacks_dilute_it(tmp_path,
     assert row(play.read(), "latency").verdict == verdict
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("routes", "answers", "contrast"),
     [
@@ -223,6 +239,7 @@ def test_routes_that_accept_the_same_answer_are_told_apart(tmp_path, routes, ans
     assert row(play.read()).contrast == contrast
 
 
+@pytest.mark.slow
 def test_a_fallback_model_does_not_dilute_a_prompt(tmp_path):
     play = Play(tmp_path, prompt="p2", routes={"candidate": {"modelRoute": "gpt-4o", "promptVersion": "p2"}})
     for day, unit, variation, rate in better(play):
@@ -246,6 +263,7 @@ def test_exposures_that_do_not_say_what_ran_leave_the_route_unchecked(tmp_path):
     assert result.proofs[1].text == "The route is unchecked, since candidate's exposures do not say what ran."
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("idle", "step"), [((5, 6, 12, 13), "make_default"), (range(3, 9), "keep_control")])
 def test_nights_and_weekends_count_for_the_minimum_days_but_no_long_break(tmp_path, idle, step):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 14)], minimumDays=14)
@@ -259,6 +277,7 @@ def office_hours(play, days):
         play.traffic(day + 0.35, day + 0.75, 100, gain=0.25)
 
 
+@pytest.mark.slow
 def test_weekends_still_count_when_an_uptime_probe_sends_traffic(tmp_path):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 14)], minimumDays=14)
     office_hours(play, 16)
@@ -267,6 +286,7 @@ def test_weekends_still_count_when_an_uptime_probe_sends_traffic(tmp_path):
     assert play.read().next_step == "make_default"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("offline", "step"), [([], "make_default"), ([("offline", 8), ("ab", 11)], "keep_control")])
 def test_days_with_only_returning_users_count_but_outages_do_not(tmp_path, offline, step):
     play = Play(tmp_path, states=[("ab", 0), *offline, ("decision", 14)], minimumDays=14)
@@ -276,6 +296,7 @@ def test_days_with_only_returning_users_count_but_outages_do_not(tmp_path, offli
     assert play.read().next_step == step
 
 
+@pytest.mark.slow
 def test_a_test_that_ends_after_a_weekend_waits_until_workers_have_read_that_far(tmp_path):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 14)], minimumDays=14)
     office_hours(play, 14)
@@ -285,6 +306,7 @@ def test_a_test_that_ends_after_a_weekend_waits_until_workers_have_read_that_far
     assert play.read().next_step == "make_default"
 
 
+@pytest.mark.slow
 def test_winners_are_ranked_by_the_time_in_which_both_ran(tmp_path):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 8)])
     play.traffic(0, 4, 1_500, base=0.1, gain=0.85)

@@ -3,8 +3,12 @@
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from readout.lake import observe
 from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_readout_of_outcomes_without_a_flag_is_that_of_outcomes_with_it(tmp_path):

@@ -41,16 +41,19 @@ def signals_of(detector, seen, until):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metric", ["solved", "cost", "latency"])
 @pytest.mark.parametrize("split", [0.05, 0.5])
 def test_gross_harm_is_found_within_hours(metric, split):
     assert hours_to_signal(Release(metric, split, harm=10, per_minute=100), rng()) < 3
 
 
+@pytest.mark.slow
 def test_harm_is_found_after_five_healthy_days():
     assert hours_to_signal(Release(harm=4, onset=5 * DAY), rng()) < 16
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "release",
     [
@@ -69,6 +72,7 @@ def test_a_candidate_that_is_no_worse_raises_no_signal(release):
     assert not fires(release, rng(), 7 * DAY if release.has_outage else DAY)
 
 
+@pytest.mark.slow
 def test_many_calls_of_few_users_are_not_independent_evidence():
     assert not any(fires(Release("cost", returning=1, regulars=12), rng(seed), 12 * HOUR) for seed in range(10))
 
@@ -91,6 +95,7 @@ def test_a_rule_waits_for_the_window_if_an_absent_event_means_harm():
     assert 6 * HOUR < signal.time < 8 * HOUR
 
 
+@pytest.mark.slow
 def test_a_signal_ends_at_a_rollback_and_harm_after_the_restart_raises_the_next():
     seen = traffic(Release(harm=10, per_minute=200), 8 * HOUR, rng())
     is_paused = (seen.time > 3 * HOUR) & (seen.time < 4 * HOUR) & (seen.variation == 0)
@@ -99,6 +104,7 @@ def test_a_signal_ends_at_a_rollback_and_harm_after_the_restart_raises_the_next(
     assert (second.time > 4 * HOUR, second.ended) == (True, None)
 
 
+@pytest.mark.slow
 def test_a_signal_ends_when_the_candidate_has_recovered():
     harmful = traffic(Release(harm=10), 6 * HOUR, rng())
     healthy = traffic(Release(), 30 * HOUR, rng(2))
@@ -190,6 +196,7 @@ class Workers:
         return [*self.evaluator.evaluate([self.contract], lab.NOON + round((hour - 12) * HOUR))]
 
 
+@pytest.mark.slow
 def test_workers_backtest_and_query_see_outcomes_without_a_flag(tmp_path):
     workers = Workers(tmp_path)
     workers.serve(12, 100, 0)

@@ -43,6 +43,7 @@ def test_harm_after_a_repair_is_another_signal() -> None:
     assert ended is None
 
 
+@pytest.mark.slow
 def test_a_rollback_ends_the_signal_and_raises_none() -> None:
     found = rolled_back(traffic(minutes=200, fallbacks=during((60, 70), (130, 200))), 70, 130)
     (first, second) = minutes(found, f"{FALLBACKS}\n{SILENCE}", 200)
@@ -51,6 +52,7 @@ def test_a_rollback_ends_the_signal_and_raises_none() -> None:
     assert 130 < second[1] < 135
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", [0.3, 1.0])
 @pytest.mark.parametrize("units_a_minute", [30, 140, 600])
 @pytest.mark.parametrize("healthy", [0, 6])
@@ -98,6 +100,7 @@ def test_a_few_units_at_night_are_enough() -> None:
     assert 480 < began < 520
 
 
+@pytest.mark.slow
 def test_errors_that_drift_are_seen_soon_after_they_cross_the_bound() -> None:
     """They cross it after two hours."""
 

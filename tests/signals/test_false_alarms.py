@@ -1,10 +1,12 @@
 """Healthy experiments raise no signal, and harm is found in minutes. The benchmark runs many more experiments."""
 
 import numpy as np
+import pytest
 
 from benchmarks.rollback_alarms import alarms, minutes_to_signal
 
 
+@pytest.mark.slow
 def test_healthy_experiments_raise_no_signal() -> None:
     assert not alarms(experiments=10, days=3).any()
 

@@ -144,10 +144,12 @@ def test_failures_of_twenty_large_accounts_fire():
 USERS = Release("cost", returning=1, regulars=1_000, per_call=True, per_minute=4)
 
 
+@pytest.mark.slow
 def test_harm_to_returning_users_is_found_long_before_their_window_ends():
     assert hours_to_signal(replace(USERS, harm=10, onset=5 * DAY), np.random.default_rng(1)) < 12
 
 
+@pytest.mark.slow
 def test_users_who_return_every_day_are_no_new_evidence():
     users = replace(USERS, regulars=60, per_minute=0.5)
     assert not any(fires(users, np.random.default_rng(seed)) for seed in range(3))

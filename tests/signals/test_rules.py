@@ -36,6 +36,7 @@ def dear(minute: Any, variation: Any) -> Any:
     return np.where(np.arange(len(variation)) % 100 == 0, 100, 1) * harmful(2, 1)(minute, variation)
 
 
+@pytest.mark.slow
 def test_a_heavy_tailed_mean_detects_harm_without_false_alarms() -> None:
     """The mean is 0.0026, and 0.0051 for the harmed; most costs are below 0.0015."""
     above, below = (

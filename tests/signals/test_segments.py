@@ -5,6 +5,7 @@ from itertools import islice
 from pathlib import Path
 
 import numpy as np
+import pytest
 
 from contracts.flags import Contract, load_contract
 from signals.backtest import read_history
@@ -44,6 +45,7 @@ def harmed(until: int = 10**9) -> list[Unit]:
     ]
 
 
+@pytest.mark.slow
 def test_a_segment_that_gets_worse_is_named_once(tmp_path: Path) -> None:
     lake, contract = written(tmp_path, harmed(), FLAG + RULES), load_contract(FLAG + RULES, "answers.yaml")
     [signal] = signals(lake, contract, 10 * 24)
@@ -52,6 +54,7 @@ def test_a_segment_that_gets_worse_is_named_once(tmp_path: Path) -> None:
     assert signal.summary.startswith("resolved of candidate in plan=enterprise is 0.4")
 
 
+@pytest.mark.slow
 def test_a_metric_is_compared_before_its_window_has_ended(tmp_path: Path) -> None:
     flag = (FLAG + RULES).replace("window: 1h", "window: 30d")
     lake, contract = written(tmp_path, harmed(), flag), load_contract(flag, "answers.yaml")
@@ -78,6 +81,7 @@ def test_older_units_hide_neither_new_harm_nor_its_end() -> None:
     assert 11 * DAY < signal.ended - START < 14 * DAY
 
 
+@pytest.mark.slow
 def test_stepwise_evaluation_raises_and_ends_a_signal_once() -> None:
     [detector], units = detectors_of(load_contract(FLAG + RULES, "answers.yaml")), harmed_for_a_day()
     known: dict[SignalScope, Signal] = {}

@@ -4,6 +4,8 @@ import json
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from cli.signals import terminal
 from readout.web.signals import signal_page
 from signals.explanation import explain_signal
@@ -58,6 +60,7 @@ def test_other_guardrails_information_and_low_scores_are_no_issue() -> None:
     assert signals(*reports) == []
 
 
+@pytest.mark.slow
 def test_the_query_finds_an_issue_that_is_reported_after_the_metric_window(tmp_path: Path) -> None:
     lab, storage = Lab(contracts=(CONTRACT,)), LocalStorage(tmp_path)
     open_lake(storage, lambda: "lake")
@@ -75,6 +78,7 @@ def test_the_query_finds_an_issue_that_is_reported_after_the_metric_window(tmp_p
     assert [row[2] for row in rows] == ["a"]
 
 
+@pytest.mark.slow
 def test_a_signal_is_explained_with_all_its_incidents_and_their_traces(tmp_path: Path) -> None:
     lab, storage = Lab(contracts=(CONTRACT,)), LocalStorage(tmp_path)
     open_lake(storage, lambda: "lake")

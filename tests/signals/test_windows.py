@@ -38,6 +38,7 @@ def expected(seen: Sequence[tuple[int, int, int, int]], aggregate: str, end: int
     return len({event[1] for event in inside}), total
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(st.integers(0, 600), st.integers(1, 4), st.integers(0, 1), st.integers(0, 1)),

@@ -97,6 +97,7 @@ def test_archives_of_several_checkpoints_are_read_together() -> None:
     assert list(read_closes(storage, second)) == []
 
 
+@pytest.mark.slow
 def test_the_manifest_stays_small_after_years_of_closes() -> None:
     """A new archive absorbs those that are not larger, so their number grows with the logarithm of the closes."""
     storage, now = MemoryStorage(), manifest()

@@ -36,6 +36,7 @@ def store(s3: str, bucket_lake: str, monkeypatch: pytest.MonkeyPatch) -> Iterato
         yield faulty
 
 
+@pytest.mark.slow
 def test_create_once_recognises_its_own_object_after_a_lost_answer(store: FaultyStore, bucket_lake: str) -> None:
     """The call succeeds or raises StorageUnavailable. When repeated, it recognises the object that it has created."""
     storage = open_storage(bucket_lake)
@@ -158,6 +159,7 @@ def test_an_error_has_the_code_and_the_message_of_the_store(bucket_lake: str) ->
         open_storage("s3://nowhere/lake").list("a")
 
 
+@pytest.mark.slow
 def test_a_store_that_fails_while_views_are_created_is_named(bucket_lake: str, monkeypatch: pytest.MonkeyPatch) -> None:
     copy_lake(lab_with_small_files().storage, open_storage(bucket_lake))
 
@@ -221,6 +223,7 @@ def test_the_cache_of_a_killed_process_is_deleted(tmp_path: Path, monkeypatch: p
     assert {path.name for path in tmp_path.iterdir()} & {*names} == {names[2]}
 
 
+@pytest.mark.slow
 def test_a_small_table_file_is_fetched_once_for_all_queries(store: FaultyStore, bucket_lake: str) -> None:
     copy_lake(lab_with_small_files().storage, open_storage(bucket_lake))
     with closing(connect(bucket_lake)) as connection:
@@ -231,6 +234,7 @@ def test_a_small_table_file_is_fetched_once_for_all_queries(store: FaultyStore, 
     assert 0 < requests <= len(open_storage(bucket_lake).list("tables/facts"))
 
 
+@pytest.mark.slow
 def test_queries_of_a_flag_keep_their_snapshot_through_a_compaction(bucket_lake):
     lab, storage = lab_with_small_files(), open_storage(bucket_lake)
     copy_lake(lab.storage, storage)
@@ -265,6 +269,7 @@ def test_threads_of_a_query_read_their_own_ranges_of_one_file(bucket_lake):
     race(read)
 
 
+@pytest.mark.slow
 def test_a_second_connection_downloads_no_manifest_segment_or_table_file(store, bucket_lake):
     copy_lake(lab_with_small_files().storage, open_storage(bucket_lake))
 

@@ -138,6 +138,7 @@ def test_the_slowest_flag_sets_the_decided_time() -> None:
 # the compaction
 
 
+@pytest.mark.slow
 def test_a_compaction_leaves_one_file_per_table_and_day_and_the_same_rows() -> None:
     lab = lab_with_small_files()
     writer = lab.writer()
@@ -189,6 +190,7 @@ def test_nothing_to_merge_commits_nothing() -> None:
     assert Lineage(lab.storage, 0).newest() == writer.base
 
 
+@pytest.mark.slow
 def test_a_later_compaction_merges_late_rows() -> None:
     lab = lab_with_small_files()
     writer = lab.writer()
@@ -202,6 +204,7 @@ def test_a_later_compaction_merges_late_rows() -> None:
     assert audited(lab).clean
 
 
+@pytest.mark.slow
 def test_archived_files_are_merged_and_their_archive_is_deleted_later(monkeypatch: pytest.MonkeyPatch) -> None:
     lab = lab_with_small_files()
     writer = lab.writer()
@@ -242,6 +245,7 @@ def test_a_damaged_input_is_an_error_and_nothing_is_replaced(table: str) -> None
 # crashes and other writers
 
 
+@pytest.mark.slow
 def test_a_reader_gets_every_row_once_or_an_error_at_any_time() -> None:
     """A reader may list the files at any call of a compaction, and open them at any later call."""
     lab = lab_with_small_files()
@@ -273,6 +277,7 @@ def rows_in(lab: Lab, names: Sequence[str]) -> list[str]:
     return sorted(repr((table, row)) for table, rows in tables for row in rows.to_pylist())
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_call_leaves_every_row_once() -> None:
     """A plain glob finds them at once, unless there is a marker; the manifest is right after recovery."""
     before = all_rows(lab_with_small_files())
@@ -295,6 +300,7 @@ def test_a_crash_at_any_call_leaves_every_row_once() -> None:
         assert_published(lab)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other_compacts", [False, True], ids=["checkpoint", "compaction"])
 def test_a_writer_that_hangs_while_another_continues_changes_nothing(*, other_compacts: bool) -> None:
     before = all_rows(lab_with_small_files())
@@ -334,6 +340,7 @@ def test_the_slower_of_two_writers_is_fenced_and_replaces_nothing() -> None:
 # the audit
 
 
+@pytest.mark.slow
 def test_the_audit_finds_nothing_wrong_at_any_step() -> None:
     lab = lab_with_small_files()
     found: list[bool] = []
@@ -341,6 +348,7 @@ def test_the_audit_finds_nothing_wrong_at_any_step() -> None:
     assert found == [True] * len(rewrite_steps("compact"))
 
 
+@pytest.mark.slow
 def test_the_audit_finds_nothing_wrong_if_files_are_replaced_meanwhile() -> None:
     lab = lab_with_small_files()
     for call in range(0, 1_000, 5):

@@ -98,6 +98,7 @@ def test_a_stream_that_ignores_deletes_continues_after_old_days_were_deleted(tmp
     assert read(str(tmp_path)) == [[]] * len(TABLES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_merged", [False, True])
 def test_renamed_rows_are_a_change_of_data_even_if_their_file_was_merged_since(
     tmp_path: Path, *, is_merged: bool
@@ -143,6 +144,7 @@ def late(lab: Lab, files: int) -> None:
         lab.checkpoint(writer, close=True)
 
 
+@pytest.mark.slow
 def test_readers_get_all_rows_or_an_error_while_files_are_merged(lake: str) -> None:
     assert update_logs(lake, NOON) == [LogChange(table, count, 0) for table, count in FILES.items()]
     before = read(lake)
@@ -164,6 +166,7 @@ def test_readers_get_all_rows_or_an_error_while_files_are_merged(lake: str) -> N
     assert {(change.added, change.removed) for change in update_logs(lake, NOON)} == {(0, 0)}
 
 
+@pytest.mark.slow
 def test_credentials_may_come_from_a_profile(bucket_lake: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     copy_lake(lab_with_small_files().storage, open_storage(bucket_lake))
     profile = tmp_path / "credentials"
@@ -175,6 +178,7 @@ def test_credentials_may_come_from_a_profile(bucket_lake: str, tmp_path: Path, m
     assert update_logs(bucket_lake, NOON) == [LogChange(table, count, 0) for table, count in FILES.items()]
 
 
+@pytest.mark.slow
 def test_a_long_log_has_checkpoints_and_few_versions(tmp_path: Path) -> None:
     """The checkpoint files must not be read as rows."""
     storage = open_storage(str(tmp_path))

@@ -3,10 +3,13 @@
 import subprocess
 import sys
 
+import pytest
+
 from sinks.storage.file_cache import UNLISTED_S, FileCache, cache_of, sharing_environment
 from tests.support.threads import race
 
 
+@pytest.mark.slow
 def test_threads_add_and_read_the_same_files():
     cache = FileCache()
 

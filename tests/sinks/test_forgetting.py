@@ -51,6 +51,7 @@ def test_open_events_are_forgotten_too(lab: Lab) -> None:
     assert files_with(lab.storage, "u4") == []
 
 
+@pytest.mark.slow
 def test_the_audit_accepts_forgotten_units_and_still_detects_real_loss(lab: Lab) -> None:
     forget(lab, "u1", "u4", "nobody")
     assert audited(lab).clean, [*audited(lab).lines()]
@@ -63,6 +64,7 @@ def test_the_steps_are_reported_in_order(lab: Lab) -> None:
     assert tuple(seen) == rewrite_steps("forget")
 
 
+@pytest.mark.slow
 def test_facts_can_stay_under_another_id(lab: Lab) -> None:
     def figures() -> list[object]:
         return [row | {"unit_id": "", "attributes": row["attributes"][:1]} for row in lab.rows("facts")]
@@ -79,6 +81,7 @@ def test_facts_can_stay_under_another_id(lab: Lab) -> None:
     assert audited(lab).clean, [*audited(lab).lines()]
 
 
+@pytest.mark.slow
 def test_a_worker_continues_and_later_records_are_new(lab: Lab) -> None:
     writer = lab.writer()
     lab.publish("exposures", exposure("u1", 100), exposure("u9", 100))
@@ -93,6 +96,7 @@ def test_a_worker_continues_and_later_records_are_new(lab: Lab) -> None:
     assert audited(lab).clean, [*audited(lab).lines()]
 
 
+@pytest.mark.slow
 def test_a_worker_may_commit_meanwhile(lab: Lab) -> None:
     writer, committed = lab.writer(), list[LocalWorker]()
 
@@ -108,6 +112,7 @@ def test_a_worker_may_commit_meanwhile(lab: Lab) -> None:
     assert audited(lab).clean, [*audited(lab).lines()]
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_call_leaves_all_rows_or_none() -> None:
     calls = list[str]()
     whole = busy_lab()

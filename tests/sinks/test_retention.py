@@ -51,6 +51,7 @@ def test_expired_open_events_are_deleted_too(lab: Lab) -> None:
     assert audited(lab).clean, [*audited(lab).lines()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "keep",
     [RetentionPolicy(events=2 * DAY), RetentionPolicy(facts=2 * DAY), RetentionPolicy(events=2 * DAY, facts=2 * DAY)],
@@ -80,6 +81,7 @@ def test_the_steps_are_reported_in_order(lab: Lab) -> None:
     assert tuple(seen) == rewrite_steps("expire")
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_call_leaves_all_or_nothing_of_a_day() -> None:
     keep, calls, whole = RetentionPolicy(events=2 * DAY, facts=2 * DAY), list[str](), busy_lab()
     before = all_rows(whole)

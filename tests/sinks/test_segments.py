@@ -56,6 +56,7 @@ def test_the_reference_of_residue_has_the_last_window_end_of_each_flag() -> None
     assert (residue.rows, residue.flags) == (3, {"a": NOON + 1, "b": 5})
 
 
+@pytest.mark.slow
 def test_tables_with_different_dictionaries_make_one_segment() -> None:
     storage = MemoryStorage()
     tables = [events({"flag_key": flag, "value": b"x" * 40_000_000}) for flag in ("a", "b", "c", "a")]

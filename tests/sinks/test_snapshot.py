@@ -38,6 +38,7 @@ def ask(lake: Path, sql: str, flag: str | None = None):
         return rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flag", ["answers", "other"])
 def test_a_flag_snapshot_has_the_same_rows_as_the_full_lake_for_that_flag(lake: Path, flag: str) -> None:
     with connect(lake) as whole, connect(lake, flag=flag) as part:
@@ -47,6 +48,7 @@ def test_a_flag_snapshot_has_the_same_rows_as_the_full_lake_for_that_flag(lake: 
             assert part.sql(f"FROM {view} ORDER BY ALL").to_arrow_table() == expected
 
 
+@pytest.mark.slow
 def test_a_missing_file_fails_only_the_queries_that_need_it(lake: Path) -> None:
     file = min(lake.glob("tables/facts/*/*"))
     file.unlink()
@@ -62,6 +64,7 @@ def test_days_before_a_time_are_left_out(lake: Path) -> None:
         assert connection.sql("SELECT min(unit_id) FROM facts").fetchall() == [("u7-0",)]
 
 
+@pytest.mark.slow
 def test_a_stray_file_is_not_counted(lake: Path) -> None:
     file = max(lake.glob("tables/facts/*/*"))
     shutil.copy(file, file.with_name("copy.parquet"))

@@ -49,6 +49,7 @@ def _text(line, names) -> str:
     return json.dumps({name: line[name] for name in sorted(names)} if isinstance(line, dict) else line)
 
 
+@pytest.mark.slow
 def test_all_views_read_the_lake(release: Release) -> None:
     with connect(release.lake) as lake:
         rows = {view: len(lake.sql(f'FROM "{view}"')) for (view,) in lake.execute("SHOW TABLES").fetchall()}
@@ -76,6 +77,7 @@ def test_open_events_give_the_same_facts_after_a_crash_at_any_upgrade_step(relea
     assert_complete(release)
 
 
+@pytest.mark.slow
 def test_compactions_give_all_table_files_the_same_columns(release: Release) -> None:
     release.close_windows()
     release.compact()

@@ -23,6 +23,8 @@ from unit_metrics.population.values import values_of
 from unit_metrics.query.session import configure_for_entries
 from unit_metrics.views import connect
 
+pytestmark = pytest.mark.slow
+
 AGGREGATES = {
     "first": lambda values: values[0],
     "last": lambda values: values[-1],

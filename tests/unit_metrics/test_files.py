@@ -38,6 +38,7 @@ def refund(amount):
     return pa.table({"id": ["a"], "at": [TIME], "amount": [amount], "shop": ["a b/ü"]})
 
 
+@pytest.mark.slow
 @settings(max_examples=200, derandomize=True, deadline=None)
 @given(st.lists(st.lists(st.text("ab'\"#\\,;|\t\n", min_size=1), min_size=3, max_size=3)), st.sampled_from(",;|\t"))
 def test_any_cells_that_a_csv_writer_saves_come_back(rows, separator):
@@ -111,6 +112,7 @@ def test_temporary_files_are_skipped_and_a_missing_column_is_named(tmp_path):
         read(tmp_path, "_wh/**/*")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["tmp_path", "bucket_lake"])
 def test_a_delta_table_is_read_at_its_newest_version(request, place):
     folder = request.getfixturevalue(place)

@@ -67,6 +67,7 @@ OUTCOMES = [
 EXPOSURES = [exposure(unit, 0) for unit in "uvwz"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [True, False])
 def test_aggregates_over_events_equal_the_aggregates_in_facts(tmp_path, closed):
     """The second version renames all metrics, so that none is in the facts."""
@@ -132,6 +133,7 @@ def guardrail_rate():
     return f"    unsafe: {json.dumps(of)}\n"
 
 
+@pytest.mark.slow
 def test_marks_of_open_units_are_those_of_their_facts(tmp_path):
     lake = Lake(tmp_path, flag(metric("x", "max")))
     exposures = [
@@ -166,6 +168,7 @@ ALONE = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [True, False])
 def test_an_event_without_a_flag_counts_in_the_window_of_its_unit(tmp_path, closed):
     """Facts do not have it. It counts beside the events that name the flag, however late it comes."""
@@ -183,6 +186,7 @@ def test_an_event_without_a_flag_counts_in_the_window_of_its_unit(tmp_path, clos
     assert lake.ask("SELECT by_unit, unaccounted FROM account WHERE topic = 'outcomes'") == [(len(ALONE), 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("alone", [[], ALONE[:1]])
 def test_a_metric_may_have_the_name_of_a_column_in_the_query(tmp_path, alone):
     names = ("kind", "event_time", "number", "offset", "values", "event")
@@ -192,6 +196,7 @@ def test_a_metric_may_have_the_name_of_a_column_in_the_query(tmp_path, alone):
     assert lake.ask(f"SELECT {columns} FROM units_route WHERE unit_id = 'u'") == [(6,) * len(names)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [True, False])
 def test_a_metric_may_count_by_a_unit_that_exposures_name(tmp_path, closed):
     """A customer counts once, with its first conversation; others have no value."""
@@ -257,6 +262,7 @@ def computed(sent, begun, hours):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_metrics_of_random_streams_are_those_of_plain_python(tmp_path, seed):
     """A part of the outcomes names only the unit, some of them come again, and some after the facts are made."""

@@ -19,6 +19,7 @@ def read(folder, name="refunds.csv", value="amount"):
     return [tuple(row.values()) for batch in read_table_rows(table, value, folder) for row in batch.to_pylist()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

@@ -60,6 +60,7 @@ def plan_of_unit() -> pl.Expr:
     return pl.col("attributes").struct.field("plan").max().over("unitId")
 
 
+@pytest.mark.slow
 def test_a_seed_repeats_its_events() -> None:
     assert published(draw_scenario(3)) == published(draw_scenario(3)) != published(draw_scenario(4))
 
@@ -76,10 +77,12 @@ def test_seeds_combine_every_truth_with_both_units_and_with_broken_feeds() -> No
     assert len({release.truth for release in drawn if release.feed_fault}) == 6
 
 
+@pytest.mark.slow
 def test_an_equal_candidate_is_exactly_equal() -> None:
     assert ratios(scenario(unit="user", drift=0.2, fallback_share=0.05, failure_share=0.01)) == pytest.approx(EQUAL)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["constant", "fading", "by_segment"])
 def test_a_better_candidate_has_the_planned_gain_and_no_harm(shape: str) -> None:
     release = scenario(truth="better", gain_shape=shape)
@@ -87,6 +90,7 @@ def test_a_better_candidate_has_the_planned_gain_and_no_harm(shape: str) -> None
     assert ratios(release) == pytest.approx(EQUAL | {"solved": 1 + plan.gain}, abs=0.02)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("metric", "direction"), [("solved", -1), ("cost", 1), ("latency", 1), ("retries", 1)])
 def test_a_worse_candidate_loses_twice_the_margin(metric: str, direction: int) -> None:
     release = scenario(truth="worse", worse_metric=metric)
@@ -94,6 +98,7 @@ def test_a_worse_candidate_loses_twice_the_margin(metric: str, direction: int) -
     assert ratios(release)[metric] - 1 == pytest.approx(direction * 2 * plan.margins[metric], rel=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("truth", "is_harmed"), [("harms_segment", pl.col("plan") == "enterprise"), ("turns_bad", pl.col("day") > TURN_DAY)]
 )
@@ -115,6 +120,7 @@ def test_a_blind_spot_drops_only_the_candidates_telemetry(situation: str, seen: 
     assert events.filter(seen)["variation"].unique().to_list() == ["control"]
 
 
+@pytest.mark.slow
 def test_one_customer_has_all_of_the_gain() -> None:
     of_customer = pl.col("attributes").struct.field("customer_id").max().over("unitId") == "c0"
     release = scenario(truth="better", situation="one_customer")
@@ -145,6 +151,7 @@ def test_an_excluded_segment_gets_control() -> None:
     assert sorted(assigned) == [("enterprise", "control"), ("free", "candidate"), ("team", "candidate")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "affected"),
     [

@@ -3,6 +3,8 @@
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from benchmarks.releases.owner import Owner
 from benchmarks.releases.release import prepare
 from benchmarks.releases.rollout import Rollout
@@ -13,6 +15,8 @@ from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
 from tests.support.readout.simulated_releases import scenario
 from unit_metrics.views import connect
+
+pytestmark = pytest.mark.slow
 
 
 def test_every_healthy_event_is_in_the_lake_and_none_is_refused(tmp_path: Path) -> None:

@@ -127,6 +127,7 @@ def test_a_broken_rule_is_found(rule: str, edits: list[tuple[str, str]]) -> None
     assert finding.message
 
 
+@pytest.mark.slow
 def test_a_typo_in_any_line_breaks_no_check() -> None:
     """Checks the example with each line in turn missing, and with a wrong value."""
     lines = EXAMPLE.splitlines(keepends=True)

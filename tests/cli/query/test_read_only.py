@@ -70,6 +70,7 @@ def files(lake: Path) -> dict[str, bytes]:
     return {str(file): file.read_bytes() for file in lake.rglob("*") if file.is_file()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", WRITES)
 def test_no_statement_writes_into_the_lake(settings: Settings, statement: str) -> None:
     before = files(Path(settings.lake))

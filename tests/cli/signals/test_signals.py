@@ -31,6 +31,7 @@ DAY: Final = 1_440 * MINUTE
 PAGE: Final = (ROOT / "docs" / "signals.md").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("harm", "rule"),
     [
@@ -67,6 +68,7 @@ def test_a_backtest_finds_a_harm_and_its_query_confirms_the_numbers(harm: HarmNa
         assert sum(row["events"] for row in late) > 100
 
 
+@pytest.mark.slow
 def test_a_backtest_finds_silence_that_has_not_ended(tmp_path: Path) -> None:
     lake = written(tmp_path / "lake")
     last = history(lake).until
@@ -101,6 +103,7 @@ def test_a_segment_with_few_units_could_not_fire(tmp_path: Path) -> None:
     assert words.describe_firings(rule) == "could not"
 
 
+@pytest.mark.slow
 def test_a_backtest_finds_harm_to_a_segment(tmp_path: Path) -> None:
     lake = tmp_path / "lake"
     seen = harmed(lake, 2_000)
@@ -119,6 +122,7 @@ def healthy(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return written(tmp_path_factory.mktemp("healthy") / "lake")
 
 
+@pytest.mark.slow
 def test_a_backtest_names_the_strictest_bound_that_stays_quiet(healthy: Path) -> None:
     rules = {rule["name"]: rule for rule in replayed(healthy)["rules"]}
     assert [name for name, rule in rules.items() if rule["fired"]] == []
@@ -139,6 +143,7 @@ def test_a_silence_rule_that_is_too_short_for_the_traffic_could_not_fire(healthy
     assert "it needs 20 units of a variation in 6 seconds" in words.verdict(rule)
 
 
+@pytest.mark.slow
 def test_the_readout_shows_signals_before_the_first_metric_window_has_closed(tmp_path: Path) -> None:
     lake, now = written(tmp_path / "lake"), datetime.fromtimestamp(HARM / 1_000_000, UTC)
     SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"flag_key": CONTRACT.flag_key, "time": BEGIN}))
@@ -147,6 +152,7 @@ def test_the_readout_shows_signals_before_the_first_metric_window_has_closed(tmp
     assert "1 of 1 need a decision" in overview(lake)
 
 
+@pytest.mark.slow
 def test_the_page_on_signals_shows_the_real_output(tmp_path: Path) -> None:
     lake = written(tmp_path / "lake", "fallbacks")
     [found] = [signal for each in replayed(lake)["rules"] for signal in each["fired"]]
@@ -159,6 +165,7 @@ def test_the_page_on_signals_shows_the_real_output(tmp_path: Path) -> None:
     assert "no lake here" in terminal.type("EVIDENCE_LAKE=nowhere evidence signals")
 
 
+@pytest.mark.slow
 def test_the_chart_has_the_bound_of_the_signal_after_the_file_has_changed(healthy: Path) -> None:
     evidence = SIGNAL.evidence.model_copy(update={"since": HARM - 15 * MINUTE, "until": HARM, "bound": 0.3})
     about = {"flag_key": CONTRACT.flag_key, "rule": "fallback_guardrail", "time": HARM, "evidence": evidence}

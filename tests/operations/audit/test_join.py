@@ -1,9 +1,13 @@
 """The speed of the audit's join. `tests/golden` and `tests/properties` check its results."""
 
+import pytest
+
 from operations.audit.join import closes_of, join
 from operations.audit.rows import AuditedEvent
 from sinks.committing.manifest import Close
 from tests.support.pipeline.lab import contract
+
+pytestmark = pytest.mark.slow
 
 WINDOWS, CLOSES = 100_000, 1_000
 

@@ -53,12 +53,14 @@ def overwrite(storage: MemoryStorage, name: str, data: bytes) -> None:
 # What the pipeline wrote is right
 
 
+@pytest.mark.slow
 def test_what_the_pipeline_wrote_is_clean(lab: Lab) -> None:
     report = audited(lab)
     assert report.clean
     assert {check.status for check in report.checks} == {"ok"}
 
 
+@pytest.mark.slow
 def test_each_check_reports_how_much_it_compared(lab: Lab) -> None:
     counts = {check.name: check.counts for check in audited(lab).checks}
     assert counts["facts"] == {"compared": 3}
@@ -72,6 +74,7 @@ def test_each_check_reports_how_much_it_compared(lab: Lab) -> None:
     assert counts["input"] == {"compared": 14}
 
 
+@pytest.mark.slow
 def test_a_close_in_parts_is_clean(lab: Lab) -> None:
     lab.memory = 1  # bytes, so that each unit is a part
     writer = lab.writer()
@@ -83,6 +86,7 @@ def test_a_close_in_parts_is_clean(lab: Lab) -> None:
     assert audited(lab).clean
 
 
+@pytest.mark.slow
 def test_an_empty_lake_is_clean() -> None:
     lab = Lab()
     lab.storage.create_once("lake.json", b'{"lake_id": "lake", "schema_version": 1}')
@@ -94,6 +98,7 @@ def test_no_lake_is_an_error() -> None:
         audit(MemoryStorage(), None)
 
 
+@pytest.mark.slow
 def test_table_files_that_are_not_published_yet_are_read_where_they_are_staged(lab: Lab) -> None:
     writer = lab.writer()
     lab.publish("outcomes", outcome("u1", 5), outcome("u2", 200))
@@ -114,6 +119,7 @@ def test_table_files_that_are_not_published_yet_are_read_where_they_are_staged(l
     assert audited(lab).clean
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
@@ -126,11 +132,13 @@ def test_files_of_other_writers_are_not_judged(lab: Lab, name: str) -> None:
     assert audited(lab).clean
 
 
+@pytest.mark.slow
 def test_a_dead_letter_may_be_sent_twice(lab: Lab) -> None:
     lab.sent.append(lab.sent[0])
     assert audited(lab).clean
 
 
+@pytest.mark.slow
 def test_a_record_that_only_the_worker_s_settings_refuse_is_no_event(lab: Lab) -> None:
     writer = lab.writer()
     lab.publish("outcomes", outcome("u1", 72) + b" " * 2**20)
@@ -140,6 +148,7 @@ def test_a_record_that_only_the_worker_s_settings_refuse_is_no_event(lab: Lab) -
     assert audited(lab).clean
 
 
+@pytest.mark.slow
 def test_deliberately_removed_rows_are_accepted_and_missing_rows_reported(lab: Lab) -> None:
     before = newest(lab.storage)
     rewrite(lab, "refused", lambda _: [])
@@ -155,6 +164,7 @@ def test_deliberately_removed_rows_are_accepted_and_missing_rows_reported(lab: L
 # Damaged, missing and foreign files
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["tables", "segments", "archives", "contracts", "manifests"])
 def test_a_flipped_byte_is_found_in_any_file(lab: Lab, where: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if where == "archives":
@@ -168,6 +178,7 @@ def test_a_flipped_byte_is_found_in_any_file(lab: Lab, where: str, monkeypatch: 
     assert {"files", "contracts", "manifests"} & wrong(audited(lab)).keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
@@ -273,6 +284,7 @@ DAMAGE: Final = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DAMAGE)
 def test_damage_is_found_where_it_is(lab: Lab, name: str) -> None:
     damage, faults = DAMAGE[name]
@@ -281,6 +293,7 @@ def test_damage_is_found_where_it_is(lab: Lab, name: str) -> None:
     assert ", ".join(found) == faults
 
 
+@pytest.mark.slow
 def test_a_changed_fact_is_found_with_its_difference(lab: Lab) -> None:
     def change(rows: Rows) -> Rows:
         return [{**row, "exposures": row["exposures"] + (row["unit_id"] == "u1")} for row in rows]
@@ -293,6 +306,7 @@ def test_a_changed_fact_is_found_with_its_difference(lab: Lab) -> None:
     assert "exposures is 2, should be 1" in example
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("table", "column", "value"),
     [
@@ -312,12 +326,14 @@ def test_any_changed_column_is_found(lab: Lab, table: str, column: str, value: o
     assert wrong(audited(lab))[table] == {"different": 1}
 
 
+@pytest.mark.slow
 def test_a_lost_event_is_found_without_kafka_too(lab: Lab) -> None:
     rewrite(lab, "events", lambda rows: rows[1:])
     assert wrong(audited(lab))["events"] == {"missing": 1}
     assert wrong(audit(lab.storage, None))["account"] == {"without a fate": 1}
 
 
+@pytest.mark.slow
 def test_a_lake_written_by_a_stricter_decoder_passes_the_audit(monkeypatch: pytest.MonkeyPatch) -> None:
     """It refused records that are read today. A valid record is still missed."""
     odd = [outcome("u1", 2, cost=None), outcome("u1", 2, status="done"), b"\xef\xbb\xbf" + outcome("u1", 2)]
@@ -339,6 +355,7 @@ def test_a_lake_written_by_a_stricter_decoder_passes_the_audit(monkeypatch: pyte
     assert wrong(audited(lab))["refused"] == {"not_json instead of accepted": 1}
 
 
+@pytest.mark.slow
 def test_a_wrong_total_is_reported_with_both_numbers(lab: Lab) -> None:
     restated(lambda manifest: {"totals": {**manifest.totals, "joined": 6}})(lab)
     assert "joined is 6, the tables have 5" in "\n".join(audited(lab).lines())
@@ -347,17 +364,20 @@ def test_a_wrong_total_is_reported_with_both_numbers(lab: Lab) -> None:
 # Dead letters
 
 
+@pytest.mark.slow
 def test_a_missing_dead_letter_is_found(lab: Lab) -> None:
     lab.sent.pop()
     assert wrong(audited(lab)) == {"dead letters": {"missing (late)": 1}}
 
 
+@pytest.mark.slow
 def test_a_dead_letter_with_other_content_is_found(lab: Lab) -> None:
     letter = lab.sent.pop()
     lab.sent.append(type(letter)(letter.topic, letter.partition, b"other", letter.value, letter.headers, 0))
     assert wrong(audited(lab)) == {"dead letters": {"with other content than the record": 1}}
 
 
+@pytest.mark.slow
 def test_dead_letters_that_retention_deleted_are_not_missing(lab: Lab) -> None:
     reader = reader_of(lab)
     reader.logs["guardrails.dlq"], reader.first["guardrails.dlq", 0] = {0: []}, 2
@@ -371,12 +391,14 @@ def test_dead_letters_that_retention_deleted_are_not_missing(lab: Lab) -> None:
 # What cannot be checked
 
 
+@pytest.mark.slow
 def test_without_kafka_only_the_checks_of_topics_are_left_out(lab: Lab) -> None:
     report = audit(lab.storage, None)
     assert report.clean
     assert [check.name for check in report.checks if check.status == "not done"] == [*TOPIC_CHECKS]
 
 
+@pytest.mark.slow
 def test_units_with_records_that_retention_deleted_are_left_out(lab: Lab) -> None:
     reader = reader_of(lab)
     reader.logs["outcomes"][0][:2], reader.first["outcomes", 0] = [], 2
@@ -388,6 +410,7 @@ def test_units_with_records_that_retention_deleted_are_left_out(lab: Lab) -> Non
     assert "nothing wrong; not fully checked: input, refused, facts" in [*report.lines()][-1]
 
 
+@pytest.mark.slow
 def test_units_without_an_earlier_record_are_compared(lab: Lab) -> None:
     """All facts are wrong, but only u3 has no record before the offset, so only its fact is compared."""
     rewrite(lab, "facts", lambda rows: [{**row, "exposures": 7} for row in rows])
@@ -396,6 +419,7 @@ def test_units_without_an_earlier_record_are_compared(lab: Lab) -> None:
     assert "unit 'u3'" in check_of(report, "facts").examples[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [0, 1, 3, 99])
 def test_an_undamaged_lake_is_clean_from_any_offset_on(lab: Lab, start: int) -> None:
     calls: list[tuple[int, int]] = []
@@ -409,6 +433,7 @@ def test_an_undamaged_lake_is_clean_from_any_offset_on(lab: Lab, start: int) -> 
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gone", ["exposures", "exposures.dlq"])
 def test_a_deleted_topic_is_reported(lab: Lab, gone: str) -> None:
     reader = reader_of(lab)
@@ -418,10 +443,12 @@ def test_a_deleted_topic_is_reported(lab: Lab, gone: str) -> None:
     assert f"not done: topic {gone} does not exist" in [*report.lines()]
 
 
+@pytest.mark.slow
 def test_one_partition_is_audited_alone(lab: Lab) -> None:
     assert audit(lab.storage, topics_of(lab), partitions=[0]).clean
 
 
+@pytest.mark.slow
 def test_a_partition_that_the_lake_does_not_have_is_a_wrong_option(lab: Lab) -> None:
     with pytest.raises(SettingsError, match=r"the lake has no partition 7; it has: 0$"):
         audit(lab.storage, topics_of(lab), partitions=[0, 7])
@@ -430,6 +457,7 @@ def test_a_partition_that_the_lake_does_not_have_is_a_wrong_option(lab: Lab) -> 
 # Workers that write during the audit
 
 
+@pytest.mark.slow
 def test_a_checkpoint_during_the_audit_raises_no_false_alarm(lab: Lab) -> None:
     """The worker commits and deletes a segment just before the audit reads it."""
     segment = newest(lab.storage).segments[0].name
@@ -452,6 +480,7 @@ def test_a_checkpoint_during_the_audit_raises_no_false_alarm(lab: Lab) -> None:
     assert report.clean, [*report.lines()]
 
 
+@pytest.mark.slow
 def test_a_partition_whose_files_are_replaced_again_and_again_is_reported(lab: Lab) -> None:
     def commit_meanwhile(operation: str, name: str) -> None:
         if operation == "read" and name.startswith("segments"):
@@ -469,12 +498,14 @@ def test_a_partition_whose_files_are_replaced_again_and_again_is_reported(lab: L
 # The report
 
 
+@pytest.mark.slow
 def test_the_report_has_one_line_per_check_and_a_verdict(lab: Lab) -> None:
     lines = [*audited(lab).lines()]
     assert len(lines) == len(CHECKS) + 1
     assert lines[-1] == "verdict: the lake matches its input"
 
 
+@pytest.mark.slow
 def test_the_report_names_the_fix(lab: Lab) -> None:
     lab.storage.delete(first_file(lab, "facts"))
     lines = [line.strip() for line in audited(lab).lines()]
@@ -484,6 +515,7 @@ def test_the_report_names_the_fix(lab: Lab) -> None:
     assert lines[line + 2].startswith("to fix it: restore it from a backup of the lake")
 
 
+@pytest.mark.slow
 def test_the_json_report_has_everything(lab: Lab) -> None:
     lab.sent.pop()
     report = json.loads(json.dumps(audited(lab).as_json()))
@@ -495,6 +527,7 @@ def test_the_json_report_has_everything(lab: Lab) -> None:
     assert letters["examples"] == ["missing (late): outcomes [0] offset 5"]
 
 
+@pytest.mark.slow
 def test_temporary_files_are_deleted(lab: Lab, tmp_path: Path) -> None:
     assert audit(lab.storage, topics_of(lab), scratch=tmp_path).clean
     assert list(tmp_path.iterdir()) == []

@@ -8,6 +8,7 @@ import json
 import random
 from typing import Any, Final
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -18,6 +19,8 @@ from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from tests.support.lake.auditing import audited, topics_of
 from tests.support.pipeline.lab import FLAG, HOUR, TOPICS, Lab, contract, exposure, outcome
+
+pytestmark = pytest.mark.slow
 
 _STATES: Final = """\
   states:

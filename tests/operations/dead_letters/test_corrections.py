@@ -99,6 +99,7 @@ def test_a_wrong_option_is_an_error(assignment: str, shift: str | None, message:
         RecordCorrection.parse([assignment], shift, BOOK)
 
 
+@pytest.mark.slow
 def test_a_record_of_a_wrong_clock_is_sent_only_with_another_time(tmp_path: Path) -> None:
     """It was refused an hour ago, and would be accepted by now, with an event time an hour too late."""
     lab = lab_on_disk(tmp_path / "lake")

@@ -178,6 +178,7 @@ def flags_of(window: Window, windows: Iterable[Window], contract: Contract) -> s
     return flags
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_recounting_the_messages_gives_the_planted_totals(contract: Contract, seed: int) -> None:
     made = generate_traffic(rng(seed), NOW, contract, events=5_000, partitions=PARTITIONS)
@@ -201,6 +202,7 @@ def test_about_as_many_messages_as_asked_for(traffic: PlantedTraffic) -> None:
     assert alone > 400
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("events", [500, 20_000])
 def test_every_fault_is_planted(contract: Contract, events: int) -> None:
     planted = generate_traffic(rng(3), NOW, contract, events=events).planted
@@ -237,6 +239,7 @@ def test_each_stage_has_its_share_of_the_candidate(traffic: PlantedTraffic, stag
     assert mean(b'"candidate"' in (m.value or b"") for m in exposures) == pytest.approx(stage.share, abs=0.03)
 
 
+@pytest.mark.slow
 def test_decode_refuses_what_was_planted_and_nothing_else(contract: Contract, traffic: PlantedTraffic) -> None:
     decoder = BatchDecoder(ContractBook([contract]), max_value_bytes=1 << 20, max_future_us=10 * MINUTE)
     reasons: Counter[str] = Counter()

@@ -112,6 +112,7 @@ def test_live_outcomes_follow_the_exposure_of_their_unit() -> None:
     assert kinds["exposure"] > kinds["outcome"] > kinds["guardrail"] > 0
 
 
+@pytest.mark.slow
 def test_few_live_events_are_refused_or_published_twice() -> None:
     messages = live(5, 10_000)
     refused = refusals([example()], messages, NOW + 10_000 * SECOND)
@@ -154,11 +155,13 @@ HEALTHY: Final = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variation", ["control", "candidate"])
 def test_an_experiment_without_harm_is_healthy(variation: str) -> None:
     assert seen(live(5, 10_000), variation) == pytest.approx(HEALTHY, abs=0.06)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("harm", "share"),
     [

@@ -1,5 +1,6 @@
 """The doctor reads records as the pipeline does: duplicates, customers, events without a flag, and snake_case."""
 
+import pytest
 from pydantic.alias_generators import to_snake
 
 from contracts.flags import load_contract
@@ -22,6 +23,7 @@ def test_duplicates_are_not_many_exposures_of_one_unit() -> None:
     assert found([*TRAFFIC, *[EXPOSURES[0]] * 200]) == []
 
 
+@pytest.mark.slow
 def test_another_value_under_the_same_event_id_is_a_finding() -> None:
     outcomes = [sent.with_body(eventId="1") for sent in TRAFFIC if sent.kind == "outcome"]
     for events in (outcomes, without_flag("vote", eventId="1")):
@@ -33,6 +35,7 @@ def test_events_without_a_flag_may_share_an_id_if_their_names_differ() -> None:
     assert found([*TRAFFIC, *without_flag("vote", eventId="1"), *without_flag("click", eventId="1")]) == []
 
 
+@pytest.mark.slow
 def test_events_without_a_flag_are_accepted_and_their_clock_is_checked() -> None:
     tickets = without_flag("ticket_reopened")
     report = examined(topics_of([*TRAFFIC, *tickets])).as_json()
@@ -46,6 +49,7 @@ def test_an_unjoined_customer_metric_is_reported_although_another_source_joins()
     assert "refund without a flag, and none of them is the plan of an exposure" in finding.seen
 
 
+@pytest.mark.slow
 def test_the_field_of_a_metric_by_customer_is_checked() -> None:
     assert found([*TRAFFIC, *without_flag("refund", unitId="team", amount=5)], contracts=BY_PLAN) == []
     for wrong in ({"amount": "5 EUR"}, {"Amount": 5}):
@@ -53,6 +57,7 @@ def test_the_field_of_a_metric_by_customer_is_checked() -> None:
         assert found(sent, contracts=BY_PLAN) == ["metrics_without_values"]
 
 
+@pytest.mark.slow
 def test_refused_records_in_snake_case_get_the_same_findings() -> None:
     sent = [one.with_body(variation="candidat") if one.body["variation"] == "candidate" else one for one in TRAFFIC]
     snake_case = [

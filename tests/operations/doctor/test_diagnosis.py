@@ -39,6 +39,7 @@ def text(report: DoctorReport, width: int = 110) -> list[str]:
     return [line.plain for line in report.lines(width)]
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(RECORDS, max_size=6).map(lambda log: log * 6), min_size=3, max_size=3))
 def test_no_record_stops_the_doctor_or_controls_the_terminal(logs: list[list[Record]]) -> None:
     names = ("exposures", "outcomes", "guardrails")
@@ -92,6 +93,7 @@ def test_wrong_options_are_refused(options: tuple[Any, Any], expected: str, tmp_
         diagnose(Settings(flags=tmp_path), *options, 1.0)
 
 
+@pytest.mark.slow
 def test_a_broken_flag_file_is_named(tmp_path: Path) -> None:
     (tmp_path / "broken.yaml").write_text("flag: {}")
     with pytest.raises(ContractError, match=r"broken\.yaml") as only:

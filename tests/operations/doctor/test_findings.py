@@ -148,12 +148,14 @@ FAULTS: dict[str, tuple[str, Fault]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FAULTS)
 def test_each_fault_produces_only_its_own_finding(name: str) -> None:
     expected, fault = FAULTS[name]
     assert found(fault(sent) for sent in healthy()) == [expected]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     ["exposures of one variation are lost", "failed calls publish no outcomes", "one variation loses units"],
@@ -169,6 +171,7 @@ def details(fault: Fault) -> str:
     return "\n".join([finding.seen, *(detail.seen for detail in finding.details)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "seen"),
     [
@@ -191,6 +194,7 @@ def test_a_finding_names_the_cause(fault: str, seen: str) -> None:
     assert seen in details(FAULTS[fault][1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "seen"),
     [
@@ -252,6 +256,7 @@ def test_a_rule_that_never_has_enough_units() -> None:
     assert "with window: 2h it would have enough" in finding.details[0].seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "seen"),
     [
@@ -349,6 +354,7 @@ def test_every_kind_of_finding_has_a_test_case() -> None:
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failed", "traces", "is_found"),
     [

@@ -7,6 +7,7 @@ import pytest
 from tests.support.doctor_traffic import HOUR, MINUTE, NOW, examined, found, healthy, topics_of
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_healthy_traffic_has_no_finding(seed: int) -> None:
     """The traffic differs in size, duration, sample and delay of outcomes by variation."""
@@ -28,6 +29,7 @@ def test_healthy_traffic_has_no_finding(seed: int) -> None:
     assert [finding for finding in report.findings if finding.id not in expected] == []
 
 
+@pytest.mark.slow
 def test_outcomes_published_hours_later_are_not_taken_for_a_wrong_clock() -> None:
     assert found(sent.but(at=sent.at + 5 * HOUR) if sent.kind == "outcome" else sent for sent in healthy()) == []
 

@@ -36,6 +36,7 @@ def gate(tmp_path, monkeypatch, capsys):
     return run
 
 
+@pytest.mark.slow
 def test_the_release_guide_runs(tmp_path):
     rehearse(Terminal(tmp_path), exchanges("The offline gate", docs("releasing")))
 

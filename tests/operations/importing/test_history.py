@@ -16,6 +16,7 @@ def costing(cost, count=20, **columns):
     return tickets(count, cost=lambda *_: cost, **columns)
 
 
+@pytest.mark.slow
 def test_reimporting_with_other_options_replaces_only_that_file(user):
     user.imports("other.csv", *costing(5))
     user.imports("x.csv", *costing(1, ticket=None, person=lambda n, _: f"p{n}"))
@@ -29,12 +30,14 @@ def test_reimporting_with_other_options_replaces_only_that_file(user):
     assert user.imports("x.csv").events == 0  # with the options of last time
 
 
+@pytest.mark.slow
 def test_a_later_export_replaces_the_earlier_one(user):
     user.imports("x.csv", *costing(1))
     user.imports("x.csv", *costing(2, count=30))
     assert user.query(TOTALS) == [(30, 60)]
 
 
+@pytest.mark.slow
 def test_importing_a_corrected_file_clears_its_skipped_rows(user):
     rows = costing(1)
     user.imports("x.csv", *rows[:5], rows[5] | {"ticket": ""}, *rows[6:])
@@ -43,6 +46,7 @@ def test_importing_a_corrected_file_clears_its_skipped_rows(user):
     assert user.query("SELECT count(*) FROM refused") == [(0,)]
 
 
+@pytest.mark.slow
 def test_a_rolling_export_adds_its_new_rows(user):
     rows = costing(1, count=30)
     user.imports("x.csv", *rows[:20])
@@ -50,6 +54,7 @@ def test_a_rolling_export_adds_its_new_rows(user):
     assert user.query(TOTALS) == [(30, 30)]
 
 
+@pytest.mark.slow
 def test_changed_rows_in_a_renamed_file_require_replace(user):
     user.imports("x.csv", *costing(1))
     with pytest.raises(SettingsError, match="add --replace"):
@@ -65,12 +70,14 @@ def test_two_exports_in_one_import_are_refused(user):
         ImportJob(user.settings, request, ImportDialogue()).run()
 
 
+@pytest.mark.slow
 def test_another_test_gets_its_own_flag(user):
     user.imports("x.csv", *costing(1))
     assert user.imports("y.csv", *costing(2, time=lambda n, _: at(9_000 + n))).flags == ["y"]
     assert user.query(TOTALS) == [(20, 20)]
 
 
+@pytest.mark.slow
 def test_nothing_is_replaced_if_another_import_would_be_lost(user):
     user.imports("other.csv", *costing(5, ticket=lambda n, _: f"o{n}"))
     user.imports("x.csv", *costing(1))
@@ -80,6 +87,7 @@ def test_nothing_is_replaced_if_another_import_would_be_lost(user):
     assert user.query(TOTALS) == [(20, 20)]
 
 
+@pytest.mark.slow
 def test_an_edited_flag_file_answers_open_questions_and_is_kept(user):
     assert user.imports("x.csv", *tickets(20, solved=None, score=lambda _, x: x)).findings.open_questions
     file = user.settings.flags / "x.yaml"
@@ -90,12 +98,14 @@ def test_an_edited_flag_file_answers_open_questions_and_is_kept(user):
     assert file.read_text() == edited
 
 
+@pytest.mark.slow
 def test_open_questions_remain_open_in_a_new_lake(user):
     user.imports("x.csv", *tickets(20, solved=None, score=lambda _, x: x))
     user.settings = user.settings.model_copy(update={"lake": str(user.folder / "second")})
     assert user.imports("x.csv").findings.open_questions
 
 
+@pytest.mark.slow
 def test_an_interrupted_replacement_is_finished_by_the_next_import(user, monkeypatch):
     def fail(*_, **__):
         raise KeyboardInterrupt

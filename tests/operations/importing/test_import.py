@@ -40,6 +40,7 @@ def calls(count, day=7):
     return rows, costs
 
 
+@pytest.mark.slow
 def test_rows_count_once_in_any_order_format_and_overlap(user):
     first, first_costs = calls(200)
     second, second_costs = calls(100, day=9)
@@ -51,6 +52,7 @@ def test_rows_count_once_in_any_order_format_and_overlap(user):
     assert dict(user.query("SELECT unit_id, cost FROM units_calls")) == first_costs + second_costs
 
 
+@pytest.mark.slow
 def test_a_second_file_may_be_older_than_the_first(user):
     newer, newer_costs = calls(100, day=19)
     older, older_costs = calls(100, day=7)
@@ -60,6 +62,7 @@ def test_a_second_file_may_be_older_than_the_first(user):
     assert dict(user.query("SELECT unit_id, cost FROM units_calls")) == newer_costs + older_costs
 
 
+@pytest.mark.slow
 def test_bad_rows_are_reported_by_line_and_the_others_count(user):
     good = ["a,2026-06-07,control,2", "b,2026-06-07,new,"]
     bad = {
@@ -78,6 +81,7 @@ def test_bad_rows_are_reported_by_line_and_the_others_count(user):
     assert result.events == 6
 
 
+@pytest.mark.slow
 def test_skipped_rows_count_against_the_evidence(user):
     rows = tickets(1_000)
     for row in rows[1::2]:
@@ -90,6 +94,7 @@ def test_skipped_rows_count_against_the_evidence(user):
         assert f"{skipped} of candidate" in evidence.text
 
 
+@pytest.mark.slow
 def test_texts_and_empty_cells_reach_the_events_as_they_are(user):
     plans = ['a "b" \\ ü\n{}', ""]
     rows = tickets(4, plan=lambda n, _: plans[n // 2], cost=lambda n, _: ("1e-7", "")[n // 2])
@@ -106,6 +111,7 @@ def test_rows_without_a_model_do_not_say_what_ran(user):
     assert rows[:2] == [("t0", None, None, None), ("t1", "gpt-4.1", None, None)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["x.csv", "x.parquet"])
 def test_na_and_none_are_text_in_text_columns(user, name):
     rows = tickets(
@@ -121,6 +127,7 @@ def test_na_and_none_are_text_in_text_columns(user, name):
     assert found[:2] == [("t0", "hybrid", "NA", 2), ("t1", "none", "NA", None)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["lines", "array", "indented"])
 def test_plain_rows_are_read_from_json(user, form):
     rows = tickets(3, usage=lambda n, _: {"cost": n / 2} if n else None, tags=lambda *_: ["a"])
@@ -129,6 +136,7 @@ def test_plain_rows_are_read_from_json(user, form):
     assert user.query("SELECT unit_id, usage_cost FROM units_x") == [("t0", None), ("t1", 0.5), ("t2", 1)]
 
 
+@pytest.mark.slow
 def test_an_option_settles_the_order_of_dates(user):
     rows = tickets(2, time=lambda *_: "06/07/2026")
     with pytest.raises(UnreadableTable, match="add --dates day-first or --dates month-first"):
@@ -138,6 +146,7 @@ def test_an_option_settles_the_order_of_dates(user):
         assert user.query("SELECT DISTINCT month(event_time) FROM events") == [(month,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["x.jsonl", "x.csv"])
 def test_a_source_file_maps_rows_as_it_maps_records(user, name):
     source = """events:
@@ -154,6 +163,7 @@ def test_a_source_file_maps_rows_as_it_maps_records(user, name):
     assert user.query("SELECT unit_id, variation, cost FROM units_f") == [("a", "control", 2.5), ("b", "new", 2.5)]
 
 
+@pytest.mark.slow
 def test_columns_feed_the_metrics_of_an_existing_flag_file(user):
     user.settings.flags.mkdir()
     (user.settings.flags / "route.yaml").write_text(FLAG)
@@ -168,6 +178,7 @@ def test_columns_feed_the_metrics_of_an_existing_flag_file(user):
     ]
 
 
+@pytest.mark.slow
 def test_equal_rows_without_unit_or_time_are_separate_units(user):
     files = {"x.csv": "b,0", "y.csv": "b,1", "z.csv": "b,0"}
     counts = [user.imports(name, "group,solved", "a,1", "a,1", last, flag="x").events for name, last in files.items()]
@@ -187,6 +198,7 @@ def test_names_stay_text_in_the_starter_file(user):
     assert user.query("SELECT variation, it_s_a_b FROM units_x") == [(odd, 7), ("true", 5)]
 
 
+@pytest.mark.slow
 def test_events_are_read_from_json_lines(user):
     events = [
         outcome("a", 2),

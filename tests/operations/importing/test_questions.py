@@ -105,6 +105,7 @@ OPEN = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("columns", "expected"), OPEN.values(), ids=OPEN)
 def test_each_open_question_is_resolved_by_its_first_suggested_answer(user, columns, expected):
     rows = tickets(**columns)
@@ -131,6 +132,7 @@ def test_the_column_with_a_control_is_the_variation(user):
     assert (plan.questions, [*plan.starters[0].contract.variations]) == ([], ["candidate", "control"])
 
 
+@pytest.mark.slow
 def test_a_stray_spelling_is_no_variation(user):
     rows = tickets()
     rows[0]["variation"], rows[2]["variation"], rows[4]["variation"] = "Control", "contrl", "\uff43ontrol."
@@ -138,6 +140,7 @@ def test_a_stray_spelling_is_no_variation(user):
     assert user.query("SELECT variation, count(*) FROM units_x GROUP BY ALL") == [("candidate", 200), ("control", 199)]
 
 
+@pytest.mark.slow
 def test_words_statuses_and_calls_are_read(user):
     columns = {
         "solved": None,
@@ -153,6 +156,7 @@ def test_words_statuses_and_calls_are_read(user):
     ]
 
 
+@pytest.mark.slow
 def test_each_experiment_of_a_file_gets_its_flag(user):
     rows = tickets(experiment_id=lambda n, _: "ab"[n // 2 % 4 > 0])
     with pytest.raises(UnreadableTable, match="names several experiments"):
@@ -162,6 +166,7 @@ def test_each_experiment_of_a_file_gets_its_flag(user):
     assert user.query("SELECT (SELECT count(*) FROM units_x_a), (SELECT count(*) FROM units_x_b)") == [(100, 300)]
 
 
+@pytest.mark.slow
 def test_the_printed_commands_settle_one_question_after_another(user, monkeypatch, capsys):
     rows = tickets(
         1_000,
@@ -187,6 +192,7 @@ def test_the_printed_commands_settle_one_question_after_another(user, monkeypatc
     assert user.query("SELECT count(*) FROM facts") == [(1_000,)]
 
 
+@pytest.mark.slow
 def test_an_unused_column_that_differs_holds_back_a_winner_until_it_is_ignored(user):
     user.imports("x.csv", *tickets(1_000, solved=share(0.4, 0.7), state=share(0.9, 0.6, "done", "stuck")))
     assert user.readout("x").proposal is None
@@ -194,6 +200,7 @@ def test_an_unused_column_that_differs_holds_back_a_winner_until_it_is_ignored(u
     assert user.readout("x").proposal == "expand"
 
 
+@pytest.mark.slow
 def test_questions_are_asked_interactively_on_a_terminal(user):
     user.save("x.csv", *tickets(1_000, solved=None, score=share(0.4, 0.7)))
     keyboard, terminal = pty.openpty()
@@ -212,6 +219,7 @@ def test_questions_are_asked_interactively_on_a_terminal(user):
     os.close(terminal)
 
 
+@pytest.mark.slow
 def test_a_wide_table_is_asked_for_its_outcomes_first(user):
     facts = {f"fact{letter}": lambda _, x: x for letter in "abcdefgh"}
     rows = tickets(solved=None, **facts, exam=lambda n, x: x + n % 2, cost=lambda _, x: x)
@@ -236,6 +244,7 @@ def test_a_time_column_is_chosen_only_if_it_is_unambiguous(user):
     assert (plan.questions, plan.tables[0].layout.roles["time"].column.title) == ([], "exposed_at")
 
 
+@pytest.mark.slow
 def test_a_single_look_decides_a_small_finished_test(user):
     user.imports("x.csv", *tickets(200, solved=lambda n, _: int(n // 2 * 37 % 100 < (42, 62)[n % 2])))
     assert "--single-look" in summary(user.readout("x"))

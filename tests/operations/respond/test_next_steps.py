@@ -114,6 +114,7 @@ def test_a_failing_readout_is_counted_until_it_succeeds(release):
         assert release.steps.failing == failing
 
 
+@pytest.mark.slow
 def test_a_readout_notification_has_the_reason_and_a_link(release, monkeypatch):
     monkeypatch.setenv("EVIDENCE_LAKE", release.settings.lake)
     monkeypatch.setenv("EVIDENCE_FLAGS", str(release.settings.flags))

@@ -68,6 +68,7 @@ def scene(tmp_path):
         yield Scene(tmp_path, hook, url)
 
 
+@pytest.mark.slow
 def test_harm_leads_to_one_change_and_one_notification_without_markup(scene):
     chat = webhook()
     with chat.serving() as url:

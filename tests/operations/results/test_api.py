@@ -12,9 +12,8 @@ from evidence_pipeline import EvidenceError, open_lake
 from evidence_pipeline.launcher import PACKAGES
 from tests.support.readout.lakes import FLAG, Unit, written
 
-pytestmark = pytest.mark.slow
 
-
+@pytest.mark.slow
 def test_the_weighted_means_of_the_units_are_the_readouts_figures(lake):
     opened = open_lake(lake)
     readout = opened.readout("answers")
@@ -36,6 +35,7 @@ def test_a_readout_has_a_readable_representation(lake):
     assert readout.next_step == readout.to_dict()["next_step"] == readout.metrics["next_step"][0].as_py()
 
 
+@pytest.mark.slow
 def test_a_flag_with_nothing_to_compare_has_the_same_columns(lake, tmp_path):
     without_metrics = FLAG.partition("experiment:")[0]
     alone = open_lake(written(tmp_path / "lake", [Unit("first", "control", 1, resolved=True)], without_metrics))
@@ -43,6 +43,7 @@ def test_a_flag_with_nothing_to_compare_has_the_same_columns(lake, tmp_path):
     assert (len(metrics), metrics.schema) == (0, open_lake(lake).readout("answers").metrics.schema)
 
 
+@pytest.mark.slow
 def test_a_query_takes_parameters(lake):
     found = open_lake(lake).sql("SELECT variation FROM comparison_answers WHERE unit_id IN (?, ?)", ["silent", "'"])
     assert found.to_pylist() == [{"variation": "candidate"}]
@@ -69,6 +70,7 @@ def test_unknown_names_raise_attribute_error():
     assert not hasattr(evidence_pipeline, "connect")
 
 
+@pytest.mark.slow
 def test_the_api_works_beside_user_packages_of_the_same_names(lake, tmp_path):
     """One of them is imported before, and the others afterwards."""
     for package in PACKAGES:

@@ -24,8 +24,6 @@ from tests.support.readout.lakes import BEGIN, joined
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 FLAG = """\
 flag: {key: route, type: string, variations: {control: a, candidate: b}}
 experiment:
@@ -66,6 +64,7 @@ def calls_in(lake, *columns):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_closed", [True, False])
 def test_each_call_has_the_model_that_ran_and_its_own_outcomes(tmp_path, is_closed):
     exposures = [call(0, "b"), call(2, "a"), call(2, "a"), call(4, "b", failed=True), call(6, "b")]
@@ -86,6 +85,7 @@ def test_each_call_has_the_model_that_ran_and_its_own_outcomes(tmp_path, is_clos
     ]
 
 
+@pytest.mark.slow
 def test_late_records_count(tmp_path):
     lab = lab_with([call(0, "b")], [])
     storage = LocalStorage(tmp_path / "lake")
@@ -114,12 +114,14 @@ def test_concurrent_calls_of_the_client_keep_their_own_costs(tmp_path):
     assert calls_in(lake, "model_route", "estimatedCost") == [("b", 2), ("a", 1)]
 
 
+@pytest.mark.slow
 def test_exported_values_with_colliding_names_are_all_kept(tmp_path):
     outcomes = [event(1, "done", cost=1, failed=2, **{'a"b': 3}), event(1, "summary", cost=4)]
     lake = joined(tmp_path / "lake", lab_with([call(0, "b")], outcomes))
     assert calls_in(lake, "failed", "cost", "metric_failed", 'a"b', "summary.cost") == [(False, 1, 2, 3, 4)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "folder"), [("../up", "%2E.%2Fup"), ("New Route", "New%20Route")])
 def test_a_flag_key_is_one_folder(tmp_path, key, folder):
     flag = f"flag: {{key: '{key}', type: string, variations: {{control: a, candidate: b}}}}"  # without an experiment
@@ -128,6 +130,7 @@ def test_a_flag_key_is_one_folder(tmp_path, key, folder):
     assert [path.name for path in (tmp_path / "results").iterdir()] == [folder]
 
 
+@pytest.mark.slow
 def test_the_files_have_the_tables_of_the_api_also_in_a_bucket(lake, bucket_lake):
     for _ in range(2):
         export(lake, bucket_lake, "answers")
@@ -152,6 +155,7 @@ def test_a_destination_that_is_a_file_is_refused(lake, tmp_path):
         ExportDestination(str(tmp_path / "units.parquet"), str(lake))
 
 
+@pytest.mark.slow
 def test_the_export_repeats_until_it_is_stopped_and_forget_lists_it(lake, tmp_path):
     to, log = tmp_path / "my results", tmp_path / "log"
     arguments = ("export", "results", "--to", str(to), "--every", "100ms", "--json")
@@ -167,6 +171,7 @@ def test_the_export_repeats_until_it_is_stopped_and_forget_lists_it(lake, tmp_pa
     assert copies[f"the results in {to}"] == f"run: evidence export results --to '{to}'"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "code", "said"),
     [(["--every", "soon"], 2, "--every: 'soon' is not a duration"), (["--flag", "answer"], 1, "it has: answers")],
@@ -176,6 +181,7 @@ def test_a_wrong_option_writes_nothing(lake, tmp_path, options, code, said):
     assert (done.returncode, said in done.stderr, [*tmp_path.iterdir()]) == (code, True, [])
 
 
+@pytest.mark.slow
 def test_a_flag_that_cannot_be_read_keeps_its_files_and_stops_no_other(tmp_path):
     lab = lab_with([call(0, "b"), call(0, "b", flagKey="other")], [event(1, "done", cost=1)])
     lab.contracts += (load_contract(FLAG.replace("route", "other"), "other.yaml"),)
@@ -195,6 +201,7 @@ def test_a_flag_that_cannot_be_read_keeps_its_files_and_stops_no_other(tmp_path)
     assert done.stdout == f"{tmp_path}/results/route  units: 1, calls: 1, metrics: 1\n"
 
 
+@pytest.mark.slow
 def test_a_repeated_export_survives_a_lake_outage(tmp_path):
     lake, log = joined(tmp_path / "lake", lab_with([call(0, "b")], [])), tmp_path / "log"
     arguments = ("export", "results", "--to", str(tmp_path / "results"), "--every", "100ms")

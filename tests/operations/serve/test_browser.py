@@ -15,6 +15,8 @@ from tests.support.signals.example import SIGNAL
 from tests.support.signals.incidents import CONTRACT, replayed, written
 from tests.support.web_server import get, login, served
 
+pytestmark = pytest.mark.slow
+
 WIDTH = 390
 
 

@@ -59,6 +59,7 @@ def test_a_plan_explains_the_change_and_writes_nothing(world: World) -> None:
     assert (plan.generation, plan.open_events, plan.mirrored, plan.gaps) == (2, 8, 24, [])
 
 
+@pytest.mark.slow
 def test_adoption_can_be_killed_before_any_write(world: World, tmp_path: Path) -> None:
     world.cluster.grow(3)
     for life in itertools.count():
@@ -103,6 +104,7 @@ def test_of_two_adoptions_at_once_one_takes_effect(world: World) -> None:
     assert world.query(FACTS) == [(16, 16)]
 
 
+@pytest.mark.slow
 def test_a_closed_window_stays_closed_when_its_unit_joins_a_slower_partition(tmp_path: Path) -> None:
     world = World(tmp_path)
     world.publish(*(exposure(unit, 0) for unit in CLOSED))
@@ -116,6 +118,7 @@ def test_a_closed_window_stays_closed_when_its_unit_joins_a_slower_partition(tmp
     assert world.query("SELECT unit_id FROM facts WHERE unit_id LIKE 'closed%' ORDER BY 1") == [*zip(CLOSED)]
 
 
+@pytest.mark.slow
 def test_expired_records_become_a_gap(world: World) -> None:
     unread = recover_partition(world.storage, 0).topics["outcome"].next_offset
     world.cluster.first["outcomes", 0] = unread + 1
@@ -136,6 +139,7 @@ def test_a_topic_that_is_replaced_without_a_mirror_may_have_lost_records(world: 
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [2, 3], ids=["first generation", "carried events"])
 def test_lost_segments_become_gaps_and_block_no_query_of_facts(world: World, partitions: int) -> None:
     world.cluster.grow(partitions)
@@ -154,6 +158,7 @@ def test_lost_segments_become_gaps_and_block_no_query_of_facts(world: World, par
     world.assert_sound()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [2, 7])
 def test_readouts_find_units_in_the_partitions_of_all_generations(tmp_path: Path, partitions: int) -> None:
     world = World(tmp_path / "lake", 5)
@@ -174,6 +179,7 @@ def test_readouts_find_units_in_the_partitions_of_all_generations(tmp_path: Path
         assert [record.kind for record in under.records] == ["exposure", "outcome"]
 
 
+@pytest.mark.slow
 def test_a_late_unit_is_explained_after_its_partition_is_gone(tmp_path: Path) -> None:
     world = World(tmp_path / "lake", 5)
     world.publish(*(exposure(f"later_{number}", 200) for number in range(40)))
@@ -186,6 +192,7 @@ def test_a_late_unit_is_explained_after_its_partition_is_gone(tmp_path: Path) ->
     assert {read_unit_path(world.lake, unit).flags[0].counts_as for unit in CLOSED} == {"control"}
 
 
+@pytest.mark.slow
 def test_deleted_rows_do_not_return_with_a_mirror(world: World) -> None:
     world.work()
     ErasureRequest(world.lake, ["open_1"], clock=world.clock, new_id=world.new_id).run(lambda: "")
@@ -199,6 +206,7 @@ def test_deleted_rows_do_not_return_with_a_mirror(world: World) -> None:
     world.assert_sound()
 
 
+@pytest.mark.slow
 def test_maintenance_reaches_the_files_of_a_partition_that_is_no_longer_used(world: World) -> None:
     world.replace_cluster(1, mirror=True)
     world.adoption().apply()
@@ -225,6 +233,7 @@ def test_the_dead_letter_of_a_carried_event_names_its_old_position(world: World)
     assert {letter.origin for letter in letters} == {old, "eu.outcomes/0/0@2"}
 
 
+@pytest.mark.slow
 def test_the_audit_finds_open_events_that_were_not_carried_over(world: World) -> None:
     world.replace_cluster(1, mirror=True)
     world.adoption().apply()
@@ -232,6 +241,7 @@ def test_the_audit_finds_open_events_that_were_not_carried_over(world: World) ->
     assert wrong(world.audit()) == {"account": {"without a fate": len(OPEN)}}
 
 
+@pytest.mark.slow
 def test_the_audit_counts_each_unit_of_an_earlier_generation_once(world: World) -> None:
     world.cluster.grow(3)
     world.adoption().apply()
@@ -240,6 +250,7 @@ def test_the_audit_counts_each_unit_of_an_earlier_generation_once(world: World) 
     assert facts.counts["units left out"] == len(OPEN)
 
 
+@pytest.mark.slow
 def test_the_audit_accepts_facts_whose_events_are_gone_from_lake_and_topics(world: World) -> None:
     expire_first_day(world)
     for topic, partition in itertools.product(("exposures", "outcomes"), range(2)):

@@ -18,6 +18,8 @@ from tests.support.join.thresholds import shrink
 from tests.support.kafka.memory_cluster import Killed, Mortal, World
 from tests.support.pipeline.lab import exposure, outcome, unit_event
 
+pytestmark = pytest.mark.slow
+
 _FACTS = """
     SELECT unit_id, variation, datediff('hour', DATE '2026-06-07', window_start), exposures, outcomes,
         metrics['resolved']

@@ -91,6 +91,7 @@ def events(draw: st.DrawFn) -> tuple[Kind, bytes]:
     return kind, json.dumps(fields, ensure_ascii=escaped, indent=draw(st.sampled_from((None, 1)))).encode()
 
 
+@pytest.mark.slow
 @given(events(), st.sampled_from(list(FORMS)))
 def test_any_valid_event_in_any_envelope_has_the_columns_of_the_plain_one(event: tuple[Kind, bytes], form: str) -> None:
     kind, value = event

@@ -197,6 +197,7 @@ _NO_FLAG: Final = a_record(value_of("outcome", flagKey=...), timestamp=-1)
 """It has two errors. The fast reader finds one of them first, the model the other."""
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(list(MODELS)).flatmap(
         lambda kind: st.tuples(st.just(kind), st.lists(records(kind), max_size=6), st.sampled_from(list(FORMS)))

@@ -52,6 +52,7 @@ def closed(events: CloseInput, memory: int = DEFAULT_CLOSE_MEMORY) -> Counter[st
     return count
 
 
+@pytest.mark.slow
 def test_a_unit_with_100_000_windows_closes_in_seconds() -> None:
     count = 100_000
     unit, at, offsets = (
@@ -63,6 +64,7 @@ def test_a_unit_with_100_000_windows_closes_in_seconds() -> None:
     assert closed(due(*events)) == {"facts": count, "events": 2 * count, "dead letters": 0}
 
 
+@pytest.mark.slow
 def test_a_unit_with_a_million_events_closes_in_seconds() -> None:
     half = 500_000
     unit, at, offsets = np.zeros(half, np.int64), START + np.arange(half) * 1_000, dict.fromkeys(TOPICS.values(), 0)
@@ -136,6 +138,7 @@ def large(count: int, size: int) -> Iterator[pa.Table]:
         yield table.set_column(EVENT.get_field_index("value"), EVENT.field("value"), value)
 
 
+@pytest.mark.slow
 def test_large_values_of_one_unit_are_never_in_memory_all_at_once() -> None:
     """300 values of 1 MB are compared and written as unjoined events and dead letters, within 64 MB."""
     events, count, size = pa.concat_tables(large(300, 10**6)), Counter[str](), 64 * 10**6

@@ -150,6 +150,7 @@ def test_a_crash_before_a_step_loses_and_doubles_nothing(step: str) -> None:
     assert sorted(row["unit_id"] for row in lab.rows("facts")) == ["u1", "u2", "u3"]
 
 
+@pytest.mark.slow
 def test_a_storage_failure_at_any_call_loses_and_doubles_nothing() -> None:
     """The next attempt checks whether the failed one has committed."""
     for failing in range(1, 200):

@@ -64,6 +64,7 @@ def run(lake: Path, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
     return int(exited.value.code or 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("unit", "answer", "why"),
     [
@@ -123,6 +124,7 @@ def test_metrics_may_differ_in_case_alone(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_unit_under_two_flags_has_a_timeline_for_each(path: Callable[[str], PathOfUnit]) -> None:
     found = path("both").flags
     assert [(each.flag_key, each.counts_as, len(each.records)) for each in found] == [
@@ -140,6 +142,7 @@ def test_a_record_that_names_its_unit_alone_counts_for_each_flag(path: Callable[
     ]
 
 
+@pytest.mark.slow
 def test_the_terminal_shows_windows_beside_the_records(
     lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -147,6 +150,7 @@ def test_the_terminal_shows_windows_beside_the_records(
     assert capsys.readouterr().out.strip() == TWICE.strip()
 
 
+@pytest.mark.slow
 def test_json_has_the_same_content_as_the_terminal_output(
     lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -156,6 +160,7 @@ def test_json_has_the_same_content_as_the_terminal_output(
     assert found["flags"][0]["windows"][0]["marks"] == ["fallback_contaminated"]
 
 
+@pytest.mark.slow
 def test_exposures_link_to_their_traces(
     lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -169,6 +174,7 @@ def test_exposures_link_to_their_traces(
     assert "trace a/&lt;b&gt;" in unit_page(str(lake), "fell back")
 
 
+@pytest.mark.slow
 def test_an_id_stays_text(lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(lake, monkeypatch, HOSTILE) == 0
     assert capsys.readouterr().out.startswith(r"<b>'\x1b[1m\u202e  route")
@@ -177,6 +183,7 @@ def test_an_id_stays_text(lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: p
     assert "<b>&lt;b&gt;&#39;" in shown
 
 
+@pytest.mark.slow
 def test_the_name_of_a_metric_stays_text(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -186,6 +193,7 @@ def test_the_name_of_a_metric_stays_text(
     assert "\nSpent [/usd]  " in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_an_unknown_unit_is_an_error_in_one_line(
     lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -193,6 +201,7 @@ def test_an_unknown_unit_is_an_error_in_one_line(
     assert capsys.readouterr().err == "evidence: the lake has no record of claen'; similar ones: clean\n"
 
 
+@pytest.mark.slow
 def test_deleted_facts_and_records_are_not_reported_as_missing(tmp_path: Path) -> None:
     storage = LocalStorage(written(tmp_path))
 
@@ -219,6 +228,7 @@ def test_every_reason_has_a_message() -> None:
     assert REASONS.keys() == {*OF_DEAD_LETTERS, *UNJOINED_REASONS, "rerouted"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("aggregate", "value", "cited"), [("sum", 3, [0, 3]), ("max", 2, [3]), ("first", 1, [0])])
 def test_a_metric_cites_no_record_that_an_outage_leaves_out(tmp_path, aggregate, value, cited):
     metrics = {"solved": SOLVED, "cost": metric("amount", "mean", aggregate, "decrease", "3d", event="billed")}
@@ -246,6 +256,7 @@ def _with_customers(root, **fields):
     return play
 
 
+@pytest.mark.slow
 def test_a_customer_counts_although_one_of_its_events_names_the_flag(tmp_path):
     play = _with_customers(tmp_path)
     play.send("outcomes", 0.52, "c1", "candidate", event="survey", score=3)
@@ -255,6 +266,7 @@ def test_a_customer_counts_although_one_of_its_events_names_the_flag(tmp_path):
     assert [record.fate for record in under.records] == ["by_unit", "unjoined"]
 
 
+@pytest.mark.slow
 def test_the_output_explains_why_a_canary_customer_does_not_count(tmp_path):
     _with_customers(tmp_path, states=[("canary", 0), ("ab", 1)]).work()
     [under] = read_unit_path(tmp_path, "c1").flags
@@ -262,6 +274,7 @@ def test_the_output_explains_why_a_canary_customer_does_not_count(tmp_path):
     assert "in the state canary" in under.why
 
 
+@pytest.mark.slow
 def test_a_customer_counts_with_the_unit_that_it_entered_with(tmp_path: Path) -> None:
     refunded = {"event": "refund", "kind": "proportion", "aggregate": "happened", "goal": "decrease", "window": "1h"}
     refunded["unit"] = "customer_id"
@@ -285,6 +298,7 @@ def _compared(play, unit, column):
     return play.ask(f"SELECT weight > 0, {column} FROM comparison_route WHERE unit_id = '{unit}'")  # noqa: S608 - ours
 
 
+@pytest.mark.slow
 def test_a_unit_that_entered_after_a_rollback_does_not_count(tmp_path):
     play = Play(tmp_path)
     play.call(0.5, "before", "control", rate=1)
@@ -300,6 +314,7 @@ def test_a_unit_that_entered_after_a_rollback_does_not_count(tmp_path):
     ]
 
 
+@pytest.mark.slow
 def test_a_value_is_left_out_if_a_rollback_cut_its_window_short(tmp_path):
     play = Play(tmp_path, metrics={"solved": SOLVED, "cost": COST | {"window": "1d"}})
     for day, unit, variation in play.units(0, 2, 400):
@@ -317,6 +332,7 @@ def test_a_value_is_left_out_if_a_rollback_cut_its_window_short(tmp_path):
     assert metric_value(cost) == "left out: a variation stopped in its window"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("whose", [None, "customer_id"])
 def test_a_silent_source_gives_no_value(tmp_path, whose):
     refunded = metric(None, "proportion", "happened", "decrease", event="refund", **({"unit": whose} if whose else {}))
