@@ -52,6 +52,7 @@ def test_manifests_are_valid(resources: dict[str, Any]) -> None:
         assert_valid(resource)
 
 
+@pytest.mark.slow
 def test_the_documented_command_makes_a_valid_resource_of_the_alerts(checkout: Path) -> None:
     page = (checkout / "docs" / "deploying.md").read_text()
     (command,) = re.findall(r"^\$ (.*alerts.*) \| kubectl apply -f -$", page, re.MULTILINE)

@@ -96,7 +96,7 @@ def publish(terminal: Terminal, events: Iterable[tuple[str, object]], key: str |
 
 
 def test_the_named_version_of_kafka_is_tested() -> None:
-    pom = (Path(__file__).parents[1] / "kafka" / "pom.xml").read_text()
+    pom = (ROOT / "tests" / "support" / "kafka" / "pom.xml").read_text()
     assert re.findall(r"Apache Kafka ([\d.]+\d)", PAGE) == re.findall(r"<kafka\.version>(\d+\.\d+)", pom)
 
 

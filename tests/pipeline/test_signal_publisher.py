@@ -93,7 +93,7 @@ def reported(minute):
 def test_an_issue_is_published_once_during_an_outage_and_recorded_afterwards(fleet, recover):
     worker = fleet.workers[0]
     for minute in (0, 5):
-        worker.notice(reported(minute), minute)
+        worker.detect_severe_issues(reported(minute), minute)
     fleet.run_until(lambda: fleet.published)
     recover()
     worker.report([reported(5)], 5)  # the checkpoint of the later report comes first
@@ -103,7 +103,7 @@ def test_an_issue_is_published_once_during_an_outage_and_recorded_afterwards(fle
 
 def test_a_duplicate_signal_that_the_lake_refuses_is_ended(fleet, recover):
     for minute, worker in enumerate(fleet.workers):
-        worker.notice(reported(minute), minute)
+        worker.detect_severe_issues(reported(minute), minute)
     fleet.run_until(lambda: len(fleet.published) == 2)
     recover()
     recorded = fleet.finish()
@@ -117,7 +117,7 @@ def test_threads_that_report_the_same_harm_raise_one_signal(fleet):
     def work(thread):
         worker = fleet.workers[thread % 2]
         for minute in range(thread, 24, 8):
-            worker.notice(reported(minute), thread)
+            worker.detect_severe_issues(reported(minute), thread)
             worker.report([reported(minute)], thread)
 
     race(work)
@@ -127,7 +127,7 @@ def test_threads_that_report_the_same_harm_raise_one_signal(fleet):
 
 def test_a_worker_that_cannot_read_still_finds_an_issue(fleet, recover):
     topics = MemoryReader({"guardrails": {7: [report(0)]}})
-    watch = GuardrailWatch(Settings(), lambda: topics, fleet.workers[0].notice, fleet)
+    watch = GuardrailWatch(Settings(), lambda: topics, fleet.workers[0].detect_severe_issues, fleet)
     watch.start_due(BOOK, read_at=fleet.time - STALL_TIMEOUT)
     fleet.run_until(lambda: fleet.published)
     assert fleet.published[0].evidence.offsets[0].partition == 7
