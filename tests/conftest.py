@@ -21,8 +21,9 @@ from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, 
 from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
 from tests.support.requirements import CI, missing
 
-SLOW_FIXTURES = {"apache", "bootstrap", "browser", "embedded", "node", "start_apache"}
-"""A test that uses one of these is slow without a mark: it waits for a broker, or needs more than Python."""
+BROKER_MARKS = {"embedded", "kafka"}
+TOOL_FIXTURES = {"browser", "node", "start_apache"}
+"""A test with one of these marks or fixtures is slow: it waits for a broker, or needs more than Python."""
 
 hypothesis.settings.register_profile("dev", max_examples=50, deadline=None)
 hypothesis.settings.register_profile("ci", max_examples=20, deadline=None, derandomize=True, print_blob=True)
@@ -37,9 +38,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.kafka)
         if "embedded" in fixtures:
             item.add_marker(pytest.mark.embedded)
-        if SLOW_FIXTURES.intersection(fixtures):
+        if uses_broker(item) or TOOL_FIXTURES.intersection(fixtures):
             item.add_marker(pytest.mark.slow)
-    items.sort(key=lambda item: not {"kafka", "embedded"} & {mark.name for mark in item.iter_markers()})
+    items.sort(key=lambda item: not uses_broker(item))
+
+
+def uses_broker(item: pytest.Item) -> bool:
+    return any(mark.name in BROKER_MARKS for mark in item.iter_markers())
 
 
 def pytest_collection_finish() -> None:

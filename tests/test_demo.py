@@ -25,7 +25,7 @@ from unit_metrics.views import connect
 
 
 @pytest.fixture(scope="module")
-def demo(tmp_path_factory: pytest.TempPathFactory, embedded: str) -> tuple[Terminal, str]:
+def demo(tmp_path_factory: pytest.TempPathFactory) -> tuple[Terminal, str]:
     """Run the demo; give a terminal in its directory, and its output.
 
     It runs from a wheel, for a user whose service has packages named like ours and who has settings of another cluster.
@@ -50,11 +50,13 @@ def test_the_demo_prints_what_the_readme_shows(demo: tuple[Terminal, str]) -> No
     assert_shown(answer, output)
 
 
+@pytest.mark.slow
 def test_the_readout_and_the_plan_are_those_that_the_page_shows(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     rehearse(terminal, exchanges("", docs("readout")))
 
 
+@pytest.mark.slow
 def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("analysing")
@@ -79,6 +81,7 @@ def test_the_scripts_for_facts_find_the_units_of_a_flag_without_states(tmp_path:
         assert rows(printed) == [("candidate", "30", "1.0"), ("control", "30", "1.0")]
 
 
+@pytest.mark.slow
 def test_the_export_and_the_scripts_of_the_page_on_results(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("results")
@@ -103,6 +106,7 @@ def rows(table: str) -> list[tuple[str, ...]]:
     return found
 
 
+@pytest.mark.slow
 def test_a_lake_copied_into_a_bucket_can_be_read_there(demo: tuple[Terminal, str], bucket_lake: str) -> None:
     """The audit and the scripts of the page on other tools read it; DuckDB does so through our file system."""
     terminal, _ = demo
@@ -123,6 +127,7 @@ def test_a_lake_copied_into_a_bucket_can_be_read_there(demo: tuple[Terminal, str
         assert rows(terminal.type("python analyse.py")) == rows(shown.text)
 
 
+@pytest.mark.slow
 def test_the_notebook_runs(demo: tuple[Terminal, str], monkeypatch: pytest.MonkeyPatch) -> None:
     terminal, _ = demo
     monkeypatch.setenv("EVIDENCE_LAKE", str(terminal.directory / "lake"))
@@ -133,6 +138,7 @@ def test_the_notebook_runs(demo: tuple[Terminal, str], monkeypatch: pytest.Monke
     assert any("image/png" in output.get("data", {}) for output in shown)
 
 
+@pytest.mark.slow
 def test_a_ratio_metric_in_growthbook_is_the_unweighted_mean_of_the_units(demo: tuple[Terminal, str]) -> None:
     """DuckDB has other names for some functions of Trino."""
     terminal, _ = demo

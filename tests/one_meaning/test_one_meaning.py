@@ -123,7 +123,7 @@ def signal_of(drawn, rule):
         in_worker, _ = add_table_rows(str(drawn.play.root), detector.metric, in_worker, START + END * SECOND)
 
     signals = []
-    for seen in (in_worker, drawn.history.seen[rule]):
+    for seen in (in_worker, drawn.history.observations[rule]):
         watches = detector.watch(seen, TimeRange(START + (LOOK - 300) * SECOND, START + LOOK * SECOND))
         [watch] = [watch for watch in watches if watch.variation == "candidate"]
         if detector.kind == "comparison":
@@ -212,14 +212,14 @@ def test_severe_issues_and_missing_telemetry_see_all_events_with_a_flag(drawn):
     }
     severe = drawn.detectors["severe"]
     signals = find_signal_changes(
-        severe, drawn.history.seen["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {}
+        severe, drawn.history.observations["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {}
     )
     first = next((signal for signal in signals if signal.variation == "candidate"), None)
     rows = ask(drawn, severe.query(first)) if first else []
     assert {(each["unit_id"], (each["event_time"] - BEGIN).total_seconds()) for each in rows} == reports
 
     silence = drawn.detectors["silence"]
-    watches = silence.watch(drawn.history.seen["silence"], TimeRange(START, START + 4 * HOUR * SECOND))
+    watches = silence.watch(drawn.history.observations["silence"], TimeRange(START, START + 4 * HOUR * SECOND))
     signal = next(watch for watch in watches if watch.variation == "candidate").signal(-1)
     rows = ask(drawn, silence.query(signal))
     queried = sum(each["events"] for each in rows if (each["variation"], each["kind"]) == ("candidate", "exposure"))

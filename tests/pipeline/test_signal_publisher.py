@@ -96,7 +96,7 @@ def test_an_issue_is_published_once_during_an_outage_and_recorded_afterwards(fle
         worker.detect_severe_issues(reported(minute), minute)
     fleet.run_until(lambda: fleet.published)
     recover()
-    worker.report([reported(5)], 5)  # the checkpoint of the later report comes first
+    worker.record_severe_issues([reported(5)], 5)  # the checkpoint of the later report comes first
     assert fleet.finish() == fleet.published
     assert len(fleet.published) == 1
 
@@ -118,7 +118,7 @@ def test_threads_that_report_the_same_harm_raise_one_signal(fleet):
         worker = fleet.workers[thread % 2]
         for minute in range(thread, 24, 8):
             worker.detect_severe_issues(reported(minute), thread)
-            worker.report([reported(minute)], thread)
+            worker.record_severe_issues([reported(minute)], thread)
 
     race(work)
     assert fleet.finish() == fleet.published
