@@ -90,7 +90,8 @@ def check(
     )
     if unavailable is not None:
         raise unavailable
-    if any(strict or finding.severity == "error" for finding in findings):
+    failing = {"error", "warning"} if strict else {"error"}
+    if any(finding.severity in failing for finding in findings):
         raise typer.Exit(ExitCode.WRONG)
 
 
@@ -246,8 +247,8 @@ def _format_findings(findings: Sequence[RuleFinding], files: int) -> str:
         location = f"{finding.file}:{finding.line}" if finding.line else finding.file
         field = f"{finding.field}: " if finding.field else ""
         lines.append(safe_text(f"{location}: {finding.severity}[{finding.rule}]: {field}{finding.message}"))
-    errors = sum(finding.severity == "error" for finding in findings)
-    counts = (files, "file"), (errors, "error"), (len(findings) - errors, "warning")
+    severities = [finding.severity for finding in findings]
+    counts = [(files, "file"), (severities.count("error"), "error"), (severities.count("warning"), "warning")]
     return "\n".join([*lines, ", ".join(f"{count} {name}{'' if count == 1 else 's'}" for count, name in counts)])
 
 

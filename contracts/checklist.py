@@ -26,7 +26,7 @@ from contracts.flags import ROUTE_DIMENSIONS, Contract, Metric, RatioMetric, Rou
 from contracts.margins import DEFAULT_MARGIN, Margin
 from contracts.times import MAX_TIME
 
-Severity = Literal["error", "warning"]
+Severity = Literal["error", "warning", "note"]
 RuleViolation = tuple[str, FieldPath, str]  # the rule, the field, and what is wrong with it
 
 RULES: Final[Mapping[str, Severity]] = {
@@ -50,6 +50,7 @@ RULES: Final[Mapping[str, Severity]] = {
     "rollback-rules": "error",
     "rollback-plan": "warning",
     "rollback-bounds": "error",
+    "unanswered-requests": "note",
     "segments": "warning",
     "owner": "error",
     "decision-date": "error",
@@ -57,7 +58,10 @@ RULES: Final[Mapping[str, Severity]] = {
     "table": "warning",
     "topics": "error",
 }
-"""An error makes the evidence useless or a rollback impossible. A warning may do so."""
+"""An error makes the evidence useless or a rollback impossible. A warning may do so. A note fails no check."""
+
+UNANSWERED_RULE: Final = "{failed: true, cancelled: true, above: 0.05, window: 15m, minimumUnits: 50}"
+"""The recommended rollback rule. It counts cancelled requests, because a client may report a deadline as one."""
 
 _HOUR: Final = 3_600_000_000  # µs
 _DAY: Final = 24 * _HOUR
@@ -125,6 +129,7 @@ def find_violations(contract: Contract, today: date) -> Iterator[RuleViolation]:
     if contract.experiment is not None:
         yield from _check_test_design(contract.experiment)
         yield from _check_rollback_rules(contract.experiment)
+        yield from _check_unanswered_rule(contract.experiment)
         yield from _check_primary_metric_rule(contract)
         yield from _check_rule_limits(contract, contract.experiment)
         yield from _check_latency_and_cost(contract)
@@ -255,6 +260,17 @@ def _check_rollback_rules(experiment: Experiment) -> Iterator[RuleViolation]:
     ):
         if kinds and kind not in kinds and (rule != "segments" or experiment.attributes != ()):
             yield rule, ("experiment", "rollbackWhen"), f"has no rule for {subject}"
+
+
+def _check_unanswered_rule(experiment: Experiment) -> Iterator[RuleViolation]:
+    path = ("experiment", "rollbackWhen")
+    rules = {name: rule for name, rule in experiment.rollback_when.items() if isinstance(rule, FailureRule)}
+    if not rules:
+        problem = "has no rule for failed requests, so an outage is not rolled back"
+        yield "unanswered-requests", path, f"{problem}; add unanswered_requests: {UNANSWERED_RULE}"
+    elif not any(rule.cancelled for rule in rules.values()):
+        problem = "misses requests that hang until the user leaves; add cancelled: true"
+        yield "unanswered-requests", (*path, next(iter(rules))), problem
 
 
 def _check_primary_metric_rule(contract: Contract) -> Iterator[RuleViolation]:

@@ -6,7 +6,7 @@ Window rules and comparisons with control each run in a thread of their own, so 
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from contracts.durations import DAY, MINUTE
@@ -33,6 +33,10 @@ _MAX_INTERVAL: Final = MINUTE
 
 _WINDOW_CPU_SHARE: Final = 0.015
 """The share of a core that window rules aim at, by pausing after each turn."""
+
+_POLL_INTERVAL: Final = 1_500_000
+_MAX_CHECKPOINT_WAIT: Final = 12_000_000
+"""How often and how long to look for the early checkpoints of a suspected outage, in µs."""
 
 
 class RuleScheduler:
@@ -67,16 +71,31 @@ class RuleScheduler:
         """Whether there are rules to evaluate, or signals that may have ended."""
         self._window_rules = BackgroundJob()
         self._comparison_rules = BackgroundJob()
+        self._offset_reads = BackgroundJob()
         self._has_evaluated = False
         """The first evaluation reads hours of events, so its cost must not set the pause."""
         self._responsible_since: dict[str, int] = {}
         """By flag: since when this worker is responsible for its rules, in µs."""
         self._recorded_at = 0
+        self._urgent_window = 0
+        self._urgent_until = 0  # monotonic µs
 
     def set_contracts(self, book: ContractBook) -> None:
         """Evaluate the rules of these flags from now on."""
         self._contracts = [contract for contract in book if contract.rollback_rules]
         self._is_needed = True
+
+    def expedite(self, window_end: int, flags: Collection[str]) -> None:
+        """Evaluate the window with this end, in µs, as soon as its events are in the lake; these flags first."""
+        if not self._responsible_since:
+            return
+        mono = self._clock.mono()
+        self._offset_reads.start(lambda: self._run_and_log_errors(self._evaluator.record_offsets), mono)
+
+        self._contracts = sorted(self._contracts, key=lambda contract: contract.flag_key not in flags)
+        self._urgent_window = window_end
+        self._urgent_until = mono + _MAX_CHECKPOINT_WAIT
+        self._window_rules.due_at = mono + 2 * _POLL_INTERVAL
 
     def start_due(self, *, is_evaluator: bool) -> None:
         """Start the evaluations that are due, in threads, if this worker is responsible for the rules."""
@@ -122,17 +141,25 @@ class RuleScheduler:
             self._recorded_at = max(self._clock.now(), self._recorded_at + 1)  # it names the record
             write_progress(self._storage, self._progress(), self._recorded_at)
 
+    def _awaited_window(self) -> int:
+        """Return the end of the urgent window while its checkpoints are expected, and else 0."""
+        is_evaluated = (self._evaluator.read_through or 0) >= self._urgent_window
+        return 0 if is_evaluated or self._clock.mono() >= self._urgent_until else self._urgent_window
+
     def _evaluate_windows(self) -> None:
         started_at = self._clock.mono()
         cpu_at_start = time.thread_time_ns()
-        self._run_and_log_errors(lambda: self._publisher.publish(self._evaluator.evaluate(self._contracts)))
+        awaited = self._awaited_window()
+        self._run_and_log_errors(lambda: self._publisher.publish(self._evaluator.evaluate(self._contracts, awaited)))
         has_open_signals = any(signal.ended is None for signal in self._store.known())
         self._is_needed = has_open_signals or bool(self._contracts)
         if self._clock.now() - self._recorded_at >= MINUTE or not self._contracts:
             self._run_and_log_errors(self._record_progress)
 
         pause = _pause_since(cpu_at_start, _WINDOW_CPU_SHARE) if self._has_evaluated else 0
-        self._window_rules.due_at = started_at + min(max(INTERVAL, pause), _MAX_INTERVAL)
+        is_waiting = max(awaited, self._awaited_window()) > (self._evaluator.read_through or 0)
+        interval = _POLL_INTERVAL if is_waiting else min(max(INTERVAL, pause), _MAX_INTERVAL)
+        self._window_rules.due_at = started_at + interval
         self._has_evaluated = True
 
     def _evaluate_comparisons(self) -> None:

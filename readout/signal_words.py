@@ -94,7 +94,12 @@ def describe_worst_value(rule: Json) -> str:
 
 
 def describe_other_variations(rule: Json, signal: Json) -> str:
-    """Return the values that the other variations had when the signal was raised."""
+    """Return the values that the other variations had when the signal was raised.
+
+    Empty if the summary already gives control's share, which covers another time.
+    """
+    if "incident_control" in signal["evidence"]["numbers"]:
+        return ""
     other_curves = [curve for curve in rule["curves"] if curve["variation"] not in {None, signal["variation"]}]
     latest_values = {
         curve["variation"]: point["value"]

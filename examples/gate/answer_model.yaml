@@ -17,3 +17,5 @@ experiment:
   metrics:
     solved: {event: ticket_closed, field: solved, kind: proportion, aggregate: last, window: 24h, goal: increase}
   primaryMetric: solved
+  rollbackWhen:
+    unanswered_requests: {failed: true, cancelled: true, above: 0.05, window: 15m, minimumUnits: 50}

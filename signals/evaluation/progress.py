@@ -1,14 +1,13 @@
 """Finds out how far the workers have read all partitions. Pure."""
 
-from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from contracts.records import TopicOffsets
 from sinks.committing.manifest import Manifest
 
-_MAX_SNAPSHOTS: Final = 200
-"""How many snapshots of the topics' offsets are kept. At one every 20 s, they cover an hour."""
+_MAX_SNAPSHOTS: Final = 400
+"""How many snapshots of the topics' offsets are kept. At one every 20 s, they cover two hours; less in an outage."""
 
 
 class ReadProgress:
@@ -21,12 +20,12 @@ class ReadProgress:
     def __init__(self, out_of_orderness: int) -> None:
         """`out_of_orderness` is by how much the watermark of a manifest is before its newest event."""
         self._out_of_orderness = out_of_orderness
-        self._snapshots = deque[tuple[int, Mapping[str, TopicOffsets]]](maxlen=_MAX_SNAPSHOTS)
+        self._snapshots = list[tuple[int, Mapping[str, TopicOffsets]]]()
         """The time and offsets of each snapshot, newest first."""
 
     def record_offsets(self, at: int, topics: Mapping[str, TopicOffsets]) -> None:
-        """Store the state of the topics at a time."""
-        self._snapshots.appendleft((at, topics))
+        """Store the state of the topics at a time. The list is replaced, since another thread may be reading it."""
+        self._snapshots = sorted([(at, topics), *self._snapshots], key=lambda snapshot: -snapshot[0])[:_MAX_SNAPSHOTS]
 
     def read_through(self, manifests: Mapping[int, Manifest]) -> int | None:
         """Return the time up to which all partitions are read; None if any partition has not begun.

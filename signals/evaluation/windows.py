@@ -31,7 +31,7 @@ from unit_metrics.unit_values.observations import EventArrays
 
 log = logging.getLogger(__name__)
 
-_GRACE_PERIOD: Final = 10_000_000
+_GRACE_PERIOD: Final = 3_000_000
 """How long windows wait for late events before they are evaluated, in µs."""
 
 _INITIAL_LOOKBACK: Final = HOUR
@@ -42,6 +42,11 @@ _MAX_AGE: Final = DAY
 
 _MAX_EVENTS: Final = 250_000
 """The limit per rule, which still leaves thousands of units per window."""
+
+
+def last_window_end(read_through: int) -> int:
+    """Return the end of the last window that can be evaluated once all events up to a time are read, in µs."""
+    return (read_through - _GRACE_PERIOD) // STEP * STEP
 
 
 class WindowEvaluator:
@@ -80,15 +85,21 @@ class WindowEvaluator:
         if signals.evaluated_through() is None and not lineages(storage):
             signals.mark_evaluated(0)  # a new lake is evaluated from its first event on
 
-    def evaluate(self, contracts: Sequence[Contract]) -> Iterator[Signal]:
+    def record_offsets(self) -> None:
+        """Note the topics' end offsets. A checkpoint that includes them shows that its partition is read up to now."""
+        self._progress.record_offsets(self._clock(), self._topics())
+
+    def evaluate(self, contracts: Sequence[Contract], awaited_window: int = 0) -> Iterator[Signal]:
         """Evaluate the rules of these flags; yield the signals that this call raises or ends.
+
+        No window is evaluated unless all partitions are read up to `awaited_window`, in µs.
 
         Raises KafkaUnavailable, StorageUnavailable, or FileNotFoundError if a close has deleted what it was reading;
         call it again later.
         """
         now = self._clock()
         detectors = [detector for contract in contracts for detector in detectors_of(contract)]
-        self._progress.record_offsets(now, self._topics())
+        self.record_offsets()
         self._manifests = newest_manifests(self._storage)
         manifests = {manifest.partition: manifest for manifest in self._manifests}
         self._signals.all()  # other workers may have raised or ended some
@@ -99,7 +110,7 @@ class WindowEvaluator:
                     yield signal
 
         until = self._last_complete_window(manifests)
-        if until is None:
+        if until is None or until < awaited_window:
             return
         yield from self._end_abandoned(detectors, until)
 
@@ -118,7 +129,7 @@ class WindowEvaluator:
         if through is not None and self._is_backfill:
             watermarks = [manifest.watermark for manifest in manifests.values() if manifest.watermark is not None]
             through = min(through, max(watermarks) + self._out_of_orderness) if watermarks else None
-        return None if through is None else (through - _GRACE_PERIOD) // STEP * STEP
+        return None if through is None else last_window_end(through)
 
     def _evaluate_windows(
         self, detectors: Sequence[Detector[Any]], since: int, until: int

@@ -31,7 +31,9 @@ SignalNumbers = dict[str, float]
 WAITED_MINUTES: Final = "waited_minutes"
 """A key of a signal's numbers: how long after their entry units were counted. Absent if they counted at once."""
 
-_COUNTS: Final = frozenset({"units", "control_units", "target_units", "affected", "other_models"})
+_COUNTS: Final = frozenset(
+    {"units", "control_units", "target_units", "affected", "other_models", "incident_units", "incident_control_units"}
+)
 
 Rule = TypeVar("Rule", bound=RollbackRule)
 

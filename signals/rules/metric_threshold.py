@@ -101,12 +101,12 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         if self.metric.kind == "mean":
             return f"{name} was {self.format_rate(numbers['mean'])} on average for {units}; the threshold is {bound:g}"
 
-        share = self.format_rate(numbers["share"])
-        latest = self.describe_latest_share(signal)
+        share = self.describe_share(signal)
+        control = self.describe_control(signal)
         if self.metric.kind == "proportion":
-            return f"{name} was {share} for {units}{latest}; the threshold is {percent(bound)}"
+            return f"{name} was {share} for {units}{control}; the threshold is {percent(bound)}"
         limit = percent(self.allowed_share)
-        return f"{name} was {self.bound_field} {bound:g} for {share} of {units}{latest}; the limit is {limit}"
+        return f"{name} was {self.bound_field} {bound:g} for {share} of {units}{control}; the limit is {limit}"
 
     def scale(self) -> ChartScale:
         rule = self.rule

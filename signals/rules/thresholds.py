@@ -6,7 +6,7 @@ alarm. With a threshold of 5%, 10 affected units of 100 do not fire the rule, bu
 
 import math
 from abc import abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Literal, TypeVar
 
@@ -17,9 +17,9 @@ from contracts.flag_files import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
 from contracts.formatting import amount, duration, percent
 from signals.rules.detector import Detector, RuleSeries, SignalNumbers, TimeRange, wait_as_numbers
-from signals.signal import Signal
+from signals.signal import Signal, SignalScope
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back
-from signals.statistics.spans import SpanMeans, SpanShares
+from signals.statistics.spans import MAX_UNIT_WEIGHT, SpanMeans, SpanShares, find_onset
 from signals.statistics.target import TargetComparison, target_of
 from signals.statistics.threshold_significance import WINDOW_SPAN, ThresholdTest, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP, sum_by_window
@@ -81,6 +81,13 @@ class ThresholdDetector(Detector[_Rule]):
             return
         lengths = self.lengths if any(windows % SLOW_STEP == 0) else self.lengths[: WINDOW_SPAN + 1]
         units = self.units(observations, int(windows[0] - max(lengths[-1], ROLLBACK_LOOKBACK)))
+        yield from self._watch_units(observations, units, lengths, time_range)
+
+    def _watch_units(
+        self, observations: EventArrays, units: SlidingUnits, lengths: Integers, time_range: TimeRange
+    ) -> Iterator[RuleSeries]:
+        windows = time_range.window_ends()
+        restarts = self._restart_times(time_range.restarts)
         test = self._build_test(units, lengths, time_range)
         since = windows - lengths[test.reported_span]
 
@@ -88,16 +95,14 @@ class ThresholdDetector(Detector[_Rule]):
             numbers = test.describe(variation, window) | wait_as_numbers(units.delay)
             if target:
                 numbers |= target.describe(window)
+            if self.metric.kind != "mean":
+                earliest = max(since[variation, window], restarts[variation])
+                numbers |= self._describe_incident(units, variation, earliest, windows[window])
             numbers |= self.count_causes(observations, variation, since[variation, window], windows[window])
             return time_range.scale_up(numbers)
 
-        target_name = target_of(self.contract)
         for variation, name in enumerate(sorted(self.contract.variations)):
-            target = (
-                None
-                if target_name in {None, name}
-                else TargetComparison(test, variation, self.variation_number(target_name))
-            )
+            target = self._compare_with_target(test, name)
             yield RuleSeries(
                 detector=self,
                 variation=name,
@@ -117,6 +122,8 @@ class ThresholdDetector(Detector[_Rule]):
     def summary(self, signal: Signal) -> str:
         if signal.rollback_helps:
             return self.finding(signal)
+        if self.metric.kind != "mean" and target_of(self.contract) == self.contract.control:
+            return f"{self.finding(signal)}, but {self.contract.control} has crossed it too"
         target = self.format_rate(signal.evidence.numbers["target"])
         return f"{self.finding(signal)}, but {target_of(self.contract)} has {target}"
 
@@ -127,22 +134,65 @@ class ThresholdDetector(Detector[_Rule]):
         return percent(1 - rate if self.metric.kind == "proportion" and not self.is_upper else rate)
 
     def describe_units(self, signal: Signal) -> str:
+        """Name the units of the incident, or for a mean those of the window."""
         numbers = signal.evidence.numbers
-        span = duration(signal.time - signal.evidence.since)
-        return f"{'about ' * ('one_in' in numbers)}{numbers['units']:,.0f} units of {signal.variation} in {span}"
+        units = numbers.get("incident_units", numbers["units"])
+        minutes = numbers.get("incident_minutes", (signal.time - signal.evidence.since) / MINUTE)
+        span = duration(minutes * MINUTE)
+        return f"{'about ' * ('one_in' in numbers)}{units:,.0f} units of {signal.variation} in {span}"
 
-    def describe_latest_share(self, signal: Signal) -> str:
-        """Return the share of the latest units in brackets, if it is worse than that of the signal."""
-        numbers = signal.evidence.numbers
-        span = duration(signal.time - signal.evidence.since)
-        if numbers["lately"] <= numbers["share"]:
-            return ""
-        latest = duration(numbers["lately_minutes"] * MINUTE).removeprefix("1 ").removesuffix(f" {span.split()[1]}")
-        return f" ({self.format_rate(numbers['lately'])} in the last {latest})"
+    def describe_share(self, signal: Signal) -> str:
+        """Return the share since the incident began."""
+        return self.format_rate(signal.evidence.numbers["incident_share"])
+
+    def describe_control(self, signal: Signal) -> str:
+        """Return a clause with control's share during the incident; empty if it had no units."""
+        share = signal.evidence.numbers.get("incident_control")
+        return "" if share is None else f", against {self.format_rate(share)} in {self.contract.control}"
+
+    def _describe_incident(self, units: SlidingUnits, variation: int, earliest: int, until: int) -> SignalNumbers:
+        """Return the shares of the variation and of control since the harm most likely began."""
+        length = until - self._find_onset(units, variation, earliest, until)
+        sums = self._sum_terms(units, np.array([until]), length, self._restart_times({}))
+        shares = SpanShares.of_sums(sums[..., 0])
+        numbers = {
+            "incident_minutes": length / MINUTE,
+            "incident_units": shares.units[variation],
+            "incident_share": shares.observed[variation],
+        }
+
+        control = self.variation_number(self.contract.control) if self.contract.control else variation
+        if control != variation and shares.units[control]:
+            numbers |= {"incident_control_units": shares.units[control], "incident_control": shares.observed[control]}
+        return numbers
+
+    def _find_onset(self, units: SlidingUnits, variation: int, earliest: int, until: int) -> int:
+        """Return when the harm most likely began, in µs."""
+        times = units.arrivals.time
+        events = units.events.at((units.events.variation == variation) & (times >= earliest) & (times < until))
+        if not len(events):
+            return earliest
+
+        events = events.at(np.argsort(events.time))
+        ends = np.full(len(events), until) if units.enter_at_exposure else events.time + 1
+        values = units.values(events.unit, events.time, ends)
+        _, unit, events_per_unit = np.unique(events.unit, return_inverse=True, return_counts=True)
+        weight = values.is_known * np.minimum(MAX_UNIT_WEIGHT / events_per_unit[unit], 1)
+        onset = find_onset(weight * values.size, weight * self._count_affected(values), self.allowed_share)
+        return int(events.time[onset]) + units.delay
+
+    def _compare_with_target(self, test: ThresholdTest, variation: str | None) -> TargetComparison | None:
+        target = target_of(self.contract)
+        if target in {None, variation}:
+            return None
+        return TargetComparison(test, self.variation_number(variation), self.variation_number(target))
+
+    def _restart_times(self, restarts: Mapping[SignalScope, int]) -> Integers:
+        return np.array([restarts.get(self.scope(name), 0) for name in sorted(self.contract.variations)])
 
     def _build_test(self, units: SlidingUnits, lengths: Integers, time_range: TimeRange) -> ThresholdTest:
         windows = time_range.window_ends()
-        restarts = np.array([time_range.restarts.get(self.scope(name), 0) for name in sorted(self.contract.variations)])
+        restarts = self._restart_times(time_range.restarts)
         sums = np.stack([self._sum_terms(units, windows, length, restarts) for length in lengths.tolist()], axis=1)
 
         minimum = self.rule.minimum_units / time_range.one_in

@@ -11,7 +11,7 @@ import numpy as np
 
 from unit_metrics.unit_values.observations import Floats
 
-_MAX_UNIT_WEIGHT: Final = 20
+MAX_UNIT_WEIGHT: Final = 20
 """A unit weighs at most this many calls, so that a single script can neither hide harm nor fake it."""
 
 _FEW_UNITS: Final = 5
@@ -46,7 +46,7 @@ class SpanShares:
     @staticmethod
     def terms(affected: Floats, size: Floats) -> list[Floats]:
         """Return what each unit adds to the sums, given its size and how much of it is affected."""
-        weight = np.minimum(size, _MAX_UNIT_WEIGHT)
+        weight = np.minimum(size, MAX_UNIT_WEIGHT)
         hits = affected / np.maximum(size, 1) * weight
         return [np.sign(size), size, affected, weight, hits, weight**2, hits * weight, hits**2]
 
@@ -107,7 +107,7 @@ class SpanMeans:
 
     @staticmethod
     def terms(total: Floats, size: Floats, threshold: float) -> list[Floats]:
-        weight = np.minimum(size, _MAX_UNIT_WEIGHT)
+        weight = np.minimum(size, MAX_UNIT_WEIGHT)
         value = total / np.maximum(size, 1)
         is_outlier = (np.abs(value) > _OUTLIER_FACTOR * abs(threshold)) & (threshold != 0)
         usual = value * weight * ~is_outlier
@@ -169,6 +169,18 @@ def binomial_surprise(trials: Floats, hits: Floats, share: float) -> Floats:
     surprise = np.zeros(is_more.shape)
     surprise[is_more] = np.maximum(-log_tail / math.log(10), 0)
     return surprise
+
+
+def find_onset(sizes: Floats, affected: Floats, threshold: float) -> int:
+    """Return the index of the event at which the share most likely rose above the threshold; 0 if it never did.
+
+    This is the maximum-likelihood change point. For the events 0 1 0 0 0 0 0 0 1 1 1, it is the third from the end.
+    """
+    trials = np.cumsum(sizes[::-1])[::-1]
+    shares = np.cumsum(affected[::-1])[::-1] / np.maximum(trials, 1)
+    with np.errstate(divide="ignore", invalid="ignore"):
+        log_likelihood = trials * _divergence(shares, max(threshold, _ROUNDING))
+    return int(np.argmax(np.where(shares > threshold, log_likelihood, 0)))
 
 
 def _divergence(observed: Floats, null_value: Floats | float) -> Floats:

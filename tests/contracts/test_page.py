@@ -94,7 +94,7 @@ def test_the_example_is_the_shipped_one() -> None:
 
 
 def test_every_rule_is_on_the_page() -> None:
-    assert dict(re.findall(r"^\| `([\w-]+)` \| (error|warning) \|", PAGE, re.MULTILINE)) == RULES
+    assert dict(re.findall(r"^\| `([\w-]+)` \| (error|warning|note) \|", PAGE, re.MULTILINE)) == RULES
 
 
 def test_the_metrics_to_copy_are_valid() -> None:

@@ -19,9 +19,9 @@ def test_healthy_traffic_raises_nothing() -> None:
 @pytest.mark.parametrize(
     ("rule", "harm", "summary"),
     [
-        ("fallback_guardrail", {"fallbacks": harmful(0.3, 0.03)}, "in the last 5); the threshold is 5%"),
-        ("failure_guardrail", {"failures": harmful(0.3, 0.01)}, "in the last 3.3); the threshold is 3%"),
-        ("latency_guardrail", {"latency": harmful(4, 1)}, "in the last 5); the limit is 5%"),
+        ("fallback_guardrail", {"fallbacks": harmful(0.3, 0.03)}, "% in control; the threshold is 5%"),
+        ("failure_guardrail", {"failures": harmful(0.3, 0.01)}, "% in control; the threshold is 3%"),
+        ("latency_guardrail", {"latency": harmful(4, 1)}, "% in control; the limit is 5%"),
     ],
 )
 def test_harm_is_seen_within_five_minutes(rule: str, harm: dict[str, Any], summary: str) -> None:

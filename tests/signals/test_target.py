@@ -32,7 +32,8 @@ def failing(candidate, control, control_until=60):
 def test_a_rollback_helps_only_if_the_target_is_healthier(candidate, control, helps):
     signals = signals_of(FAILURES, failing(candidate, control))
     assert signals[-1].rollback_helps == helps
-    assert signals[-1].evidence.numbers["target_units"] > 100
+    numbers = signals[-1].evidence.numbers
+    assert numbers["target_units"] == pytest.approx(70 * numbers["lately_minutes"], rel=0.3)
     assert len(signals) == 1 or helps
 
 

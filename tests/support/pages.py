@@ -28,11 +28,13 @@ VARYING: Final = (
     (r"^(evidence\.dlq\.pipeline_version):.*", r"\1:<version>"),
     (r"(?<=  )\d{4}-\d\d-\d\dT[\d:.]+Z\b", "<now>"),
     (r"(?<=, version )[\w.+]+$", "<version>"),
-    (r"(?<=got a fallback) \([\d.]+% in the last [\w .]+\)(?=; the threshold)", ""),  # by the time of day
     (r" +([\d.]+ (s|min) ago|first|last)\b", " <ago>"),
     (r"\bdemo-\d{8}-\d{6}\b", "demo-<now>"),
     (r"\b\d\d:\d\d UTC$", "<time>"),
-    (r"^[\d.]+% of \d+(?= units of candidate in \d hours got a fallback)", "<n>% of <n>"),  # by the time of day
+    (
+        r"^[\d.]+% of \d+ units of candidate in .* got a fallback(, against [\d.]+% in control)?",
+        "<share>",
+    ),  # by the hour
     (r"(?<=^More: evidence signals )[0-9a-f]{8}$", "<id>"),
     (r"\d+ Parquet files, [\d.]+ MB", "<n> Parquet files, <n> MB"),
     (r"\b\d{1,2} (January|February|March|April|May|June|July|August|September|October|November|December)\b", "<day>"),

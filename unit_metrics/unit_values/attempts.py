@@ -8,8 +8,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import HOUR
 from contracts.flags import ROUTE_COLUMNS, Contract, Metric
-from sinks.formats.arrays import Booleans, Integers
+from sinks.formats.arrays import Booleans, Integers, to_microseconds
 from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats
 from unit_metrics.unit_values.observing import duplicate_keys, hash_texts, is_excluded, observe_rows
 from unit_metrics.unit_values.query import is_excluded_sql
@@ -18,8 +19,11 @@ from unit_metrics.unit_values.sliding import SlidingUnits
 
 FAILURE_RATE: Final = Metric("failed", "", "failed", "proportion", "mean", NEVER, "decrease")
 
-ATTEMPT_COLUMNS: Final = {"event", "segments", "fallback_used", "failed", "cancelled", *ROUTE_COLUMNS}
+ATTEMPT_COLUMNS: Final = {"event", "record_time", "segments", "fallback_used", "failed", "cancelled", *ROUTE_COLUMNS}
 FAILURE_COLUMNS: Final = ATTEMPT_COLUMNS | {"trace_id", "event_id", "checksum", "values"}
+
+_MAX_DURATION: Final = HOUR
+"""An exposure that is published later than this is history, and counts at its event time."""
 
 _ATTEMPTS: Final = """\
 WITH attempts AS (  -- without flag evaluations, which do not say what ran while other exposures do
@@ -56,14 +60,29 @@ class _Mark(IntEnum):
 
 
 def observe_attempts(contract: Contract, exposures: pa.Table, values: Floats, keys: Integers | int = 0) -> EventArrays:
-    """Return the exposures that are not excluded, with their marks as label, and the name of their event as rank."""
+    """Return the exposures that are not excluded.
+
+    Their label has their marks, their rank the name of their event, and their version their duration.
+    """
     attempts = replace(observe_rows(contract, exposures), value=values, rank=hash_texts(exposures["event"]))
     attempts.key[:] = keys
+    delay = to_microseconds(pc.coalesce(exposures["record_time"], exposures["event_time"])) - attempts.time
+    attempts.version = np.where(delay <= _MAX_DURATION, np.maximum(delay, 0), 0)
+
     for column in ROUTE_COLUMNS:
         attempts.label[np.asarray(exposures[column].is_valid())] = _Mark.NAMES_ROUTE
     for mark in (_Mark.FALLBACK_USED, _Mark.FAILED, _Mark.CANCELLED):
         attempts.label[is_set(exposures[mark.name.lower()])] |= mark.value
     return attempts.at((attempts.variation >= 0) & ~is_excluded(contract, exposures))
+
+
+def durations(attempts: EventArrays) -> Integers:
+    """Return the time from the start of each attempt until it was published, in µs."""
+    return attempts.version
+
+
+def arrival_times(attempts: EventArrays) -> Integers:
+    return attempts.time + durations(attempts)
 
 
 def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled: bool) -> EventArrays:

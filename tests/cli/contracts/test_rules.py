@@ -66,6 +66,8 @@ BROKEN: list[tuple[str, list[tuple[str, str]]]] = [
     ("rollback-plan", [("    scoped: exclude affected segment from candidate eligibility\n", "")]),
     ("rollback-plan", [("    fallback_guardrail: {above: 0.05, window: 15m, minimumUnits: 200}\n", "")]),
     ("rollback-plan", [("    telemetry_missing: {for: 10m}\n", "")]),
+    ("unanswered-requests", [("    unanswered_requests:", "    # unanswered_requests:")]),
+    ("unanswered-requests", [("cancelled: true, ", "")]),
     ("rollback-bounds", [("{above: 0.05,", "{above: 0,")]),
     ("rollback-bounds", [("{above: 0.05,", "{failed: true, above: 1,")]),
     ("rollback-bounds", [("metric: latency, above: 4000", "metric: resolved, below: 1")]),

@@ -36,7 +36,7 @@ PAGE: Final = (ROOT / "docs" / "signals.md").read_text()
     ("harm", "rule"),
     [
         ("fallbacks", "fallback_guardrail"),
-        ("failures", "failure_guardrail"),
+        ("failures", "unanswered_requests"),
         ("latency", "latency_guardrail"),
         ("silence", "telemetry_missing"),
         ("unsafe", "severe_quality_issue"),

@@ -20,11 +20,7 @@ HARM: Final = BEGIN + 30 * MINUTE
 RATE: Final = 1.5  # events a second
 TOPICS: Final = {"exposure": "exposures", "outcome": "outcomes", "guardrail": "guardrails"}
 
-_FAILURES: Final = "    failure_guardrail: {failed: true, above: 0.05, window: 15m, minimumUnits: 200}\n"
-CONTRACT: Final[Contract] = load_contract(
-    EXAMPLE if "failed: true" in EXAMPLE else EXAMPLE.replace("  rollbackWhen:\n", f"  rollbackWhen:\n{_FAILURES}"),
-    "support_answer_model_route.yaml",
-)
+CONTRACT: Final[Contract] = load_contract(EXAMPLE, "support_answer_model_route.yaml")
 
 
 def written(root: Path, harm: HarmName | None = None) -> Path:

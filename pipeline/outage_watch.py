@@ -1,0 +1,62 @@
+"""Brings checkpoints and the evaluation of rules forward while a worker suspects an outage.
+
+Workers need no coordination for this: each sees the outage in its own units, and all look right after a window of the
+rules has ended. So a suspicion costs at most one checkpoint per partition every 20 seconds, until the signal is raised.
+"""
+
+import logging
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from typing import Final
+
+from pipeline.partition import PartitionReader
+from signals.evaluation.suspicion import ExposureSample
+from signals.evaluation.windows import last_window_end
+from signals.signal import Signal, SignalScope
+
+log = logging.getLogger(__name__)
+
+_CHECKPOINT_DELAY: Final = 2_000_000
+"""The time in µs for the evaluator to note the topics' end offsets, and for workers to read up to them."""
+
+
+@dataclass(slots=True)
+class OutageWatch:
+    """Looks at the sample once per window. Times are wall-clock µs."""
+
+    known_signals: Callable[[], Iterable[Signal]]
+    on_suspicion: Callable[[int, Collection[str]], None]
+    """Called with the end of the window that should be evaluated soon, and the suspected flags."""
+    sample: ExposureSample = field(default_factory=ExposureSample)
+    _window_end: int = 0
+    _checkpoint_at: int | None = None
+    _suspects: Collection[SignalScope] = ()
+
+    def check(self, partitions: Collection[PartitionReader], now: int) -> None:
+        """Make the partitions' checkpoints urgent if an outage is suspected. Call it a few times per second."""
+        if self._checkpoint_at is not None and now >= self._checkpoint_at:
+            self._checkpoint_at = None
+            for partition in partitions:
+                partition.unsaved.is_urgent |= partition.unsaved.since is not None
+
+        if last_window_end(now) == self._window_end or not self.sample.has_rules:
+            return
+        self._window_end = last_window_end(now)
+        for partition in partitions:
+            partition.decode()
+
+        self._update_suspects(now)
+        if self._suspects:
+            self._checkpoint_at = now + _CHECKPOINT_DELAY
+            self.on_suspicion(self._window_end, {scope.flag_key for scope in self._suspects})
+
+    def _update_suspects(self, now: int) -> None:
+        try:
+            suspects = self.sample.find_suspects(now, self.known_signals())
+        except Exception:  # rules never stop the pipeline
+            log.exception("cannot look for outages; rules are evaluated at their usual interval")
+            suspects = []
+
+        for flag, rule, variation, _ in set(suspects).difference(self._suspects):
+            log.info("%s of %s may break the rule %s; checkpointing early", variation, flag, rule)
+        self._suspects = suspects

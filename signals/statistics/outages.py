@@ -1,0 +1,85 @@
+"""Detects outages among the requests that have just ended, before they dominate a rule's window. Pure.
+
+A request is dated at its start, but known only at its end. By start time, the last minute lacks all requests that hang.
+So this test counts requests when they arrive. "Failure" also stands for a fallback here.
+"""
+
+from dataclasses import dataclass, replace
+from typing import Final, Self
+
+import numpy as np
+
+from contracts.durations import MINUTE
+from signals.statistics.spans import SpanShares
+from signals.statistics.windows import count_by_window
+from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.unit_values.attempts import arrival_times, durations
+from unit_metrics.unit_values.observations import EventArrays
+
+OUTAGE_SPANS: Final = np.array([MINUTE, 5 * MINUTE])
+
+_MARGIN: Final = 0.1
+"""An outage exceeds the threshold by this share. With a threshold of 5%, five seconds without answers are no outage."""
+
+_MIN_SURPRISE: Final = 8.0
+"""A hundred times stricter than the test of the window, so that it adds almost no false alarms."""
+
+_NEIGHBOURS: Final = 25
+"""How many requests before and after a failure show whether it is part of an outage."""
+
+_BACKLOG_SPEED: Final = 4
+"""Requests that arrive this many times faster than they began were published from a backlog."""
+
+
+def is_outage(spans: SpanShares, threshold: float) -> Booleans:
+    """Return which shares are far above the threshold, by span, variation and window."""
+    is_significant = spans.surprise(threshold, is_above=True) >= _MIN_SURPRISE
+    return is_significant & (spans.observed > threshold + _MARGIN)
+
+
+@dataclass(frozen=True, slots=True)
+class FailureClusters:
+    """Separates the failures of an outage from the usual ones, by the requests that began at about the same time.
+
+    For example, 2% of the requests always time out. After traffic stops, only these arrive, which is no outage.
+    """
+
+    failures: EventArrays
+    is_clustered: Booleans
+    is_backlog: Booleans
+    variations: int
+
+    @classmethod
+    def of_requests(cls, requests: EventArrays, threshold: float, variations: int) -> Self:
+        requests = requests.at(np.argsort(requests.time)).by_variation()
+        failed = np.flatnonzero(requests.value)
+        variation = requests.variation[failed]
+        first = np.maximum(failed - _NEIGHBOURS, np.searchsorted(requests.variation, variation))
+        last = np.minimum(failed + _NEIGHBOURS, np.searchsorted(requests.variation, variation, "right") - 1)
+
+        failed_neighbours = np.searchsorted(failed, last, "right") - np.searchsorted(failed, first)
+        is_clustered = failed_neighbours / (last - first + 1) > threshold + _MARGIN
+
+        arrivals = arrival_times(requests)
+        arrived_within = np.abs(arrivals[last] - arrivals[first])
+        began_within = requests.time[last] - requests.time[first]
+        return cls(requests.at(failed), is_clustered, arrived_within * _BACKLOG_SPEED < began_within, variations)
+
+    def are_majority(self, windows: Integers) -> Booleans:
+        """Return where most failures that arrive are part of an outage, by span, variation and window."""
+        arrived = replace(self.failures, time=arrival_times(self.failures))
+
+        def count(failures: EventArrays) -> Integers:
+            ends = [failures.time + length for length in OUTAGE_SPANS]
+            return np.array([count_by_window(failures, until, self.variations, windows) for until in ends], np.int64)
+
+        return count(arrived.at(self.is_clustered)) > count(arrived.at(~self.is_clustered))
+
+    def may_continue(self, windows: Integers) -> Booleans:
+        """Return where more failures of an outage may be under way, by variation and window.
+
+        If a request fails after five minutes, the results of those that began meanwhile take five more minutes.
+        """
+        failures = self.failures.at(self.is_clustered & ~self.is_backlog)
+        known_at = arrival_times(failures) + durations(failures)
+        return count_by_window(failures, known_at, self.variations, windows) > 0
