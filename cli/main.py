@@ -25,6 +25,8 @@ class CommandEntry(NamedTuple):
 
 _GROUPS: Final = {
     "Get started": {
+        "init": CommandEntry("cli.init", "init", "Write a first flag file, and print the code that publishes to it."),
+        "dev": CommandEntry("cli.dev", "dev", "Run the whole pipeline on this machine, with temporary data."),
         "demo": CommandEntry("cli.demo", "demo", "Run a sample A/B test on an embedded broker."),
         "import": CommandEntry("cli.importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
         "traffic": CommandEntry("cli.demo", "traffic", "Publish synthetic events for all flags until stopped."),

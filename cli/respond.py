@@ -17,6 +17,7 @@ from operations.respond.access import AccessChecks
 from operations.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
 from operations.respond.next_steps import NextStepWatcher, StepChange
 from operations.respond.notifications import Notifier
+from operations.respond.presence import PresenceRecorder
 from operations.respond.readout_process import ReadoutProcess
 from operations.respond.responder import STATUS_TITLES, IncidentUpdate, Responder, ResponsePolicy
 from operations.respond.rollback import FlagService
@@ -26,6 +27,7 @@ from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.logs import configure
 from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import load
+from sinks.storage import open_storage
 
 
 def respond(  # noqa: PLR0913 - the options of the command
@@ -92,7 +94,8 @@ def respond(  # noqa: PLR0913 - the options of the command
     process = ReadoutProcess()
     steps = NextStepWatcher(settings, process.compute, notifier, pages_url, show) if readouts else None
     access = AccessChecks(flags, lambda: responder.book, notifier, pages_url) if flags else None
-    for background in (steps, access):
+    presence = PresenceRecorder(open_storage(settings.lake), responder, "rolls_back" if apply else "notifies", access)
+    for background in (steps, access, presence):
         if background is not None:
             threading.Thread(target=background.run, args=(clock, stop), daemon=True).start()
 

@@ -19,6 +19,9 @@ def serve(
     require_password: Annotated[
         bool, typer.Option("--require-password", help="Refuse to start without EVIDENCE_SERVE_PASSWORD.")
     ] = False,
+    refresh: Annotated[
+        int, typer.Option(min=1, metavar="SECONDS", help="How often an open readout is recomputed.")
+    ] = 60,
 ) -> None:
     """Serve readouts, signals, dead letters and runbooks as read-only web pages, until stopped.
 
@@ -30,4 +33,6 @@ def serve(
     if require_password and not settings.serve_password:
         raise SettingsError("EVIDENCE_SERVE_PASSWORD is not set, but --require-password needs it; set it")
     configure(settings)
-    asyncio.run(server.serve(settings, host, port, prefix, on_start=partial(print, flush=True)))
+    asyncio.run(
+        server.serve(server.serving(settings, host, port, prefix, refresh), on_start=partial(print, flush=True))
+    )

@@ -12,6 +12,7 @@ from typing import Final
 from contracts.durations import HOUR
 from contracts.flags import Contract
 from readout.gate.results import GATES_DIRECTORY, directory_of
+from signals.responses import RollbackReader
 from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.lineage import newest_manifests
@@ -28,7 +29,7 @@ class ReadoutInputs:
 
     at: int
     state: Hashable
-    """Its flag file, signals and gate results, and the lake's deletions and gaps."""
+    """Its flag file, signals, rollbacks and gate results, and the lake's deletions and gaps."""
     records: Mapping[Hashable, int]
     """Approximate record counts; see `_count_records`."""
 
@@ -48,6 +49,7 @@ class ReadoutInputsReader:
         self._lake = lake
         self._storage = open_storage(lake)
         self._signals = SignalStore(self._storage)
+        self._rollbacks = RollbackReader(self._storage)
 
     def read(self, contracts: Iterable[Contract], now: int) -> dict[str, ReadoutInputs]:
         """Return the inputs of each flag, from one snapshot of the manifests."""
@@ -70,8 +72,12 @@ class ReadoutInputsReader:
     def _read_signals(self) -> defaultdict[str, list[Hashable]]:
         acknowledgements = {key: review.acknowledgement for key, review in self._signals.reviews().items()}
         by_flag = defaultdict[str, list[Hashable]](list)
-        for signal in self._signals.known():
-            by_flag[signal.flag_key].append((signal.id, signal.ended, acknowledgements.get(signal.id)))
+        signals = self._signals.known()
+        rollbacks = self._rollbacks.read() if signals else {}
+        for signal in signals:
+            by_flag[signal.flag_key].append(
+                (signal.id, signal.ended, acknowledgements.get(signal.id), rollbacks.get(signal.id))
+            )
         return by_flag
 
 

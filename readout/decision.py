@@ -13,7 +13,7 @@ from readout.objections import ReleaseObjection
 from readout.observed import metrics_by_role
 from readout.proofs.assignment import prove_assignment
 from readout.proofs.evidence import prove_evidence
-from readout.proofs.execution import prove_execution
+from readout.proofs.execution import prove_execution, with_one_failure_rate
 from readout.proofs.proof import Proof
 from readout.proofs.safety import prove_safety
 from readout.result import GOOD_VERDICTS, NextStep, ProofName, Proposal, ReasonCode, ReasonRow
@@ -53,6 +53,7 @@ def prove(assessment: CandidateAssessment) -> list[Proof]:
     In the state `internal`, comparisons break no proof, because employees are not a random sample.
     """
     proofs = [check(assessment) for check in (prove_assignment, prove_execution, prove_evidence, prove_safety)]
+    proofs = with_one_failure_rate(proofs)
     if assessment.observed.phase != "internal":
         return proofs
 

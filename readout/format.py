@@ -7,6 +7,7 @@ from typing import Final
 from urllib.parse import quote
 
 from contracts.formatting import amount, in_unit
+from readout.live.rows import ProvisionalMetric
 from readout.result import EffectRow
 
 _NEGLIGIBLE_PERCENT: Final = 1e-3
@@ -35,12 +36,12 @@ def unit_name(unit: str | None) -> str:
     return bare[:-1] + "ies" if bare.endswith("y") else bare + "s"
 
 
-def format_value(value: float | None, row: EffectRow) -> str:
+def format_value(value: float | None, row: EffectRow | ProvisionalMetric) -> str:
     """Return a value of a row's metric with its unit, as in 840 ms or $0.02."""
     return "–" if value is None else with_unit(amount(value, row.kind), row)
 
 
-def with_unit(number: str, row: EffectRow) -> str:
+def with_unit(number: str, row: EffectRow | ProvisionalMetric) -> str:
     """Return a written number with the unit of a row's metric."""
     return number if row.kind == "proportion" else in_unit(number, row.measured_in)
 

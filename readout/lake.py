@@ -16,6 +16,9 @@ from contracts.times import to_datetime, to_microseconds
 from readout.assessment import assess
 from readout.format import join_names, round_significant, to_second
 from readout.gate.results import current_results
+from readout.live.activity import ActivityReader
+from readout.live.protection import protection_of, rollbacks_in_effect
+from readout.live.values import read_provisional_metrics
 from readout.observed import (
     FAILURE_RATE,
     FALLBACK_RATE,
@@ -35,6 +38,7 @@ from readout.observing.trials import TrialReader, entry_span, units_per_day
 from readout.result import TraceRow
 from readout.saved import SavedCheckpoints
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE
+from signals.responses import RollbackReader, read_presences
 from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractRelease, releases_of
@@ -104,8 +108,19 @@ def observe_on(  # noqa: PLR0913 - the options of `observe`
     progress("Reading traffic", None)
     history = ExperimentHistory.read(connection, flag_key, experiment, newer)
     observed = _observe(connection, history, _read_context(lake, flag_key), now, progress)
-    gates = current_results(open_storage(str(lake)), history.contract)
-    return replace(observed, gates=gates, early_traffic=[*find_early_traffic(history)])
+    storage = open_storage(str(lake))
+    gates = current_results(storage, history.contract)
+    observed = replace(observed, gates=gates, early_traffic=[*find_early_traffic(history)])
+    if observed.imported or observed.is_superseded:
+        return observed
+
+    rollbacks = RollbackReader(storage).read() if observed.signals else {}
+    return replace(
+        observed,
+        right_now=ActivityReader(storage, history.contract).read(to_microseconds(now)),
+        rollbacks=rollbacks_in_effect(observed.signals, rollbacks, history.traffic),
+        protection=protection_of(history.contract, [*read_presences(storage)], now),
+    )
 
 
 def observe_checkpoints(lake: str | Path, saved: SavedCheckpoints) -> ObservedRelease:
@@ -176,6 +191,7 @@ def _observe(
         units={name: len(group) for name, group in groups.items()},
         losses=losses,
         timeline=timeline.read_timeline(population, now_us),
+        provisional=() if context.imported else read_provisional_metrics(population),
     )
     if entered is None:
         return replace(observed, notes=[*records.explain_uncounted_records(population)])

@@ -36,8 +36,11 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "Check the flag's targeting rules and its assignment unit.",
     ),
     # Execution
+    "incident": CauseWording("failures", "{summary}."),
     "outage": CauseWording(
-        "failures", "In its last day of traffic, {share:share} of {candidate}'s requests failed or were cancelled."
+        "failures",
+        "In its last day of traffic, {share:share} of {candidate}'s requests failed or were cancelled, against "
+        "{control_share:share} in {control}.",
     ),
     "falls_back": CauseWording(
         "route", "In its last day of traffic, {share:share} of {candidate}'s requests used a fallback."
@@ -125,6 +128,10 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "unusable_source": CauseWording("coverage", "No figures for {metrics}: {problem}."),
     "no_value_yet": CauseWording("coverage", "No unit of {candidate} has a value for {metrics} yet."),
+    "values_pending": CauseWording(
+        "coverage", "The values for {metrics} are provisional, and count from {time:moment} UTC."
+    ),
+    "values_uncounted": CauseWording("coverage", "Values for {metrics} have come, but none of them counts yet."),
     "silent_source": CauseWording("coverage", "Nothing has come for {metrics} of units from {since:moment} UTC on."),
     "stray_rows": CauseWording(
         "coverage",
@@ -308,6 +315,8 @@ class ReleaseObjection:
     metrics: Sequence[str] = ()
     breaks: bool = False
     """Whether the objection breaks its proof, so that waiting for more data cannot help."""
+    wording: str | None = None
+    """A sentence that replaces the sentence of the cause."""
 
     @property
     def rule(self) -> ReasonCode:
@@ -315,6 +324,8 @@ class ReleaseObjection:
 
     def __str__(self) -> str:
         """Return the sentence and its remedy."""
+        if self.wording:
+            return self.wording
         _, sentence, remedy = CAUSES[self.cause]
         names = shortlist([*map(plain, self.metrics)])
         return _StyledFormatter().format(f"{sentence} {remedy}".rstrip(), metrics=names, **self.figures)

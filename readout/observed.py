@@ -10,7 +10,9 @@ from typing import Final, Literal, get_args
 
 from contracts.comparison import ArmStats
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
+from readout.live.rows import ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
+from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings
 from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.history import Phase
@@ -334,6 +336,10 @@ class ObservedRelease:
     """Examples for the metrics that are worse."""
     gates: Sequence[GateResult] = ()
     early_traffic: Sequence[EarlyTraffic] = ()
+    provisional: Sequence[ProvisionalMetric] = ()
+    right_now: RecentActivity | None = None
+    rollbacks: Sequence[RollbackRecord] = ()
+    protection: ProtectionStatus | None = None
     has_equal_budget: bool = False
     """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
 

@@ -68,6 +68,10 @@ def _outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         timeline=observed.timeline,
         experiments=observed.experiments,
         imported=observed.imported,
+        provisional=observed.provisional,
+        right_now=observed.right_now,
+        rollbacks=observed.rollbacks,
+        protection=observed.protection,
     )
 
 

@@ -12,6 +12,8 @@ from msgspec import Struct, field
 from contracts.flag_files import Goal, State
 from contracts.flags import Role, Route
 from contracts.margins import Margin
+from readout.live.rows import ProtectionStatus, ProvisionalMetric, RecentActivity
+from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings
 
 Verdict = Literal["better", "as_good", "worse", "open", "too_few", "unfit"]
@@ -37,6 +39,8 @@ NextStep = Literal[
     "roll_back",
 ]
 """In ascending order of urgency. With several candidates, the most urgent step gives the headline."""
+
+STOP_STEPS: Final[Sequence[NextStep]] = ("exclude_segment", "pause", "roll_back")
 
 GateStatus = Literal["passed", "worse", "open", "outdated"]
 """A result is `outdated` once a route, a score or a margin has changed."""
@@ -160,6 +164,8 @@ class DayRow(Struct, frozen=True):
     """By metric and variation: the value of the units that were first exposed then."""
     incidents: Mapping[str, Mapping[str, float]] = {}
     """Like `means`, for `the fallback rate` and `the failure rate`."""
+    provisional: Mapping[str, Mapping[str, float]] = {}
+    """Like `means`, with the values so far of the metrics that have no `means` yet."""
 
 
 class TimelineMilestone(Struct, frozen=True):
@@ -400,6 +406,11 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     imported: ImportFindings | None = None
     """For a test that was read from files: what the import left open."""
     gates: Sequence[GateResult] = ()
+    provisional: Sequence[ProvisionalMetric] = ()
+    right_now: RecentActivity | None = None
+    rollbacks: Sequence[RollbackRecord] = ()
+    """The responder's newest rollback of each variation that has not been restarted since."""
+    protection: ProtectionStatus | None = None
 
 
 class FullReadout(BaseReadout, frozen=True, kw_only=True):

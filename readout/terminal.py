@@ -15,11 +15,11 @@ from contracts.text import safe_text, shorten
 from readout import words
 from readout.format import change, day, format_value, interval, label, moment, plain, trace_address
 from readout.gate import words as gate_words
-from readout.result import BaseReadout, FullReadout, GateResult, MarginRow, MetricRow
+from readout.live import words as live_words
+from readout.result import STOP_STEPS, BaseReadout, FullReadout, GateResult, MarginRow, MetricRow
 from readout.web.charts import MarginScale
 
 _STYLES: Final = {"better": "bold cyan", "as_good": "cyan", "worse": "bold red", "unfit": "bold red"}
-_STOP_STEPS: Final = ("pause", "roll_back", "exclude_segment")
 _PROOF_STYLES: Final = {"shown": "cyan", "not_shown": "yellow", "broken": "bold red"}
 _WIDTHS: Final = {
     False: ((31, 30), (23, 26), (13, 15), (0, 15)),
@@ -43,24 +43,27 @@ def render_readout(readout: BaseReadout, width: int, trace_url: str | None = Non
     """Return the readout for a rich console of this width; `trace_url` is the pattern for the address of a trace."""
     why, advice = words.advice(readout)
     parts: list[RenderableType] = []
-    for signal in readout.signals:
-        if signal.recent:
-            details = f"{safe_text(words.describe_signal(readout, signal))}\nMore: evidence signals {signal.id[:8]}\n"
-            parts.append(Text.assemble((f"Rollback signal, {moment(signal.time)} UTC\n", "bold red"), details))
+    for description, signal in words.recent_signals(readout):
+        details = f"{safe_text(description)}\nMore: evidence signals {signal.id[:8]}\n"
+        parts.append(Text.assemble((f"Rollback signal, {moment(signal.time)} UTC\n", "bold red"), details))
     parts.append(Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}"))
     parts.append(Text(f"{readout.question}\n", "dim"))
     parts.append(Text(words.headline(readout), "bold underline"))
     if why:
         parts.append(Text(safe_text(why)))
+    if rollback := live_words.leading_rollback(readout):
+        restart = "" if rollback.status == "still_exposed" else f"To restart: {live_words.RESTART}\n"
+        parts.append(Text(f"{restart}More: evidence signals {rollback.signal_id[:8]}"))
     if commands := words.commands(readout):
         lines = "".join(f"\n{safe_text(command)}" for command in commands)
         parts.append(Text(lines, no_wrap=True, overflow="ignore"))  # so that they can be copied
     if advice:
         table = Table.grid(padding=(0, 2))
         for name, step, reason in advice:
-            style = "bold red" if step in _STOP_STEPS else "bold"
+            style = "bold red" if step in STOP_STEPS else "bold"
             table.add_row(Text(name, "bold"), Text(plain(step), style), Text(safe_text(reason)))
         parts.append(Padding(table, (1, 0, 0, 0)))
+    parts += [Padding(section, (1, 0, 0, 0)) for section in (*_right_now(readout), *_provisional_values(readout))]
     if isinstance(readout, FullReadout):
         parts += [Padding(section, (1, 0, 0, 0)) for section in (*_body(readout, width), *_traces(readout, trace_url))]
     else:
@@ -89,11 +92,43 @@ def make_table(*columns: str) -> Table:
     return table
 
 
+def _right_now(readout: BaseReadout) -> Iterator[Table]:
+    if readout.right_now and readout.right_now.variations:
+        table = make_table("Right now: the last hour", *live_words.ACTIVITY_COLUMNS)
+        for name, summary in readout.right_now.variations.items():
+            table.add_row(Text(name), *live_words.activity_cells(summary))
+        yield table
+
+
+def _provisional_values(readout: BaseReadout) -> Iterator[RenderableType]:
+    """Yield the values so far, unless the comparison already has all of them."""
+    has_more = any(metric.counts_from or not metric.variations for metric in readout.provisional)
+    if any(readout.units.values()) and readout.provisional and (has_more or not live_words.has_counted_values(readout)):
+        table = make_table("Provisional values (units)", *readout.units, "count (UTC)", "last event")
+        for metric in readout.provisional:
+            cells = [live_words.provisional_cell(metric, name) for name in readout.units]
+            table.add_row(
+                Text(label(metric.name, metric.quantile)),
+                *(Text.assemble(value, (f" ({units})" if units else "", "dim")) for value, units in cells),
+                live_words.when_counted(metric, readout.as_of),
+                ", ".join(live_words.last_seen(metric, readout.as_of).values()),
+            )
+        yield table
+    if hints := live_words.source_hints(readout):
+        yield Text("\n".join(map(safe_text, hints)))
+
+
 def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
+    if live_words.has_counted_values(readout) or not readout.provisional:
+        yield from _comparison(readout, width)
+    yield _proofs(readout)
+
+
+def _comparison(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     has_several = len(readout.proposals) > 1
     if unknowns := [*words.unknowns(readout)]:
         table = make_table(words.unknowns_title(readout), readout.control, "could still be", "allowed")
-        table.add_column("known", no_wrap=True)
+        table.add_column("expected", no_wrap=True)
         for row, could_be, allowed, known in unknowns:
             name = label(row.name, row.quantile) + (f", {row.variation}" if has_several else "")
             table.add_row(Text(name), format_value(row.control_value, row), could_be, allowed, known)
@@ -109,7 +144,6 @@ def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     yield from _fit_to_width(
         build, _WIDTHS[has_several][-1:] if words.is_guessed(readout) else _WIDTHS[has_several], width
     )
-    yield _proofs(readout)
 
 
 def _fit_to_width(
@@ -250,6 +284,8 @@ def _decision(readout: BaseReadout) -> Table:
     rows["State"] = Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states")
     rows["Decides"] = (decision.owner or "nobody named") + deadline
     rows["To stop"] = decision.stop or "not written in the flag file (rollbackAction.immediate)"
+    if readout.protection:
+        rows["Watched"] = safe_text(live_words.describe_protection(readout.protection, readout.as_of))
     if readout.gates:
         rows["Offline gate"] = "; ".join(f"{gate.variation}: {gate.status}, {day(gate.at)}" for gate in readout.gates)
     if others := [experiment.key for experiment in readout.experiments if experiment.key != readout.experiment_key]:

@@ -9,8 +9,15 @@ from typing import Final, NamedTuple
 from contracts.formatting import duration
 from contracts.margins import Margin
 from readout.format import day, format_value, future_day, join_names, label, moment, unit_name
+from readout.live.words import (
+    explain_rollback,
+    has_counted_values,
+    leading_rollback,
+    rollback_headline,
+    stopped_variations,
+)
 from readout.reasons import reasons, shared_reasons, variation_reasons
-from readout.result import BaseReadout, EffectRow, FullReadout, MetricRow, NextStep, SignalRow, TraceRow
+from readout.result import STOP_STEPS, BaseReadout, EffectRow, FullReadout, MetricRow, NextStep, SignalRow, TraceRow
 from readout.thresholds import MIN_CONTRAST
 
 VERDICTS: Final = {
@@ -77,7 +84,18 @@ def extent(readout: BaseReadout) -> str:
 
 
 def headline(readout: BaseReadout) -> str:
-    """Return the next step in one short sentence."""
+    """Return the rollback that was made, or else the next step, in one short sentence."""
+    if rollback := leading_rollback(readout):
+        return rollback_headline(rollback, readout.as_of)
+
+    stopped = stopped_variations(readout)
+    unstopped = [name for name, step in readout.next_steps.items() if step in STOP_STEPS and name not in stopped]
+    if stopped and unstopped:
+        return _HEADLINES["pause"].format(join_names(unstopped))
+    return _describe_next_step(readout)
+
+
+def _describe_next_step(readout: BaseReadout) -> str:
     if not isinstance(readout, FullReadout):
         return _without_comparison(readout)
     if readout.next_step is None:
@@ -106,6 +124,8 @@ def _without_comparison(readout: BaseReadout) -> str:
 
 def summary(readout: BaseReadout) -> str:
     """Explain the next step in one paragraph."""
+    if rollback := leading_rollback(readout):
+        return explain_rollback(readout, rollback)
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
@@ -117,7 +137,7 @@ def summary(readout: BaseReadout) -> str:
 def brief(readout: BaseReadout) -> str:
     """Explain the next step in one sentence."""
     sentences = reasons(readout) if isinstance(readout, FullReadout) and not is_guessed(readout) else []
-    return sentences[0] if sentences else summary(readout)
+    return sentences[0] if sentences and not leading_rollback(readout) else summary(readout)
 
 
 def describe_signal(readout: BaseReadout, signal: SignalRow) -> str:
@@ -131,14 +151,17 @@ def describe_signal(readout: BaseReadout, signal: SignalRow) -> str:
 def recent_signals(readout: BaseReadout) -> list[tuple[str, SignalRow]]:
     """Return the recent signals with their descriptions, keeping the first signal for each distinct description."""
     signals: dict[str, SignalRow] = {}
+    rollback = leading_rollback(readout)
     for signal in readout.signals:
-        if signal.recent:
+        if signal.recent and not (rollback and signal.id == rollback.signal_id):
             signals.setdefault(describe_signal(readout, signal), signal)
     return [*signals.items()]
 
 
 def action(readout: BaseReadout) -> str | None:
-    """Return how to stop the harm; None if the next step stops nothing."""
+    """Return how to stop the harm; None if the next step stops nothing, or the responder has stopped it."""
+    if (rollback := leading_rollback(readout)) and rollback.status != "still_exposed":
+        return None
     if readout.proposal not in {"pause", "roll_back"} or readout.imported:
         return None
     scoped = readout.decision.scoped if readout.next_step == "exclude_segment" else None
@@ -178,9 +201,13 @@ def advice(readout: BaseReadout) -> tuple[str, list[AdviceRow]]:
     rows = []
     for name, step in readout.next_steps.items():
         shown_step = "runner_up" if name in runners_up else step or no_step
+        if name in stopped_variations(readout):
+            shown_step = "rolled_back"
         rows.append(AdviceRow(name, shown_step, " ".join(variation_reasons(readout, name))))
 
     explanation = " ".join([*shared_reasons(readout), *_warn_of_decision_date(readout), *_offer_single_look(readout)])
+    if leading_rollback(readout):
+        explanation = summary(readout)
     has_specific_reasons = any(row.why for row in rows)
     return explanation, rows if has_specific_reasons else []
 
@@ -246,7 +273,7 @@ def _why_not_in_test(readout: FullReadout, row: MetricRow) -> str | None:
         return halted
     if row.is_provisional:
         return "in the test"
-    return "with the last values, if at all" if _has_ended(readout, row.variation) else None
+    return "when the last metric windows end" if _has_ended(readout, row.variation) else None
 
 
 def _when_known(readout: FullReadout, row: MetricRow) -> str:
@@ -326,7 +353,7 @@ def verdict(readout: FullReadout, row: EffectRow) -> str:
     if is_guessed(readout):
         return ""
     if readout.compared_state == "internal":
-        return "no values" if isinstance(row, MetricRow) and row.value is None else "has values"
+        return "none counts yet" if isinstance(row, MetricRow) and row.value is None else "has values"
     if readout.compared_state == "canary" and row.verdict in _OPEN and row.effect is not None:
         return "no harm shown"
     if readout.next_steps[row.variation] in {"keep_control", "remove_route"} and row.verdict == "open":
@@ -405,7 +432,8 @@ def remarks(readout: BaseReadout) -> list[str]:
 
 def has_segments(readout: FullReadout) -> bool:
     """Return whether segments are compared."""
-    return bool(readout.segments) and readout.compared_state != "internal" and not is_guessed(readout)
+    is_compared = bool(readout.segments) and has_counted_values(readout)
+    return is_compared and readout.compared_state != "internal" and not is_guessed(readout)
 
 
 def segments(readout: FullReadout) -> str:

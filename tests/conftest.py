@@ -1,9 +1,12 @@
 """Fixtures for all tests: brokers, a clean environment, the profiles of hypothesis."""
 
 import atexit
+import fcntl
 import gc
 import os
+import re
 import shutil
+import subprocess
 import sys
 import uuid
 from collections.abc import Callable, Iterator
@@ -176,6 +179,20 @@ def browser():
         chromium = playwright.chromium.launch(executable_path=program)
         yield chromium
         chromium.close()
+
+
+@pytest.fixture(scope="session")
+def node():
+    """Install the packages of the TypeScript client. Several test processes may ask at once."""
+    program = shutil.which("node")
+    version = subprocess.check_output([program, "--version"], text=True) if program else ""
+    if [*map(int, re.findall(r"\d+", version))] < [22, 19]:
+        missing("the tests of the TypeScript client need Node.js 22.19 or newer")
+    client = ROOT / "client-ts"
+    with (client / "package.json").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (client / "node_modules").exists():
+            subprocess.run([shutil.which("npm"), "ci"], cwd=client, check=True)
 
 
 @atexit.register

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from cli.console import JsonOption, print_result, print_table, write_output_file
@@ -20,6 +21,7 @@ from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
 from signals.backtest import latest_contract, read_history
 from signals.explanation import explain_signal
+from signals.responses import RollbackReader
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import Acknowledgement, SignalStore
@@ -51,10 +53,11 @@ def signals(
         return
     selected = _find_by_prefix(newest_first, signal)
     details = explain_signal(lake, selected)
+    rollback = RollbackReader(storage).read().get(selected.id)
     if as_json:
-        print_result(json.dumps(details, ensure_ascii=False))
+        print_result(json.dumps(details | {"rollback": msgspec.to_builtins(rollback)}, ensure_ascii=False))
     else:
-        print_table(terminal.render_explanation(details, _now(), settings.trace_url))
+        print_table(terminal.render_explanation(details, _now(), settings.trace_url, rollback))
 
 
 def acknowledge(

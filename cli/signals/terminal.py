@@ -13,10 +13,12 @@ from rich.text import Text
 
 from contracts.formatting import amount
 from contracts.text import safe_text
-from contracts.times import format_time
+from contracts.times import format_time, to_datetime
 from readout import signal_words as words
 from readout.format import trace_address
+from readout.live.words import RESTART, rollback_headline
 from signals.backtest import Json
+from signals.responses import RollbackRecord
 from signals.signal import Signal
 
 _WIDTH: Final = 80  # columns of a chart
@@ -49,7 +51,9 @@ def render_signals(signals: Sequence[Signal], now: int) -> RenderableType:
     return Group(table, Text(note, "dim"))
 
 
-def render_explanation(explanation: Json, now: int, trace_url: str | None = None) -> RenderableType:
+def render_explanation(
+    explanation: Json, now: int, trace_url: str | None = None, rollback: RollbackRecord | None = None
+) -> RenderableType:
     """Return what happened, a chart of it, what to do, traces of affected units, and how to see the events.
 
     `trace_url` is the pattern for the address of a trace.
@@ -59,17 +63,22 @@ def render_explanation(explanation: Json, now: int, trace_url: str | None = None
     header = Text.assemble(
         (safe_text(signal["flagKey"]), "bold"),
         f"  {safe_text(signal['rule'])}, {words.moment(signal['time'])} UTC, ",
-        (words.describe_end(signal, now), "" if signal["ended"] else "bold red"),
+        (words.describe_end(signal, now), "" if signal["ended"] or rollback else "bold red"),
         "\n\n",
-        (safe_text(signal["summary"]), "bold underline"),
+        (f"{rollback_headline(rollback, to_datetime(now))}\n" if rollback else "", "bold underline"),
+        (safe_text(signal["summary"]), "" if rollback else "bold underline"),
         "\n",
     )
     if "unread" in signal["evidence"]["numbers"]:  # the pipeline stands still, not the variation
         return Group(header, Text("What is stuck, and how to fix it: evidence status"))
     action = signal["action"]
+    next_action = {"To stop at once": action["immediate"] or "the flag file does not say (rollbackAction.immediate)"}
+    if rollback and rollback.status != "still_exposed":
+        next_action = {"To restart": RESTART}
     rows = {
         "The others": words.describe_other_variations(rule, signal) if rule else None,
-        "To stop at once": action["immediate"] or "the flag file does not say (rollbackAction.immediate)",
+        "What was done": rollback.detail if rollback else None,
+        **next_action,
         "For one segment": action["scoped"] if signal["segment"] else None,
         "Afterwards": action["aftercare"],
         "Who decides": explanation["owner"] or "nobody is named in the flag file",

@@ -97,12 +97,12 @@ class EventFactory:
         experiment = contract.experiment
         allocation = (experiment.allocation if experiment else None) or dict.fromkeys(contract.variations, 1.0)
         self.assigned = tuple(allocation)
-        self._shares = tuple(allocation.values())
+        self.allocation = allocation
 
     def variation(self, unit: str) -> str:
         """Return the variation that the flag assigns, always the same for a unit."""
         stable = random.Random(f"{self.contract.flag_key} {unit}")  # noqa: S311  # an assignment, not a secret
-        return stable.choices(self.assigned, self._shares)[0]
+        return stable.choices(self.assigned, [*self.allocation.values()])[0]
 
     def exposure(self, unit: str, variation: str, at_us: int) -> dict[str, Any]:
         """Return an exposure with the variation's route in the contract."""
@@ -130,6 +130,13 @@ class EventFactory:
     def outcome(self, unit: str, variation: str, at_us: int) -> dict[str, Any]:
         """Return an outcome with a value for each metric of one of the contract's outcome events."""
         event = self._rng.choice(list(self._metrics)) if self._metrics else "outcome"
+        return self._outcome(event, unit, variation, at_us)
+
+    def all_outcomes(self, unit: str, variation: str, at_us: int) -> list[dict[str, Any]]:
+        """Return one outcome for each of the contract's outcome events."""
+        return [self._outcome(event, unit, variation, at_us) for event in self._metrics]
+
+    def _outcome(self, event: str, unit: str, variation: str, at_us: int) -> dict[str, Any]:
         values = {m.field: self._value(m, unit, variation) for m in self._metrics.get(event, ()) if m.field}
         return self._event(event, unit, variation, at_us) | values
 
@@ -165,11 +172,11 @@ class EventFactory:
     def _value(self, metric: Metric, unit: str, variation: str) -> bool | float:
         rng = self._rng
         quality = self._quality(variation)
-        if metric.kind == "proportion" and metric.goal == "increase":
+        if metric.kind != "quantile" and metric.goal == "increase":
             return rng.random() < (_HARD_RESOLVED if _traits(unit).is_hard else quality.easy_resolved)
         if metric.kind == "proportion":
             return rng.random() < 0.11  # noqa: PLR2004
-        if metric.kind == "quantile":
+        if metric.kind == "quantile" or metric.measured_in == "ms":
             return round(rng.lognormvariate(math.log(quality.latency_ms), 0.4))
         return round(rng.lognormvariate(math.log(quality.cost), 0.3), 4)
 

@@ -5,9 +5,11 @@ the variations are compared with each other, since the sample's edges affect all
 """
 
 import math
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
+
+import numpy as np
 
 from contracts.durations import HOUR
 from contracts.formatting import percent
@@ -15,9 +17,15 @@ from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail
 from operations.doctor.requests import last_attempts
 from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.units import match_id_variants, shared_id
-from readout.statistics import proportions_differ, split_p_value
+from readout.observing.splits import period_rows
+from readout.proofs.assignment import find_ratio_mismatch
+from readout.statistics import proportions_differ
+from unit_metrics.population.cohort import ControlAndCandidate
+from unit_metrics.population.history import DeclaredSplit
+from unit_metrics.population.periods import find_periods
+from unit_metrics.population.traffic import ALL_TIME
 
-SIGNIFICANCE_LEVEL: Final = 1e-6  # for differences between variations, and for the split
+SIGNIFICANCE_LEVEL: Final = 1e-6  # for differences between variations
 MIN_UNITS: Final = 100  # units of a flag before its variations are compared
 MIN_DIFFERENCE: Final = 0.05
 """Smaller differences may come from the edges of the sample. Finding them is the readout's job."""
@@ -118,7 +126,11 @@ def _check_outcomes(flag: FlagSample) -> CheckResult:
         - {event.unit for event in flag.outcomes}
         - {refused.unit for refused in topic.refused}
     )
-    exposures = [event for event in flag.first_exposures.values() if event.sent >= topic.begins]
+    # As in the readout, a failed request explains a missing outcome; `_check_failures` reports it.
+    answered = {event.unit for event in flag.exposures if not event.failed}
+    exposures = [
+        event for event in flag.first_exposures.values() if event.sent >= topic.begins and event.unit in answered
+    ]
     ended = [event for event in exposures if event.time + flag.contract.window_us <= flag.topics.now]
     # Units that were exposed shortly before the end may have their outcomes after it.
     settled = max((event.sent for event in topic.events), default=0) - usual_delay(flag)
@@ -173,52 +185,63 @@ def _check_switches(flag: FlagSample) -> CheckResult:
     return DoctorFinding("switched_variation", f"{switched} units change their variation.", details)
 
 
-def _check_single_variation(flag: FlagSample) -> DoctorFinding | None:
+def _check_single_variation(flag: FlagSample) -> CheckResult | None:
     """Check that the test exposes more than one variation."""
-    units = _count_test_units(flag)
-    if len(units) != 1 or not flag.contract.fact_metrics:
+    entry_times = _test_entry_times(flag)
+    if len(entry_times) != 1 or not flag.contract.fact_metrics:
         return None
-    [(name, count)] = units.items()
+    [(name, times)] = entry_times.items()
     expected = flag.allocation.get(name, 0) / sum(flag.allocation.values()) if flag.allocation else 0.5
-    return (
-        None
-        if expected**count > SIGNIFICANCE_LEVEL
-        else DoctorFinding("uneven_split", f"all {count:,} units are in {name}.")
-    )
+    if expected ** len(times) > SIGNIFICANCE_LEVEL:
+        return None
+    if not _has_whole_topic(flag):
+        return NotChecked(f"how its units are split: the sample has only {name}, as after a rollback or a full rollout")
+    return DoctorFinding("uneven_split", f"all {len(times):,} units are in {name}.")
 
 
 def _check_split(flag: FlagSample) -> CheckResult:
-    """Check for a sample ratio mismatch: a split that is significantly off the flag file's allocation.
-
-    A variation must also miss its share by 5% of that share, so a planned 50% passes between 47.5% and 52.5%.
-    """
-    units = _count_test_units(flag)
-    total_allocation = sum(flag.allocation.values())
-    shares = {name: share / total_allocation for name, share in flag.allocation.items()}
-    total = sum(units[name] for name in shares)
+    """Check for a sample ratio mismatch as the readout does: period by period, without the time after a rollback."""
+    entry_times = _test_entry_times(flag)
+    total = sum(len(entry_times[name]) for name in flag.allocation)
     if total < MIN_UNITS:
         return NotChecked(f"how its units are split: {total} were exposed in the state ab, {MIN_UNITS} are needed")
-    is_far = any(abs(units[name] / total - share) >= MIN_DIFFERENCE * share for name, share in shares.items())
-    if (
-        is_far
-        and split_p_value([units[name] for name in shares], [*shares.values()], concentration=100) < SIGNIFICANCE_LEVEL
-    ):
-        details = [
-            FindingDetail(f"{name}: {SampleShare(units[name], total)} units, {percent(share)} expected")
-            for name, share in shares.items()
-        ]
-        return DoctorFinding("uneven_split", "the units are not split as the flag file says.", details)
+
+    control, *candidates = sorted(flag.allocation, key=lambda name: name != flag.contract.control)
+    for candidate in candidates:
+        names = ControlAndCandidate(control, candidate)
+        times = [np.array(sorted(entry_times[name]), np.int64) for name in names]
+        if not all(map(len, times)) and not _has_whole_topic(flag):
+            continue  # a variation may have been rolled back before the sample begins
+
+        periods = period_rows(find_periods(*times), names, times, [DeclaredSplit(flag.allocation, ALL_TIME)])
+        if mismatch := find_ratio_mismatch([*periods]):
+            details = _describe_split(flag, {control: mismatch.control_units, candidate: mismatch.units})
+            return DoctorFinding("uneven_split", "the units are not split as the flag file says.", details)
     return PassedCheck(f"{total:,} units are split as the flag file says")
 
 
-def _count_test_units(flag: FlagSample) -> Counter[str]:
-    """Count by variation the units that were first exposed in the state ab, to which the allocation applies."""
+def _describe_split(flag: FlagSample, units: Mapping[str, int]) -> list[FindingDetail]:
+    allocated = sum(flag.allocation[name] for name in units)
+    details = []
+    for name, count in units.items():
+        expected = percent(flag.allocation[name] / allocated)
+        details.append(FindingDetail(f"{name}: {SampleShare(count, sum(units.values()))} units, {expected} expected"))
+    return details
+
+
+def _has_whole_topic(flag: FlagSample) -> bool:
+    exposures = flag.topics.exposures
+    return exposures.complete and exposures.begins < 0
+
+
+def _test_entry_times(flag: FlagSample) -> defaultdict[str, list[int]]:
+    """Return by variation when units were first exposed in the state ab, to which the allocation applies."""
     contract = flag.contract
-    return Counter(
-        event.variation
-        for event in flag.first_exposures.values()
-        if not contract.states or contract.state_at(event.time) == "ab"
-    )
+    entry_times = defaultdict[str, list[int]](list)
+    for event in flag.first_exposures.values():
+        if not contract.states or contract.state_at(event.time) == "ab":
+            entry_times[event.variation].append(event.time)
+    return entry_times
 
 
 def shares_by_variation(

@@ -1,15 +1,12 @@
 """Generates a first flag file, the starter, from imported data. Asks about everything that the data leaves open."""
 
 import hashlib
-import io
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, NamedTuple
-
-from ruamel.yaml import YAML
 
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
@@ -22,6 +19,7 @@ from contracts.text import safe_text, shorten
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, MetricChoice, UnitAggregate
 from operations.importing.columns import MAX_VARIATIONS
 from operations.importing.names import control_of, metric_defaults, snake_case
+from operations.new_flag_file import format_flag_file, quality_rule, save_flag_file
 from unit_metrics.files.text import cite
 
 _WINDOWS: Final = ("1h", "24h", "7d", "30d", "90d")
@@ -141,13 +139,9 @@ def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices
     experiment |= _experiment_fields(metrics, profile.span, is_settled=not questions)
     flag = {"key": flag_key, "type": "json", "variations": {name: {} for name in variations}}
 
-    text = io.StringIO()
-    text.writelines(f"{_OPEN_QUESTION_PREFIX}{safe_text(question.text)}\n" for question in questions)
-    yaml = YAML()
-    yaml.default_flow_style = None
-    yaml.width = 1_000
-    yaml.dump({"flag": flag, "experiment": experiment}, text)
-    return StarterFile(load_contract(_add_checksum_header(text.getvalue()), str(file), is_new=True), questions, options)
+    open_questions = "".join(f"{_OPEN_QUESTION_PREFIX}{safe_text(question.text)}\n" for question in questions)
+    text = open_questions + format_flag_file(flag, experiment)
+    return StarterFile(load_contract(_add_checksum_header(text), str(file), is_new=True), questions, options)
 
 
 def is_starter(contract: Contract) -> bool:
@@ -166,12 +160,8 @@ def has_guesses(contract: Contract) -> bool:
 def save_starter(starter: StarterFile) -> str:
     """Write the file, and return a summary for the user."""
     contract = starter.contract
-    file = Path(contract.file)
-    try:
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(contract.text, encoding="utf-8")
-    except OSError as error:
-        raise SettingsError(f"cannot write {file}: {error.strerror}; set EVIDENCE_FLAGS to another folder") from None
+    file = contract.file
+    save_flag_file(contract, overwrite=True)
     if starter.questions:
         return f"Wrote {file}, with guesses that decide nothing."
 
@@ -281,5 +271,5 @@ def _experiment_fields(metrics: Sequence[_Metric], span: int, *, is_settled: boo
     primary = next(iter(definitions))
     defined = {"metrics": definitions, "primaryMetric": primary, "guardrailMetrics": guardrails}
     if is_settled:  # a rule on a guess could roll a flag back
-        defined["rollbackWhen"] = {"worse_than_control": {"metric": primary, "worseBy": "10%"}}
+        defined["rollbackWhen"] = quality_rule(primary)
     return defined

@@ -4,8 +4,11 @@ import hashlib
 import logging
 from functools import partial
 
+import msgspec
+
 from contracts.errors import StorageUnavailable
 from operations.respond.deadline import CallDeadline
+from signals.responses import RollbackRecord
 from signals.signal import Signal
 from sinks.storage import Storage
 
@@ -35,6 +38,10 @@ class ResponseJournal:
     def write(self, signal: Signal, step: str, text: str) -> None:
         """Add an entry, from any thread. It is durable after the next `save` that reaches the lake."""
         self._unsaved.setdefault(self._name(signal, step), text)
+
+    def write_rollback(self, record: RollbackRecord) -> None:
+        """Add the record from which readouts and pages show a rollback."""
+        self._unsaved[record.file_name] = msgspec.json.encode(record).decode()
 
     def save(self) -> None:
         try:

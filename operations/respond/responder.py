@@ -18,6 +18,7 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, KafkaError
 from contracts.flags import ContractBook
 from contracts.formatting import duration
+from contracts.times import to_datetime
 from operations.respond.deadline import CallDeadline
 from operations.respond.journal import ResponseJournal
 from operations.respond.notifications import Notification, Notifier
@@ -34,6 +35,7 @@ from pipeline.decode.decoder import BatchDecoder
 from pipeline.flags_in_use import ReleasedFlags, read_released
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings
+from signals.responses import RollbackRecord, RollbackStatus
 from signals.signal import Signal
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import open_storage
@@ -90,6 +92,10 @@ class _Incident:
     changed_at: int = 0
     closed_at: int = 0
     reported: set[IncidentStatus] = field(default_factory=set)
+    progress: tuple[RollbackStatus, str] | None = None
+    """The newest status of the flag's change, with its detail."""
+    recorded: set[tuple[str, RollbackStatus]] = field(default_factory=set)
+    """The signal IDs and statuses that readouts can already see."""
 
 
 class Responder:
@@ -150,6 +156,7 @@ class Responder:
             self.succeeded_at = clock()
         finally:
             self._report_unverified(clock())
+            self._record_rollbacks(clock())
             self._journal.save()
 
     def _assign_to_incidents(self, signals: list[Signal], now: int) -> None:
@@ -201,6 +208,7 @@ class Responder:
             self._report(incident, "needs_action", f"No automatic rollback: {error}.")
         else:
             incident.changed_at = clock()
+            incident.progress = ("changed", f"{incident.change}.")
             for signal in incident.signals:
                 self._journal.write(signal, "changed", incident.change)
             self._show(IncidentUpdate(incident.signals[0], "changed", f"{incident.change}."))
@@ -285,6 +293,8 @@ class Responder:
         if status in incident.reported:
             return
         incident.reported.add(status)
+        if status in ("rolled_back", "unverified", "still_exposed"):
+            incident.progress = (status, detail)
         signals = [*incident.signals]
         step = "closed" if incident.closed_at else status
         if all(self._journal.read(signal, step) for signal in signals):
@@ -296,6 +306,25 @@ class Responder:
 
         self._show(IncidentUpdate(signals[0], status, detail))
         self._notifier.send(_notification(signals, status, detail, self._policy.pages_url), record)
+
+    def _record_rollbacks(self, now: int) -> None:
+        """Record the status of each change for all signals of its incident, so that readouts and pages can show it."""
+        for incident in self._incidents:
+            if incident.progress is None:
+                continue
+            status, detail = incident.progress
+            for signal in incident.signals:
+                if (signal.id, status) not in incident.recorded:
+                    incident.recorded.add((signal.id, status))
+                    record = RollbackRecord(
+                        signal_id=signal.id,
+                        variation=signal.variation,
+                        changed_at=to_datetime(incident.changed_at),
+                        status=status,
+                        status_at=to_datetime(now),
+                        detail=detail,
+                    )
+                    self._journal.write_rollback(record)
 
     def _read_flag_files(self) -> None:
         with suppress(EvidenceError, FileNotFoundError):  # the last versions stay

@@ -29,6 +29,8 @@ class CachedResult(Generic[_T]):
         """Why the last attempt has failed."""
         self.computed_at = datetime.now(UTC)
         """When the computation of the value began."""
+        self.duration_s = 0.0
+        """How long the computation of the value took."""
 
     @property
     def staleness(self) -> float:
@@ -67,4 +69,5 @@ class CachedResult(Generic[_T]):
         else:
             self.error = None
             self.computed_at = began
+            self.duration_s = (datetime.now(UTC) - began).total_seconds()
         self._attempted_at = time.monotonic()

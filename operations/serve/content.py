@@ -1,14 +1,14 @@
 """Reads from the lake what the server shows. Every function blocks, so the server calls them in threads."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from contracts.errors import DamagedFile
+from contracts.flags import Contract
 from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
@@ -17,14 +17,12 @@ from readout.readout import readout
 from readout.web.dead_letters import count_dead_letters
 from readout.web.overview import FlagRow, summarize
 from readout.web.page import page
+from signals.responses import RollbackReader, RollbackRecord
 from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
-
-if TYPE_CHECKING:
-    from contracts.flags import Contract
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +36,10 @@ class SiteCatalog:
     reviews: Mapping[str, IssueReview]
     inputs: Mapping[str, ReadoutInputs]
     """By flag; empty while the manifests cannot be read."""
+    contracts: Mapping[str, Contract]
+    """The current flag file of each flag."""
+    rollbacks: Mapping[str, RollbackRecord]
+    """By signal ID."""
 
     def urgent_signals(self, now: int) -> list[Signal]:
         """Return the signals that are open or await an acknowledgement, newest first."""
@@ -52,6 +54,7 @@ class CatalogReader:
         self._storage = open_storage(lake)
         self._contracts = ContractStore(self._storage)
         self._signals = SignalStore(self._storage)
+        self._rollbacks = RollbackReader(self._storage)
         self._inputs = ReadoutInputsReader(lake)
 
     def read(self) -> SiteCatalog:
@@ -68,7 +71,8 @@ class CatalogReader:
         with suppress(DamagedFile, FileNotFoundError):  # each readout says what is wrong, and signals keep their pages
             inputs = self._inputs.read(current.values(), Clock().now())
         signals = {signal.id: signal for signal in self._signals.all()}
-        return SiteCatalog(experiments, signals, self._signals.reviews(), inputs)
+        rollbacks = self._rollbacks.read() if signals else {}
+        return SiteCatalog(experiments, signals, self._signals.reviews(), inputs, current, rollbacks)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +82,13 @@ class RenderedReadout:
     html: str
     json: bytes
     row: FlagRow
+    variations: Sequence[str] = ()
 
 
 def render_readout(lake: str, flag_key: str, experiment: str | None, trace_url: str | None) -> RenderedReadout:
     """Compute the readout of a flag's current experiment, or of an earlier experiment."""
     result = readout(observe(lake, flag_key, datetime.now(UTC), experiment=experiment))
     row = summarize(result, count_dead_letters(lake, flag_key))
-    return RenderedReadout(page(result, home="./", trace_url=trace_url), msgspec.json.encode(result), row)
+    return RenderedReadout(
+        page(result, home="./", trace_url=trace_url), msgspec.json.encode(result), row, [*result.units]
+    )

@@ -20,8 +20,9 @@ from pipeline.runtime.clock import Clock
 from readout.web.dead_letters import count_refused_by_flag, dead_letters_page
 from readout.web.manual import manual_page, manual_pages
 from readout.web.overview import FlagRow, by_urgency, overview_page
+from readout.web.right_now import replace_right_now, right_now_section
 from readout.web.signals import signal_page, signals_page
-from readout.web.site import path_segment, render, with_age
+from readout.web.site import path_segment, render, with_age, with_refresh
 from readout.web.unit import unit_page
 from signals.explanation import explain_signal
 
@@ -69,10 +70,7 @@ class SiteRoutes:
             return _html(await self._site.look_up(partial(unit_page, self._site.lake, unit_id, self._site.trace_url)))
         rows = await self._rows()
         page = overview_page(rows, datetime.now(UTC), await self._letters_without_flag())
-        response = _cached_html(page, self._site.catalog)
-        is_pending = any(row.status == "pending" for row in rows)
-        response.headers["Refresh"] = _PENDING_RELOAD if is_pending else f"{FRESH_S:.0f}"
-        return response
+        return self._live_html(page, self._site.catalog)
 
     async def _overview_json(self, _: web.Request) -> web.Response:
         rows = await self._rows()
@@ -104,7 +102,10 @@ class SiteRoutes:
             await self._site.check_known(flag_key)
             raise web.HTTPFound(f"{root}{path_segment(flag_key)}?{request.rel_url.raw_query_string}".rstrip("?"))
         rendered, entry = await self._site.readout(flag_key, request.query.get("experiment") or None)
-        return _cached_html(rendered.html, entry)
+        page = rendered.html
+        if activity := await self._site.recent_activity(flag_key):
+            page = replace_right_now(page, right_now_section(activity, datetime.now(UTC), rendered.variations))
+        return self._live_html(page, entry)
 
     async def _readout_json(self, request: web.Request) -> web.Response:
         rendered, entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
@@ -126,7 +127,13 @@ class SiteRoutes:
             return self._error(request, HTTPStatus.NOT_FOUND, "No signal has this ID.")
         (signal,) = matches
 
-        page = partial(signal_page, signal, catalog.reviews.get(signal.id), Clock().now())
+        page = partial(
+            signal_page,
+            signal,
+            catalog.reviews.get(signal.id),
+            Clock().now(),
+            rollback=catalog.rollbacks.get(signal.id),
+        )
         explain = partial(explain_signal, self._site.lake, signal)
         try:
             details, entry = await asyncio.wait_for(self._site.detail(("signal", signal.id), explain), _CHART_S)
@@ -136,7 +143,7 @@ class SiteRoutes:
             return response
         except EvidenceError as error:
             return _cached_html(page(f"There is no chart: {error}."), self._site.catalog)
-        return _cached_html(page(details, self._site.trace_url), entry)
+        return self._live_html(page(details, self._site.trace_url), entry)
 
     async def _dead_letters(self, request: web.Request) -> web.Response:
         flag_key = request.match_info.get("flag")
@@ -162,6 +169,11 @@ class SiteRoutes:
             return self._error(request, HTTPStatus.NOT_FOUND, str(error))
         except EvidenceError as error:
             return self._error(request, HTTPStatus.SERVICE_UNAVAILABLE, str(error))
+
+    def _live_html(self, page: str, entry: CachedResult[Any]) -> web.Response:
+        """Return a cached page with its age. It keeps refreshing itself while it is open."""
+        page = with_age(page, entry.computed_at, datetime.now(UTC), entry.error)
+        return _html(with_refresh(page, self._site.live_s))
 
     def _error(self, request: web.Request, status: HTTPStatus, text: str) -> web.Response:
         if request.path.startswith(f"{self._prefix}/api/"):

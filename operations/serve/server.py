@@ -2,13 +2,14 @@
 
 import asyncio
 import base64
+import hashlib
 import hmac
 import logging
 import re
 import signal
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from http import HTTPStatus
 from ipaddress import ip_address
 from typing import Final
@@ -21,6 +22,7 @@ from operations.serve.routes import SiteRoutes, health
 from operations.serve.site import SiteContent
 from pipeline.runtime.http_server import HttpServer
 from pipeline.runtime.settings import Settings
+from readout.web.site import REFRESH_SCRIPT
 
 log = logging.getLogger(__name__)
 
@@ -28,9 +30,11 @@ MAX_CONNECTIONS: Final = 128
 
 _CLIENT_TIMEOUT_S: Final = 10.0  # to send a request, and to read the response
 _PREFIX: Final = re.compile(r"(/[\w~-][\w.~-]*)*", re.ASCII)
+_SCRIPT_HASH: Final = base64.b64encode(hashlib.sha256(REFRESH_SCRIPT.encode()).digest()).decode()
 _HEADERS: Final = {
     "Content-Security-Policy": (
-        "default-src 'none'; style-src 'unsafe-inline'; img-src data:; form-action 'self'; frame-ancestors 'none'"
+        "default-src 'none'; style-src 'unsafe-inline'; img-src data:; form-action 'self'; frame-ancestors 'none'; "
+        f"script-src 'sha256-{_SCRIPT_HASH}'; connect-src 'self'"
     ),
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
@@ -39,25 +43,27 @@ _HEADERS: Final = {
 }
 
 
-async def serve(settings: Settings, host: str, port: int, prefix: str, on_start: Callable[[str], None]) -> None:
-    """Serve until SIGTERM or SIGINT; `on_start` is called with the address of the overview."""
+async def serve(site: AbstractAsyncContextManager[str], on_start: Callable[[str], None]) -> None:
+    """Run the result of `serving` until SIGTERM or SIGINT; `on_start` is called with the address of the overview."""
     stopped = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(stopped.set))
-    async with serving(settings, host, port, prefix) as address:
+    async with site as address:
         on_start(address)
         await stopped.wait()
 
 
 @asynccontextmanager
-async def serving(settings: Settings, host: str, port: int, prefix: str = "") -> AsyncIterator[str]:
+async def serving(
+    settings: Settings, host: str, port: int, prefix: str = "", fresh_s: float | None = None
+) -> AsyncIterator[str]:
     """Serve during the block, and yield the address of the overview. Raises SettingsError."""
     prefix = f"/{prefix.strip('/')}".rstrip("/")
     if not _PREFIX.fullmatch(prefix):
         raise SettingsError(f"--prefix {prefix} is not a plain path; write it like /evidence")
 
-    site = SiteContent(settings.lake, settings.trace_url)
+    site = SiteContent(settings.lake, settings.trace_url, fresh_s)
     app = web.Application(middlewares=[_log_request, _authentication(settings)])
     app.on_response_prepare.append(_add_headers)
     SiteRoutes(site, prefix).add_to(app)

@@ -11,15 +11,22 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from contracts.errors import StorageUnavailable, UnknownFlag
 from operations.serve.cache import CachedResult
 from operations.serve.content import CatalogReader, RenderedReadout, SiteCatalog, render_readout
+from pipeline.runtime.clock import Clock
+from readout.live.activity import ActivityReader
+from readout.live.rows import RecentActivity
+from sinks.storage import open_storage
 
 if TYPE_CHECKING:
     from operations.freshness import ReadoutInputs
 
 FRESH_S: Final = 60.0
-"""A page is computed at most this often, for any number of viewers."""
+"""By default, a page is computed at most this often, for any number of viewers."""
 
 CATALOG_S: Final = 10.0
-"""The interval between checks for new flags and signals."""
+"""The interval between checks for new flags and signals, and between refreshes of the last hour's requests."""
+
+_SLOW_READOUT_S: Final = 5.0
+"""An open page recomputes a slower readout less often: a readout of 20 s every four minutes, not every minute."""
 
 _DETAIL_TTL_S: Final = 600.0
 """How long a page that is computed on request stays in the cache."""
@@ -33,8 +40,11 @@ _T = TypeVar("_T")
 class SiteContent:
     """The content of a lake's pages. Each kind of work has its own thread, so that no kind waits for another."""
 
-    def __init__(self, lake: str, trace_url: str | None = None) -> None:
+    def __init__(self, lake: str, trace_url: str | None = None, fresh_s: float | None = None) -> None:
+        self.fresh_s = fresh_s or FRESH_S
+        self.live_s = min(CATALOG_S, fresh_s or CATALOG_S)
         self.lake = lake
+        self._storage = open_storage(lake)
         self.trace_url = trace_url
         self.catalog = CachedResult(CatalogReader(lake).read)
         self._readouts: dict[tuple[str, str | None], CachedResult[RenderedReadout]] = {}
@@ -42,7 +52,8 @@ class SiteContent:
         """By flag: what its current readout was computed from."""
         self._details: dict[Hashable, CachedResult[Any]] = {}
         self._threads = {
-            name: ThreadPoolExecutor(1, name) for name in ("catalog", "background", "viewed", "details", "lookups")
+            name: ThreadPoolExecutor(1, name)
+            for name in ("catalog", "background", "viewed", "live", "details", "lookups")
         }
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
         self._is_warm = asyncio.Event()
@@ -82,7 +93,21 @@ class SiteContent:
         """Return a readout and its cache entry, or raise the error that prevented computing it."""
         await self.check_known(flag_key, experiment)
         entry = self._entry(flag_key, experiment)
-        return await entry.get(self._threads["viewed"], FRESH_S), entry
+        fresh_s = self.fresh_s * max(entry.duration_s / _SLOW_READOUT_S, 1)
+        return await entry.get(self._threads["viewed"], fresh_s), entry
+
+    async def recent_activity(self, flag_key: str) -> RecentActivity | None:
+        """Return a known flag's requests of the last hour; None if they cannot be read within a second."""
+        contract = (await self.current_catalog()).contracts[flag_key]
+        key = ("activity", contract.version)
+        if key not in self._details:
+            reader = ActivityReader(self._storage, contract)
+            self._details[key] = CachedResult(lambda: reader.read(Clock().now()))
+
+        entry: CachedResult[RecentActivity] = self._details[key]
+        if entry.staleness > self.live_s:
+            await asyncio.wait([entry.refresh(self._threads["live"])], timeout=_RETRY_S)
+        return entry.value
 
     async def all_readouts(self, timeout_s: float) -> dict[str, CachedResult[RenderedReadout]]:
         """Return each flag's cache entry. The first requests wait up to `timeout_s` for all readouts."""
@@ -95,7 +120,7 @@ class SiteContent:
     async def detail(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, CachedResult[Any]]:
         """Return the content of a page that is computed on request, and its cache entry."""
         entry = self._details.setdefault(key, CachedResult(compute))
-        return await entry.get(self._threads["details"], FRESH_S), entry
+        return await entry.get(self._threads["details"], self.fresh_s), entry
 
     async def look_up(self, compute: Callable[[], _T]) -> _T:
         """Compute content without caching it, such as the page of a unit, which may be forgotten at any time."""
@@ -121,7 +146,7 @@ class SiteContent:
         if used and current and used.state != current.state:
             return True
         is_outdated = entry.error is not None or entry.value is None or current is None or current.outdate(used)
-        return is_outdated and entry.staleness > FRESH_S
+        return is_outdated and entry.staleness > self.fresh_s
 
     async def _refresh_catalog(self) -> None:
         while True:
@@ -129,7 +154,7 @@ class SiteContent:
             for key, entry in [*self._details.items()]:
                 if _DETAIL_TTL_S < entry.staleness < math.inf:  # it may name units
                     del self._details[key]
-            await asyncio.sleep(CATALOG_S)
+            await asyncio.sleep(self.live_s)
 
     async def _refresh_readouts(self) -> None:
         """Refresh one readout at a time, the stalest first."""

@@ -6,11 +6,13 @@ from typing import Final
 
 import numpy as np
 
+from contracts.durations import MINUTE
 from contracts.times import to_datetime
 from readout.observed import CovariateImbalance
 from readout.observing.samples import share_of
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
+from sinks.formats.arrays import Integers
 from unit_metrics.population.cohort import Cohort, ControlAndCandidate
 from unit_metrics.population.history import DeclaredSplit
 from unit_metrics.population.periods import Period
@@ -23,20 +25,29 @@ _MIN_VARIANCE: Final = 1.0
 """The variance that a value's count needs for the normal approximation: four units at an even split."""
 
 
-def period_rows(cohort: Cohort, allocations: Sequence[DeclaredSplit]) -> Iterator[PeriodRow]:
+def period_rows(
+    periods: Sequence[Period],
+    names: ControlAndCandidate[str],
+    entry_times: Sequence[Integers],
+    allocations: Sequence[DeclaredSplit],
+) -> Iterator[PeriodRow]:
     """Yield the periods, each checked for a sample ratio mismatch if there are `allocations`."""
-    total = sum(period.weight for period in cohort.periods)
-    for period in cohort.periods:
+    total = sum(period.weight for period in periods)
+    for period in periods:
         # A period without weight is a rollback or a full rollout. It is checked only if no period has weight.
-        is_checked = allocations and (period.weight or not total)
+        is_declared = None
+        if allocations and (period.weight or not total):
+            units = _units_while_both_ran(period, entry_times)
+            p_values = (split_p_value(units, shares) for shares in _declared_splits(period, names, allocations))
+            is_declared = max(p_values, default=0) >= SPLIT_LEVEL / len(periods)
         yield PeriodRow(
-            variation=cohort.names.candidate,
+            variation=names.candidate,
             from_=to_datetime(period.since),
             until=to_datetime(period.until),
             control_units=period.control,
             units=period.candidate,
             weight=round(period.weight / total, 6) if total else 0.0,
-            is_declared=_is_declared(period, cohort, allocations) if is_checked else None,
+            is_declared=is_declared,
         )
 
 
@@ -56,12 +67,30 @@ def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> CovariateImbala
     return CovariateImbalance(attribute, value, ControlAndCandidate(*map(share_of, members, cohort.weights)), p_value)
 
 
-def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[DeclaredSplit]) -> bool:
-    """Return whether a split is that of the allocation in force, or of the one before or after it.
+def _units_while_both_ran(period: Period, entry_times: Sequence[Integers]) -> list[int]:
+    """Return each variation's units in a period, without the seconds at its edges in which only one variation ran.
+
+    Periods consist of whole minutes. After a rollback at 10:01:30, control's units of the next 30 seconds would
+    otherwise look like units that the candidate has lost.
+    """
+    in_period = [times[slice(*np.searchsorted(times, [period.since, period.until]))] for times in entry_times]
+    if not all(map(len, in_period)):
+        return [period.control, period.candidate]
+
+    since = min(max(times[0] for times in in_period), period.since + MINUTE)
+    until = max(min(times[-1] for times in in_period) + 1, period.until - MINUTE)
+    units = [int(np.searchsorted(times, until) - np.searchsorted(times, since)) for times in in_period]
+    return units if min(units) > 0 else [period.control, period.candidate]
+
+
+def _declared_splits(
+    period: Period, names: ControlAndCandidate[str], allocations: Sequence[DeclaredSplit]
+) -> Iterator[list[float]]:
+    """Yield the splits that a period may have: those of the allocations in force, just before it and just after it.
 
     The flag file and the flag service are never changed at the same instant. A rollback declares no split.
     """
-    allocations = [split for split in allocations if all(split.shares.get(name) for name in cohort.names)]
+    allocations = [split for split in allocations if all(split.shares.get(name) for name in names)]
     used = {number: allocation.used for number, allocation in enumerate(allocations) if allocation.used}
     not_over = [number for number, span in used.items() if span.until > period.since] or [len(allocations) - 1]
     in_force = [number for number in not_over if number in used and used[number].since < period.until]
@@ -70,11 +99,8 @@ def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[DeclaredS
     after = min((number for number in used if number > max(in_force)), default=len(allocations))
 
     for allocation in allocations[before : after + 1]:
-        shares = [allocation.shares[name] for name in cohort.names]
-        p_value = split_p_value([period.control, period.candidate], [share / sum(shares) for share in shares])
-        if p_value >= SPLIT_LEVEL / len(cohort.periods):
-            return True
-    return False
+        shares = [allocation.shares[name] for name in names]
+        yield [share / sum(shares) for share in shares]
 
 
 def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float]:

@@ -9,12 +9,13 @@ import numpy as np
 from pydantic import BaseModel
 
 from contracts.comparison import ArmStats
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Contract
 from contracts.formatting import share
 from contracts.model_names import parse_model
 from contracts.times import to_datetime
 from readout.format import join_names, moment, round_significant, to_second
+from readout.live.values import provisional_values
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, metrics_by_role
 from readout.observing.calls import requests_with, units_with_fallback
 from readout.observing.samples import sample_of
@@ -23,10 +24,19 @@ from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.population import RELEASE_SCOPE, ExperimentPopulation
-from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.population.traffic import ALL_TIME, SLOT, TimeSpan
 from unit_metrics.population.values import GroupValues
 
-_STEPS: Final = {HOUR: DAY, 6 * HOUR: 4 * DAY, DAY: 120 * DAY, 7 * DAY: ALL_TIME.until}
+_STEPS: Final = {
+    MINUTE // 6: 5 * MINUTE,
+    MINUTE: 45 * MINUTE,
+    5 * MINUTE: 3 * HOUR,
+    15 * MINUTE: 8 * HOUR,
+    HOUR: DAY,
+    6 * HOUR: 4 * DAY,
+    DAY: 120 * DAY,
+    7 * DAY: ALL_TIME.until,
+}
 """Each step of a timeline, with the length of the longest release that uses it."""
 
 _MIN_UNITS_PER_DAY: Final = 10
@@ -36,6 +46,13 @@ _RATES: Final[Mapping[str, Callable[[UnitGroup], GroupValues]]] = {
     FALLBACK_RATE: units_with_fallback,
     FAILURE_RATE: partial(requests_with, counted="failures"),
 }
+
+_CALLS_BY_STEP: Final = """
+    SELECT variation, epoch_us(event_time) // $step, count(*)
+    FROM source.records
+    WHERE flag_key = $flag_key AND kind = 'exposure' AND epoch_us(event_time) BETWEEN $since AND $until
+    GROUP BY ALL
+"""
 
 _ByName = dict[str, dict[str, float]]
 """Values by name and variation."""
@@ -106,7 +123,7 @@ def list_experiments(history: ExperimentHistory) -> Iterator[ExperimentRow]:
 
 def _days(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> Iterator[DayRow]:
     history = population.history
-    traffic = population.history.traffic
+    provisional: list[_ByName] = [{} for _ in spans]
     means: list[_ByName] = [{} for _ in spans]
     incidents: list[_ByName] = [{} for _ in spans]
 
@@ -125,17 +142,38 @@ def _days(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> Iterat
         for metric in metrics_by_role(history.contract):
             measured = cohorts[metric.unit].measure(metric, so_far=population.is_provisional)
             add(means, metric.name, cohorts[metric.unit], measured.values, metric.quantile)
+            if not any(metric.name in of_step for of_step in means):
+                values = [provisional_values(population, group, metric) for group in cohorts[metric.unit].groups]
+                add(provisional, metric.name, cohorts[metric.unit], values, metric.quantile)
         for name, rate in _RATES.items():
             shares = [*map(rate, cohorts[None].groups)]
             if any(side.has_rows.any() for side in shares):
                 add(incidents, name, cohorts[None], shares, None)
 
+    starts = [to_datetime(span.since) for span in spans]
+    return map(DayRow, starts, _count_calls(population, spans), means, incidents, provisional)
+
+
+def _count_calls(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> list[dict[str, int]]:
+    """Return the calls of each variation in each span."""
+    history = population.history
+    traffic = history.traffic
     is_in_experiment = history.span.contains(traffic.first)
-    rows = {name: traffic.is_variation(name) & is_in_experiment for name in history.contract.variations}
-    for span, *values in zip(spans, means, incidents, strict=True):
-        is_of_day = span.contains(traffic.first)
-        calls = {name: int(traffic.calls[mask & is_of_day].sum()) for name, mask in rows.items() if mask.any()}
-        yield DayRow(to_datetime(span.since), calls, *values)
+    masks = {name: traffic.is_variation(name) & is_in_experiment for name in history.contract.variations}
+    masks = {name: mask for name, mask in masks.items() if mask.any()}
+
+    step = spans[0].length
+    if step >= SLOT:
+        return [
+            {name: int(traffic.calls[mask & span.contains(traffic.first)].sum()) for name, mask in masks.items()}
+            for span in spans
+        ]
+
+    # The traffic's slots are too long for so short a release.
+    parameters = {"flag_key": history.contract.flag_key, "step": step, **history.span._asdict()}
+    rows = population.connection.execute(_CALLS_BY_STEP, parameters).fetchall()
+    calls = {(name, number * step): count for name, number, count in rows}
+    return [{name: calls.get((name, span.since), 0) for name in masks} for span in spans]
 
 
 def _arms_by_day(

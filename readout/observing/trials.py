@@ -79,7 +79,8 @@ class TrialReader:
     @cached_property
     def _periods(self) -> list[PeriodRow]:
         allocations = self.population.history.allocations if self.population.phase == "ab" else ()
-        return [*period_rows(self._cohort, allocations)]
+        entry_times = [group.entered_at for group in self._cohort.groups]
+        return [*period_rows(self._cohort.periods, self._cohort.names, entry_times, allocations)]
 
     def _read_metric(self, metric: Metric | RatioMetric) -> MetricStats:
         cohort = self._cohort_of(PHASE_SCOPE, metric.unit)

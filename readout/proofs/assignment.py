@@ -1,10 +1,11 @@
 """Assignment: the units that are compared are split as declared, and alike at entry."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from readout.assessment import CandidateAssessment
 from readout.objections import ReleaseObjection
 from readout.proofs.proof import Proof
+from readout.result import PeriodRow
 from readout.statistics import BALANCE_LEVEL
 from readout.thresholds import MAX_UNDECLARED_TIME, MAX_UNDECLARED_WEIGHT
 
@@ -12,6 +13,20 @@ from readout.thresholds import MAX_UNDECLARED_TIME, MAX_UNDECLARED_WEIGHT
 def prove_assignment(assessment: CandidateAssessment) -> Proof:
     objections = [*_split_objections(assessment), *_balance_objections(assessment)]
     return Proof("assignment", _summarise(assessment), objections)
+
+
+def find_ratio_mismatch(periods: Sequence[PeriodRow]) -> PeriodRow | None:
+    """Return the heaviest period whose split is not as declared, unless such periods are too short to matter."""
+    undeclared = [period for period in periods if period.is_declared is False]
+    if not undeclared:
+        return None
+
+    is_lasting = undeclared[-1] is periods[-1] and periods[-1].until - periods[-1].from_ > MAX_UNDECLARED_TIME
+    is_heavy = sum(period.weight for period in undeclared) > MAX_UNDECLARED_WEIGHT
+    is_concurrent = any(period.weight for period in periods)
+    if is_lasting or is_heavy or not is_concurrent:
+        return max(undeclared, key=lambda period: period.weight)
+    return None
 
 
 def _summarise(assessment: CandidateAssessment) -> str:
@@ -33,14 +48,7 @@ def _summarise(assessment: CandidateAssessment) -> str:
 
 
 def _split_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    periods = assessment.trial.periods
-    undeclared = [period for period in periods if period.is_declared is False]
-    is_going_on = bool(undeclared) and undeclared[-1] is periods[-1]
-    is_lasting = is_going_on and periods[-1].until - periods[-1].from_ > MAX_UNDECLARED_TIME
-    is_heavy = sum(period.weight for period in undeclared) > MAX_UNDECLARED_WEIGHT
-
-    if undeclared and (is_lasting or is_heavy or not assessment.is_concurrent):
-        worst = max(undeclared, key=lambda period: period.weight)
+    if worst := find_ratio_mismatch(assessment.trial.periods):
         units = worst.control_units + worst.units
         yield assessment.objection(
             "ratio_mismatch", share=worst.units / units, units=units, since=worst.from_, breaks=True

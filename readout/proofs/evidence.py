@@ -198,7 +198,7 @@ def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioM
     """Return an objection if a metric's source has not delivered for too many units."""
     stats = assessment.trial.metrics[metric.name]
     if stats.overall.candidate.arm is None:
-        return assessment.objection("no_value_yet")
+        return _no_counted_value(assessment, metric)
     if not stats.coverage.gaps:
         return None
 
@@ -213,6 +213,16 @@ def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioM
     if uncovered > MAX_UNCOVERED_SHARE and not is_provisional:
         return assessment.objection("uncovered", share=1 - uncovered)
     return None
+
+
+def _no_counted_value(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection:
+    """Tell a metric whose values do not count yet from a metric for which nothing has come."""
+    for provisional in assessment.observed.provisional:
+        if provisional.name == metric.name and assessment.names.candidate in provisional.variations:
+            if provisional.counts_from and provisional.counts_from > assessment.observed.as_of:
+                return assessment.objection("values_pending", time=provisional.counts_from)
+            return assessment.objection("values_uncounted")
+    return assessment.objection("no_value_yet")
 
 
 def _uncovered_share(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> float:

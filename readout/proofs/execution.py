@@ -1,6 +1,7 @@
 """Execution: the candidate's route really ran, and answered."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from contracts.formatting import amount, share
@@ -9,7 +10,7 @@ from readout.assessment import CandidateAssessment
 from readout.comparison import ComparisonCriteria, compare, has_margin
 from readout.format import join_names
 from readout.objections import ReleaseObjection
-from readout.observed import MetricSample
+from readout.observed import FAILURE_RATE, MetricSample
 from readout.proofs.proof import Proof, share_metric
 from readout.statistics import mean_bounds
 from readout.thresholds import (
@@ -25,8 +26,40 @@ UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(FAILURE_RAT
 
 
 def prove_execution(assessment: CandidateAssessment) -> Proof:
-    objections = [*_outage_objections(assessment), *_failure_objections(assessment), *_route_objections(assessment)]
+    objections = [
+        *_incident_objections(assessment),
+        *_outage_objections(assessment),
+        *_failure_objections(assessment),
+        *_route_objections(assessment),
+    ]
     return Proof("execution", _summarise(assessment), objections or [*_dilution_objections(assessment)])
+
+
+def with_one_failure_rate(proofs: Sequence[Proof]) -> list[Proof]:
+    """Word all objections to the failure rate like the first of them, which is the most recent in time.
+
+    An outage of ten minutes may be 100% of the incident, 20% of the last day and 3% of the test. All three rates can
+    object, but a reader needs only the first.
+    """
+    wording = None
+
+    def reword(objection: ReleaseObjection) -> ReleaseObjection:
+        nonlocal wording
+        if objection.rule != "failures" and FAILURE_RATE not in objection.metrics:
+            return objection
+        wording = wording or str(objection)
+        return replace(objection, wording=wording)
+
+    return [replace(proof, objections=[*map(reword, proof.objections)]) for proof in proofs]
+
+
+def _incident_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Yield the signals about failed requests that are open, or whose rollback is in effect."""
+    rolled_back = {rollback.signal_id for rollback in assessment.observed.rollbacks}
+    for signal in assessment.observed.signals:
+        is_about_failures = signal.subject == FAILURE_RATE and signal.variation == assessment.names.candidate
+        if is_about_failures and (signal.holds or signal.id in rolled_back):
+            yield assessment.objection("incident", summary=signal.summary, breaks=signal.holds)
 
 
 def _summarise(assessment: CandidateAssessment) -> str:
@@ -74,7 +107,9 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
 
     usual = max(_value(calls.unanswered.overall.control), _value(calls.latest_unanswered.control))
     if _lower_limit(assessment, calls.latest_unanswered.candidate) > usual + OUTAGE_SHARE:
-        yield assessment.objection("outage", share=_value(calls.latest_unanswered.candidate), breaks=True)
+        yield assessment.objection(
+            "outage", share=_value(calls.latest_unanswered.candidate), control_share=usual, breaks=True
+        )
     if calls.own_route >= MIN_OWN_ROUTE_SHARE and _falls_back_lately(assessment):
         yield assessment.objection("falls_back", share=_value(calls.latest_fallbacks), breaks=True)
 

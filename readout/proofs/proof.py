@@ -27,7 +27,7 @@ class Proof:
     @property
     def text(self) -> str:
         worst_first = sorted(self.objections, key=lambda objection: not objection.breaks)
-        return " ".join(map(str, worst_first[:2])) or self.figure
+        return " ".join([*dict.fromkeys(map(str, worst_first))][:2]) or self.figure
 
 
 def share_metric(name: str, margin: Margin | None = None) -> Metric:

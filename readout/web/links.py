@@ -8,7 +8,7 @@ from markupsafe import Markup
 from readout.web.site import path_segment
 
 _COMMAND: Final = re.compile(
-    r"(evidence (?:dlq ls|signals ack \w+ --why TEXT|signals|doctor|verify|status)|(?<!\S)--[a-z-]+ [\w:=-]+)\b"
+    r"(evidence (?:dlq ls|signals ack \w+ --why TEXT|signals|doctor|verify|status|respond)|(?<!\S)--[a-z-]+ [\w:=-]+)\b"
 )
 
 

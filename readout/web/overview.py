@@ -7,9 +7,11 @@ from datetime import date, datetime
 from typing import Final, Literal
 
 from readout import words
+from readout.live.words import leading_rollback
 from readout.result import BaseReadout
 from readout.web.dead_letters import DeadLetterCount
 from readout.web.site import render
+from signals.responses import RollbackRecord
 from signals.signal import Signal
 
 _URGENCY: Final = ("roll_back", "pause", "unreadable", "expand", "continue", "pending", "ready")
@@ -23,6 +25,7 @@ class SignalLink:
     id: str
     rule: str
     summary: str
+    variation: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,11 +48,21 @@ class FlagRow:
     dead_letters: Mapping[str, int] = field(default_factory=dict)
     """By reason."""
     signals: Sequence[SignalLink] = ()
+    rollback: RollbackRecord | None = None
+    """The rollback that the headline reports."""
+    stopped: Sequence[str] = ()
+    """The variations whose rollback is verified."""
+
+    @property
+    def has_unstopped_harm(self) -> bool:
+        if any(signal.variation not in self.stopped for signal in self.signals):
+            return True
+        return self.rollback.status != "rolled_back" if self.rollback else self.proposal in {"pause", "roll_back"}
 
     @property
     def needs_decision(self) -> bool:
         step = self.proposal or self.next_step
-        return bool(self.signals) or self.status == "unreadable" or step not in {"continue", None}
+        return bool(self.signals or self.rollback) or self.status == "unreadable" or step not in {"continue", None}
 
 
 def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> FlagRow:
@@ -70,6 +83,8 @@ def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> 
         decision_date=readout.decision.date,
         units=sum(readout.units.values()),
         dead_letters=dict(by_reason),
+        rollback=leading_rollback(readout),
+        stopped=[str(rollback.variation) for rollback in readout.rollbacks if rollback.status == "rolled_back"],
     )
 
 
@@ -77,10 +92,13 @@ def by_urgency(rows: Iterable[FlagRow], signals: Iterable[Signal]) -> list[FlagR
     """Return the rows with these signals, which may be newer than their readouts; the most urgent row is first."""
     links: dict[str, list[SignalLink]] = {}
     for signal in signals:
-        links.setdefault(signal.flag_key, []).append(SignalLink(signal.id, signal.rule, signal.summary))
+        links.setdefault(signal.flag_key, []).append(
+            SignalLink(signal.id, signal.rule, signal.summary, signal.variation)
+        )
 
-    def rank(row: FlagRow) -> tuple[bool, bool, int, str]:
-        return not row.signals, not row.needs_decision, _URGENCY.index(row.proposal or row.status), row.flag_key
+    def rank(row: FlagRow) -> tuple[bool, bool, bool, int, str]:
+        urgency = _URGENCY.index(row.proposal or row.status)
+        return not row.has_unstopped_harm, not row.signals, not row.needs_decision, urgency, row.flag_key
 
     return sorted((replace(row, signals=links.get(row.flag_key, ())) for row in rows), key=rank)
 

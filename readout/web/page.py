@@ -1,7 +1,7 @@
 """The readout as a page: one HTML file that needs no network and no script."""
 
 from collections.abc import Iterator
-from functools import partial
+from functools import cache, partial
 from importlib.resources import files
 from itertools import groupby
 from typing import Final
@@ -13,11 +13,14 @@ from contracts.flags import ROUTE_DIMENSIONS
 from readout import format as figures
 from readout import words
 from readout.gate import words as gate_words
+from readout.live import words as live_words
 from readout.observed import INCIDENTS
 from readout.result import BaseReadout, FullReadout, MetricRow
+from readout.web.axes import TimePlot
 from readout.web.charts import MarginScale
 from readout.web.links import with_links
-from readout.web.plots import ReleasePlots, TimePlot
+from readout.web.plots import ReleasePlots
+from readout.web.right_now import right_now_section
 
 _TITLES: Final = dict(zip(ROUTE_DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
 
@@ -34,6 +37,8 @@ def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = 
         "root": home,
         "trace_url": trace_url,
         "words": words,
+        "live_words": live_words,
+        "right_now": right_now_section(readout.right_now, readout.as_of, readout.units) if readout.right_now else "",
         "linked": partial(with_links, flag_key=readout.flag_key, home=home),
         "why": why,
         "advice": advice,
@@ -71,15 +76,19 @@ def message(title: str, text: str) -> str:
 
 def from_template(template: str, **values: object) -> str:
     """Render a template of this package with these values."""
-    environment = Environment(
+    style = Markup(_read_resource("page.css"))  # noqa: S704 - our own file
+    return _environment().get_template(template).render(style=style, figures=figures, **values)
+
+
+@cache
+def _environment() -> Environment:
+    return Environment(
         loader=FunctionLoader(_read_resource),
         autoescape=True,
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    style = Markup(_read_resource("page.css"))  # noqa: S704 - our own file
-    return environment.get_template(template).render(style=style, figures=figures, **values)
 
 
 def _read_resource(name: str) -> str:

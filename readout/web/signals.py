@@ -6,8 +6,10 @@ from typing import Final
 
 from contracts.times import parse_time, to_datetime
 from readout import signal_words as words
+from readout.live.words import RESTART, rollback_headline
 from readout.web.site import render
 from signals.backtest import Json
+from signals.responses import RollbackRecord
 from signals.signal import Signal
 from signals.store import IssueReview
 
@@ -58,8 +60,14 @@ def signals_page(
     )
 
 
-def signal_page(
-    signal: Signal, review: IssueReview | None, now: int, about: Json | str, trace_url: str | None = None
+def signal_page(  # noqa: PLR0913 - the parts of the page
+    signal: Signal,
+    review: IssueReview | None,
+    now: int,
+    about: Json | str,
+    trace_url: str | None = None,
+    *,
+    rollback: RollbackRecord | None = None,
 ) -> str:
     """Return the page of a signal; `about` is its `explanation`, or a sentence that says why there is none."""
     explanation = {} if isinstance(about, str) else about
@@ -68,6 +76,9 @@ def signal_page(
         "../",
         signal=signal,
         review=review,
+        rollback=rollback,
+        headline=rollback_headline(rollback, to_datetime(now)) if rollback else signal.rule,
+        restart=RESTART if rollback and rollback.status != "still_exposed" else None,
         is_open=signal.is_open(now),
         state=_state(signal, review, now),
         about=explanation,

@@ -2,8 +2,6 @@
 
 import asyncio
 import json
-import re
-import shutil
 import subprocess
 from contextlib import suppress
 
@@ -16,7 +14,6 @@ from evidence_client import Assignment, Evidence, MemoryPublisher, Route
 from tests.support import ROOT
 from tests.support.client.scenarios import MODEL, SCENARIOS, model_server
 from tests.support.deployment.deployment import Deployment
-from tests.support.requirements import missing
 from tests.support.web_server import get
 
 PACKAGE = ROOT / "client-ts"
@@ -41,14 +38,6 @@ def run(*command, cwd=PACKAGE, given=None):
     ended = subprocess.run(command, cwd=cwd, input=given, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     return ended.stdout
-
-
-@pytest.fixture(scope="module")
-def node():
-    if not shutil.which("node") or [*map(int, re.findall(r"\d+", run("node", "--version")))] < [22, 19]:
-        missing("the tests of the TypeScript client need Node.js 22.19 or newer")
-    if not (PACKAGE / "node_modules").exists():
-        run("npm", "ci")
 
 
 @pytest.fixture(scope="module")

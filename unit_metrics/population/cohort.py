@@ -124,7 +124,7 @@ class Cohort:
                 stopped_since=stopped_since,
             )
 
-        duration = _time_to_settle(metric) if so_far else metric.window_us
+        duration = time_until_due(metric, so_far=so_far)
         interrupted = [] if so_far else self._find_interrupted(metric)
         left_out = [TimeSpan(0, self.horizon.known_since(metric, self.history)), *interrupted]
 
@@ -236,6 +236,8 @@ def is_conversion_rate(metric: Metric) -> bool:
     return metric.kind == "proportion" and metric.goal == "increase" and aggregate_traits(metric.aggregate).grows
 
 
-def _time_to_settle(metric: Metric) -> int:
-    """Return how long after its entry a unit's value so far can be compared, in µs."""
+def time_until_due(metric: Metric, *, so_far: bool) -> int:
+    """Return how long after its entry a unit's value can be compared, in µs. See `Cohort.measure` for `so_far`."""
+    if not so_far:
+        return metric.window_us
     return min(metric.window_us, metric.after_us + (DAY if is_conversion_rate(metric) else HOUR))

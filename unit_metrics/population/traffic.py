@@ -16,7 +16,7 @@ from unit_metrics.query.templates import render
 from unit_metrics.unit_values.observations import NEVER
 from unit_metrics.unit_values.requests import find_evaluations
 
-_SLOT: Final = 5 * MINUTE
+SLOT: Final = 5 * MINUTE
 
 _EVENTS_SINCE: Final = """
     SELECT coalesce(epoch_us(max(greatest(events_since, facts_since))), 0) FROM retention WHERE flag_key = ?
@@ -79,7 +79,7 @@ class TrafficCounts:
         settings = sorted({*named_settings, STEP_MODELS, HELPER_MODELS})
         [(events_since,)] = connection.execute(_EVENTS_SINCE, [flag_key]).fetchall()
         query = render(
-            "population/traffic.sql", flag_key=flag_key, slot=_SLOT, events_since=events_since, settings=settings
+            "population/traffic.sql", flag_key=flag_key, slot=SLOT, events_since=events_since, settings=settings
         )
         rows = connection.sql(query).to_arrow_table()
         model, *others = (DictionaryColumn.encode(rows[dimension]) for dimension in ROUTE_COLUMNS)
@@ -128,7 +128,7 @@ class TrafficCounts:
     @property
     def slot_times(self) -> Integers:
         """The start of each slot that has any traffic."""
-        return self.slot[self._slot_starts] * _SLOT
+        return self.slot[self._slot_starts] * SLOT
 
     @property
     def _slot_starts(self) -> Integers:

@@ -16,7 +16,7 @@ import pyarrow as pa
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from sinks.snapshot import LakeSnapshot
 from unit_metrics.query.lazy import LazyDataset
-from unit_metrics.query.segment_rows import COLUMNS, QueryableSegment, SegmentRows
+from unit_metrics.query.segment_rows import COLUMNS, QueryableSegment, SegmentRows, SmallSegments
 
 DECIDED_TABLES: Final = ("events", "unjoined")
 
@@ -73,16 +73,16 @@ class OpenEvents:
 
     def _read(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
         for segment in self._rows.segments():
-            if segment.file.name not in self._marks:
-                self._marks[segment.file.name] = pa.array(np.concatenate([*self._find_open(segment)]))
-            is_open = self._marks[segment.file.name]
+            if segment.name not in self._marks:
+                self._marks[segment.name] = pa.array(np.concatenate([*self._find_open(segment)]))
+            is_open = self._marks[segment.name]
 
             for rows in segment.read([name for name in schema.names if name != _IS_OPEN.name]):
                 yield rows.append_column(_IS_OPEN, is_open[: len(rows)]).select(schema.names)
                 is_open = is_open[len(rows) :]
 
-    def _find_open(self, segment: QueryableSegment) -> Iterator[Booleans]:
-        origins = ["generation", "record_partition"] if segment.file.has_carried else []
+    def _find_open(self, segment: QueryableSegment | SmallSegments) -> Iterator[Booleans]:
+        origins = [] if segment.origin else ["generation", "record_partition"]
         for rows in segment.read(["offset", "topic", *origins]):
             offsets = rows["offset"].to_numpy()
             logs = DictionaryColumn.encode(rows["topic"]).zip_with(
@@ -91,7 +91,7 @@ class OpenEvents:
 
             is_open = np.ones(len(rows), bool)
             for code, key in enumerate(logs.values):
-                log = key if origins else (key, segment.generation, segment.partition)
+                log = (key, *segment.origin) if segment.origin else key
                 in_log = np.flatnonzero(logs.codes == code)
                 is_open[in_log] = ~self._is_decided(log, offsets[in_log])
             yield is_open

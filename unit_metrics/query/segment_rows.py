@@ -1,14 +1,16 @@
 """The rows of a snapshot's segments, in the columns that queries have for them."""
 
-from collections.abc import Iterator, Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import EVENT
-from sinks.committing.manifest import SegmentRef
+from sinks.committing.manifest import Manifest, SegmentRef
 from sinks.formats.parquet import coalesce_tables
 from sinks.formats.segments import SegmentReader, open_segment
 from sinks.snapshot import LakeSnapshot, missing_error
@@ -22,6 +24,9 @@ _MAX_BATCH_BYTES: Final = 32 * 2**20
 """Small batches are combined, because each batch takes DuckDB about a millisecond, however small it is."""
 
 _PARALLEL_DOWNLOADS: Final = 16
+
+_MAX_SMALL_BYTES: Final = 256 * 2**10
+_RAW_COLUMNS: Final = {"value", "key", "headers"}
 
 
 def _as_list(field: pa.Field) -> pa.Field:
@@ -51,6 +56,15 @@ class QueryableSegment:
     generation: int
     partition: int
 
+    @property
+    def name(self) -> str:
+        return self.file.name
+
+    @property
+    def origin(self) -> tuple[int, int] | None:
+        """The generation and partition in which all rows were read; None if rows differ in them."""
+        return None if self.file.has_carried else (self.generation, self.partition)
+
     def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         """Yield batches with the named `COLUMNS`."""
         constants = {"partition": self.partition, "record_partition": self.partition, "generation": self.generation}
@@ -74,13 +88,45 @@ def _to_array(column: pa.ChunkedArray) -> pa.Array:
     return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()  # which always copies
 
 
+class SmallSegments:
+    """The rows of many small segments, which are read once and then kept in memory.
+
+    Live traffic leaves up to ten small files per partition. Opening a file costs more than reading its rows, and a
+    readout scans the open events about ten times.
+    """
+
+    name: Final = "small segments"
+    origin: Final = None
+
+    def __init__(self, open_segments: Callable[[], Iterator[QueryableSegment]]) -> None:
+        self._open_segments = open_segments
+        self._lock = threading.Lock()
+        self._tables: list[pa.Table] = []
+
+    def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        """Yield batches with the named `COLUMNS`."""
+        if _RAW_COLUMNS.intersection(names):  # too large to keep, and rarely read
+            tables = self._combine(names)
+        else:
+            with self._lock:
+                self._tables = self._tables or [*self._combine(sorted({*COLUMNS.names} - _RAW_COLUMNS))]
+            tables = iter(self._tables)
+        for table in tables:
+            yield from table.select(names or ["partition"]).to_batches()
+
+    def _combine(self, names: Sequence[str]) -> Iterator[pa.Table]:
+        pieces = (pa.Table.from_batches([batch]) for segment in self._open_segments() for batch in segment.read(names))
+        return map(pa.Table.combine_chunks, coalesce_tables(pieces, _MAX_BATCH_ROWS, _MAX_BATCH_BYTES))
+
+
 class SegmentRows:
     """The rows of a snapshot's segments. Some may be of other flags."""
 
     def __init__(self, storage: Storage, snapshot: LakeSnapshot) -> None:
-        self._storage = storage
-        self._snapshot = snapshot
-        self._extracts = _extract_flag(storage, snapshot)
+        self._open = partial(_open_segments, storage, snapshot.generation, _extract_flag(storage, snapshot))
+        small = [(manifest, file) for manifest, file in snapshot.segments if file.size <= _MAX_SMALL_BYTES]
+        self._small = [SmallSegments(partial(self._open, small))] if small else []
+        self._large = [(manifest, file) for manifest, file in snapshot.segments if file.size > _MAX_SMALL_BYTES]
 
     def all(self) -> LazyDataset:
         def read(schema: pa.Schema) -> Iterator[pa.RecordBatch]:
@@ -89,25 +135,35 @@ class SegmentRows:
 
         return LazyDataset(COLUMNS, read)
 
-    def segments(self) -> Iterator[QueryableSegment]:
-        """Yield the segments; each file is open while its segment is used."""
-        listed = self._snapshot.segments
-        for first in range(0, len(listed), _PARALLEL_DOWNLOADS):
-            batch = listed[first : first + _PARALLEL_DOWNLOADS]
-            sources = parallel_map(self._locate, (file for _, file in batch))
-            for (manifest, file), source in zip(batch, sources, strict=True):
-                yield QueryableSegment(file, open_segment(file, source), self._snapshot.generation, manifest.partition)
+    def segments(self) -> Iterator[QueryableSegment | SmallSegments]:
+        yield from self._open(self._large)
+        yield from self._small
 
-    def _locate(self, segment: SegmentRef) -> str | pa.BufferReader:
-        extract = self._extracts.get(segment.name)
-        return self._storage.source(segment) if extract is None else pa.BufferReader(extract)
+
+def _open_segments(
+    storage: Storage,
+    generation: int,
+    extracts: dict[str, pa.Buffer | None],
+    listed: Sequence[tuple[Manifest, SegmentRef]],
+) -> Iterator[QueryableSegment]:
+    """Yield the segments; each file is open while its segment is used."""
+
+    def locate(segment: SegmentRef) -> str | pa.BufferReader:
+        extract = extracts.get(segment.name)
+        return storage.source(segment) if extract is None else pa.BufferReader(extract)
+
+    for first in range(0, len(listed), _PARALLEL_DOWNLOADS):
+        batch = listed[first : first + _PARALLEL_DOWNLOADS]
+        sources = parallel_map(locate, (file for _, file in batch))
+        for (manifest, file), source in zip(batch, sources, strict=True):
+            yield QueryableSegment(file, open_segment(file, source), generation, manifest.partition)
 
 
 def _extract_flag(storage: Storage, snapshot: LakeSnapshot) -> dict[str, pa.Buffer | None]:
-    """Extract the flag's rows from each segment that also has other flags. The keys are the segments' names."""
+    """Extract the flag's rows from each large segment that also has other flags. The keys are the segments' names."""
     if snapshot.flag is None:
         return {}
-    shared = [segment for _, segment in snapshot.segments if len(segment.flags) > 1]
+    shared = [segment for _, segment in snapshot.segments if len(segment.flags) > 1 and segment.size > _MAX_SMALL_BYTES]
     try:
         paths = parallel_map(storage.source, shared)
     except FileNotFoundError:

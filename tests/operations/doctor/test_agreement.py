@@ -65,3 +65,9 @@ def test_refused_records_in_snake_case_get_the_same_findings() -> None:
         for one in sent
     ]
     assert examined(topics_of(snake_case)).findings == examined(topics_of(sent)).findings != []
+
+
+def test_a_rollback_is_no_sample_ratio_mismatch() -> None:
+    traffic = healthy(units=600)
+    earlier_units = {sent.unit for sent in sorted(traffic, key=lambda sent: sent.at)[: len(traffic) // 3]}
+    assert found(sent for sent in traffic if sent.unit in earlier_units or sent.body["variation"] == "control") == []

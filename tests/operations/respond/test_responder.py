@@ -12,6 +12,8 @@ from operations.respond.responder import Responder, ResponsePolicy
 from operations.respond.services import flag_service
 from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import Settings
+from signals.responses import RollbackReader
+from sinks.storage import open_storage
 from tests.support.flag_services.apis import webhook
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.lake.memory_storage import MemoryStorage
@@ -203,3 +205,14 @@ def test_metrics_show_a_failing_rollback_and_the_probe_a_stuck_responder(scene):
         scene.now += 10 * MINUTE
         assert get(f"http://127.0.0.1:{port}/livez").status == 503
         assert "evidence_responder_lag_seconds 600.0" in get(f"http://127.0.0.1:{port}/metrics").text
+
+
+def test_the_lake_shows_each_status_of_a_rollback_with_the_time_of_the_change(scene):
+    rollbacks = RollbackReader(open_storage(scene.settings.lake))
+    scene.signal()
+    scene.after(0.5, "candidate")
+    changed = rollbacks.read()[SIGNAL.id]
+    scene.start()
+    scene.after(2)
+    verified = rollbacks.read()[SIGNAL.id]
+    assert (changed.status, verified.status, verified.changed_at) == ("changed", "rolled_back", changed.changed_at)

@@ -1,6 +1,7 @@
 """On-call follows links on a phone, behind a password and a path prefix."""
 
 import json
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,8 @@ from signals.store import SignalStore
 from sinks.storage import LocalStorage
 from tests.support.commands import run
 from tests.support.pipeline.lab import Lab, exposure
-from tests.support.readout.lakes import joined
+from tests.support.readout.lakes import BEGIN, joined
+from tests.support.readout.releases import MINUTE, Play
 from tests.support.signals.example import SIGNAL
 from tests.support.signals.incidents import CONTRACT, replayed, written
 from tests.support.web_server import get, login, served
@@ -73,3 +75,19 @@ def test_dead_letters_and_acknowledgements_are_shown_as_text(phone, tmp_path: Pa
         assert "evidence dlq show exposures/0/1" in letters
         assert "continues, acknowledged" in follow(phone, "nav >> text=Signals")
         assert "<b>a drill" in follow(phone, "tbody a")
+
+
+def test_an_open_readout_shows_new_requests_and_keeps_its_open_sections(phone, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.3)
+    start = (datetime.now(UTC) - BEGIN) / timedelta(days=1) - 3 * MINUTE
+    play = Play(tmp_path)
+    play.traffic(start, start + MINUTE, 20)
+    play.work()
+    with served(tmp_path) as address:
+        phone.goto(f"{address}route")
+        follow(phone, "text=What each variation runs")
+        play.call(start + MINUTE, "new", "candidate", estimatedCost=0.042)
+        play.work()
+        phone.wait_for_selector("#right-now td:text('$0.042')")
+        assert phone.is_visible("td:text('gpt-4.1')")
+        phone.goto("about:blank")

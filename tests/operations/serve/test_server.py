@@ -118,7 +118,7 @@ def test_the_old_page_is_served_during_a_refresh(lake: Path, readouts: Readouts,
     with served(lake) as address:
         assert "Updated " in get(address + "answers").text
         readouts.may_finish.clear()
-        monkeypatch.setattr("operations.serve.site.FRESH_S", 0.05)
+        monkeypatch.setattr("operations.serve.cache.CachedResult.staleness", 61)
         until(lambda: get(address + "answers") and len(readouts.calls) == 2, 30, "a refresh")
         assert "computation 1." in get(address + "answers").text
         readouts.may_finish.set()
@@ -131,9 +131,9 @@ def test_only_an_outdated_page_reloads_itself(lake: Path, monkeypatch) -> None:
             return response.headers["Refresh"]
 
     with served(lake) as address:
-        assert reload_header(address + "answers") is None
+        assert reload_header(address + "signals/") is None
         monkeypatch.setattr("operations.serve.routes._OUTDATED_S", 0)
-        assert reload_header(address + "answers") == "5"
+        assert reload_header(address + "signals/") == "5"
 
 
 def test_new_data_refreshes_a_readout_without_a_viewer(tmp_path: Path, readouts: Readouts, monkeypatch) -> None:

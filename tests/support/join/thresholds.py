@@ -21,6 +21,7 @@ SMALL = (
     (segments, "_BATCH_ROWS", (1, 2, 5)),
     (segments, "_BATCH_BYTES", (1, 2_000)),
     (segments, "_RANGE_ROWS", (1, 3)),
+    (segment_rows, "_MAX_SMALL_BYTES", (0, 15_000)),
     (segment_rows, "_MAX_BATCH_ROWS", (1, 4)),
     (staging, "_SIZE_CLASSES", ({3: 2, 8: 2, 20: 2}, {5: 3, 1_000: 2})),
     (staging, "_CHUNK_ROWS", (1, 3)),

@@ -1,0 +1,84 @@
+"""Describes arriving records: each new kind of event with its metrics, and each refusal with its fix."""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from contracts.columns import Kind
+from contracts.events import HEARTBEAT_EVENT
+from contracts.flags import ContractBook, Metric
+from contracts.records import Record
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.runtime.settings import Settings
+from readout.format import join_names
+
+_FIXES: Final[Mapping[str, str]] = {
+    "unknown_flag": "Correct flagKey, or add a flag file with evidence init.",
+    "unknown_variation": "Correct the variation in your service, or add it to the flag file.",
+    "schema_violation": "Correct that field; evidence contracts schema lists all fields.",
+    "not_json": "Publish each event as one JSON object in UTF-8.",
+    "bad_framing": "Publish one event per record, as plain JSON.",
+    "tombstone": "Do not publish null values.",
+    "too_large": "Publish smaller events, without prompts and answers.",
+    "future_timestamp": "Correct the service's clock, or the time zone of its timestamps.",
+    "internal": "Report this as a defect.",
+}
+
+
+class EventLog:
+    """Reads records with the worker's decoder, under one version of the flag files."""
+
+    def __init__(self, book: ContractBook, settings: Settings) -> None:
+        self.book = book
+        self._decoder = BatchDecoder(book, settings.max_value_bytes, settings.max_future)
+        self._described: set[str] = set()
+        self._refusals = Counter[tuple[str, str]]()
+
+    def describe(self, kind: Kind, records: Sequence[Record], now: int) -> Iterator[str]:
+        """Yield a line for each new kind of event. A repeated refusal gets another line at 10, 100, … records."""
+        batch = self._decoder.decode(kind, kind, records, now)
+        for event in [*batch.events.to_pylist(), *batch.unit_events.to_pylist()]:
+            line = self._describe_exposure(event) if kind == "exposure" else self._describe_reading(kind, event)
+            if line not in self._described and event["event"] != HEARTBEAT_EVENT:
+                self._described.add(line)
+                yield line
+
+        for refusal in batch.refused:
+            self._refusals[kind, refusal.message] += 1
+            count = self._refusals[kind, refusal.message]
+            if str(count).rstrip("0") == "1":
+                records_text = f"{count:,} {kind}{'s' if count > 1 else ''}"
+                yield f"Refused {records_text} ({refusal.reason}): {refusal.message}. {_FIXES[refusal.reason]}"
+
+    def _describe_exposure(self, event: Mapping[str, Any]) -> str:
+        subject = f"{event['flag_key']}: exposures of {event['variation']}"
+        if event["failed"] or event["cancelled"]:
+            return f"{subject}, {'failed' if event['failed'] else 'cancelled'}."
+
+        model = event["model_route"]
+        route = self.book.flags[event["flag_key"]].variations[event["variation"]]
+        if event["fallback_used"]:
+            return f"{subject}, answered by a fallback."
+        if model and not route.accepts_model(model):
+            return f"{subject}, answered by {model}. The flag file expects {route.model_route}."
+        return f"{subject}, answered by {model or 'an unnamed model'}."
+
+    def _describe_reading(self, kind: Kind, event: Mapping[str, Any]) -> str:
+        name = event["guardrail"] or event["event"]
+        subject = f"{event['flag_key'] or 'Without a flag'}: {kind} {name}"
+        metrics = [metric for metric in self._metrics_of(event["flag_key"]) if metric.reads == kind]
+        readers = [metric for metric in metrics if metric.event == name]
+        if not readers:
+            expected = dict.fromkeys(metric.event for metric in metrics)
+            return f"{subject}, read by no metric." + (f" Metrics read {join_names(expected)}." if expected else "")
+
+        fields = {None, *dict(event["values"] or ())}
+        served = [metric.name for metric in readers if metric.field in fields]
+        lacking = [f"{metric.field} for {metric.name}" for metric in readers if metric.field not in fields]
+        line = f"{subject}, read by {join_names(served or ['no metric'])}."
+        return f"{line} It lacks {join_names(lacking)}." if lacking else line
+
+    def _metrics_of(self, flag_key: str) -> Iterator[Metric]:
+        """Yield the metrics of a flag, or of all flags for an event without one."""
+        for contract in [self.book.flags[flag_key]] if flag_key else self.book:
+            yield from (metric for metric in contract.all_metrics if isinstance(metric, Metric))

@@ -1,0 +1,206 @@
+"""Runs the embedded broker, a worker, the responder and the pages together, on loopback and in a temporary folder."""
+
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from http import HTTPStatus
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Final
+
+from confluent_kafka import OFFSET_BEGINNING, Message, TopicPartition
+
+from contracts.columns import KINDS
+from contracts.errors import EvidenceError, SettingsError
+from contracts.flags import ContractBook
+from contracts.records import Record
+from operations.demo.broker import embedded_broker
+from operations.demo.publish import publish
+from operations.dev.event_log import EventLog
+from operations.dev.sample_release import SampleRelease
+from operations.dev.starter import StarterFlag
+from pipeline.flag_directory import read_flag_files
+from pipeline.flags_in_use import read_released
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.ranges import BATCH, WAIT_S, new_consumer
+from pipeline.runtime.kafka.topics import create_topics
+from pipeline.runtime.settings import PREFIX, Settings
+from readout.web.site import path_segment
+from sinks.committing.contract_store import ContractStore
+from sinks.storage import open_storage
+
+_FOREIGN_VARIABLES: Final = (PREFIX, "APPRISE_", "FEATBIT_", "FLAGS_", "PAGES_URL", "ROLLBACK_WEBHOOK")
+"""The variables that configure a real deployment. The session's processes do not inherit them."""
+
+_QUICK_SETTINGS: Final = {"checkpoint_interval": "1s", "web_port": "0", "log_level": "WARNING"}
+_SAMPLE_FLAG: Final = StarterFlag("answer", "gpt-4.1", "gpt-5")
+
+
+@dataclass(frozen=True, slots=True)
+class DevOptions:
+    """The options of `evidence dev`."""
+
+    flags: Path
+    broker_port: int
+    port: int
+    traffic: bool
+    responder_options: Sequence[str]
+    """The options for `evidence respond` that name a flag service; empty if there is none."""
+
+
+@dataclass
+class DevSession:
+    """Composes the usual commands as child processes. `show` gets every line for the terminal."""
+
+    options: DevOptions
+    show: Callable[[str], None]
+    stop: threading.Event
+    _cleanup: ExitStack = field(default_factory=ExitStack)
+    _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(8))
+    _outputs: dict[str, Future[object]] = field(default_factory=dict)
+
+    def run(self) -> None:
+        """Run until `stop` is set. Raises EvidenceError if a part ends by itself."""
+        with self._cleanup:
+            try:
+                self._describe_events(self._start())
+            finally:
+                self.stop.set()
+
+    def _start(self) -> Settings:
+        home = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="evidence-dev-")))
+        flags, book = self._find_flags(home)
+        broker = self._cleanup.enter_context(
+            embedded_broker(port=_check_port("--broker-port", self.options.broker_port))
+        )
+        port = _check_port("--port", self.options.port)
+        self._cleanup.enter_context(self._threads)
+
+        values = _QUICK_SETTINGS | {"bootstrap_servers": broker, "lake": str(home / "lake"), "flags": str(flags)}
+        settings = Settings.model_validate(values)
+        create_topics(settings, book, partitions=1, replication=-1)
+        variables = {PREFIX + name.upper(): value for name, value in values.items()} | {"TMPDIR": str(home)}
+
+        pages_url = f"http://127.0.0.1:{port}"
+        first_flag = next(iter(book))
+        responder_options = self.options.responder_options
+        sample = SampleRelease(first_flag, home / "flagd.json") if self.options.traffic else None
+        if sample:
+            responder_options = ["--apply", "--service", "flagd", "--url", str(sample.flagd_file)]
+        elif responder_options:
+            variables["FLAGS_TOKEN"] = os.environ.get("FLAGS_TOKEN", "")
+
+        self._start_command(["worker"], variables)
+        self._start_command(["serve", "--port", str(port), "--refresh", "2"], variables)
+        respond = ["respond", "--no-readouts", "--verify-for", "10s", "--pages-url", pages_url, *responder_options]
+        self._start_command(respond, variables)
+
+        page = f"/{path_segment(first_flag.flag_key)}"
+        while not _has_page(port, page):
+            if not self._keeps_running():
+                return settings
+        self.show(f"Publish to  {broker}")
+        self.show(f"Open        {pages_url}{page}")
+        self.show(f"Flag files  {flags}; edits apply at once")
+        self.show(f"Lake        {settings.lake}")
+        self.show("All data is temporary: Ctrl-C stops everything, and deletes it.")
+        if sample:
+            self._play(sample, settings)
+        return settings
+
+    def _keeps_running(self) -> bool:
+        """Pause briefly, and return whether the session goes on. Raises EvidenceError if a command has ended."""
+        ended = [command for command, output in self._outputs.items() if output.done()]
+        if self.stop.wait(WAIT_S):
+            return False
+        if ended:
+            raise EvidenceError(f"evidence {ended[0]} has stopped; correct the error above, and start again")
+        return True
+
+    def _find_flags(self, home: Path) -> tuple[Path, ContractBook]:
+        """Return the folder of flag files and its contracts. Without flag files, `--traffic` uses a sample flag."""
+        with suppress(SettingsError):
+            return self.options.flags, read_flag_files(self.options.flags).usable_contracts()
+        if not self.options.traffic:
+            raise SettingsError(
+                f"there is no flag file in {self.options.flags}; run: evidence init FLAG --control MODEL "
+                "--candidate MODEL, or watch a sample with: evidence dev --traffic"
+            )
+        return home / "flags", ContractBook([_SAMPLE_FLAG.save(home / "flags", datetime.now(UTC))])
+
+    def _play(self, sample: SampleRelease, settings: Settings) -> None:
+        messages = sample.play(Clock().now, self.stop, self.show)
+        topics: dict[str, str] = dict(zip(KINDS, settings.topics, strict=True))
+        # A daemon, because its last messages would wait for a broker that Ctrl-C has already stopped.
+        threading.Thread(target=publish, args=(settings.librdkafka(), topics, messages), daemon=True).start()
+
+    def _start_command(self, arguments: Sequence[str], variables: dict[str, str]) -> None:
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(_FOREIGN_VARIABLES)}
+        process = subprocess.Popen(  # noqa: S603 - our own command
+            [sys.executable, "-P", "-m", "evidence_pipeline", *arguments],
+            env=inherited | variables,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            errors="replace",
+        )
+        self._cleanup.enter_context(process)
+        self._cleanup.callback(process.kill)  # its data is deleted anyway
+        self._outputs[arguments[0]] = self._threads.submit(self._forward_output, arguments[0], process.stdout or ())
+
+    def _forward_output(self, command: str, lines: Iterable[str]) -> None:
+        for line in lines:
+            if not self.stop.is_set():
+                self.show(f"{command}: {line.rstrip()}")
+
+    def _describe_events(self, settings: Settings) -> None:
+        """Describe the records in the topics, under the flag files that the worker uses, until the session ends."""
+        kinds = dict(zip(settings.topics, KINDS, strict=True))
+        contracts = ContractStore(open_storage(settings.lake))
+        event_log = EventLog(read_flag_files(settings.flags).contracts, settings)
+        consumer = self._cleanup.enter_context(closing(new_consumer(settings, "evidence-dev", log_level=0)))
+        consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING) for topic in kinds])
+
+        while self._keeps_running():
+            book = read_released(contracts).book
+            known_versions = {contract.version for contract in event_log.book}
+            if edited := [contract.flag_key for contract in book if contract.version not in known_versions]:
+                self.show(f"Applied the flag file of {', '.join(edited)}.")
+                event_log = EventLog(book, settings)
+
+            messages = [message for message in consumer.consume(BATCH, WAIT_S) if not message.error()]
+            for topic, kind in kinds.items():
+                records = [_to_record(message) for message in messages if message.topic() == topic]
+                for line in event_log.describe(kind, records, Clock().now()):
+                    self.show(line)
+
+
+def _to_record(message: Message) -> Record:
+    _, timestamp = message.timestamp()
+    return Record(message.offset(), timestamp, 0, message.key(), message.value(), tuple(message.headers() or ()))
+
+
+def _has_page(port: int, path: str) -> bool:
+    with closing(HTTPConnection("127.0.0.1", port, timeout=5)) as connection, suppress(OSError):
+        connection.request("HEAD", path)
+        return connection.getresponse().status == HTTPStatus.OK
+    return False
+
+
+def _check_port(option: str, port: int) -> int:
+    """Return the port, or a free one for 0. A port in use is an error, so that no other broker is taken for ours."""
+    try:
+        with socket.create_server(("127.0.0.1", port)) as listener:
+            return int(listener.getsockname()[1])
+    except OSError as error:
+        cause = os.strerror(error.errno or 0)
+        raise SettingsError(f"cannot listen on port {port}: {cause}; choose another {option}") from None

@@ -1,0 +1,133 @@
+"""Generates the flag file of `evidence init`, and the code that publishes its events."""
+
+import json
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from pathlib import Path
+from string import Template
+from typing import Any, Final, Literal
+from urllib.parse import quote
+
+from ruamel.yaml import YAML
+
+from contracts.checklist import UNANSWERED_RULE
+from contracts.errors import SettingsError
+from contracts.flags import Contract, load_contract
+from operations.new_flag_file import format_flag_file, quality_rule, save_flag_file
+from pipeline.flag_directory import read_flag_files
+
+Language = Literal["python", "typescript"]
+
+BROKER_PORT: Final = 19_092
+"""The default port of `evidence dev`. It differs from Kafka's, so that test events cannot reach a real local broker."""
+
+_COMMENTS: Final = {
+    "  allocation:": "The split that your flag service makes. Another split is reported as a sample ratio mismatch.",
+    "    solved:": "Your outcome: the share of tasks that were solved. Rename the metric, its event and its field.",
+    "    latency:": "The clients publish ai_model_call for each request. The margin is the allowed increase.",
+    "  rollbackWhen:": "These rules raise a signal, on which `evidence respond` rolls the flag back.",
+}
+
+_SNIPPETS: Final[dict[Language, str]] = {
+    "python": """\
+from evidence_client import Assignment, Evidence, KafkaPublisher
+
+evidence = Evidence(KafkaPublisher({"bootstrap.servers": $broker}))
+models = {"control": $control, "candidate": $candidate}
+
+# For each request. Your feature flag gives the variation: "control" or "candidate".
+with evidence.run(Assignment($flag, unit_id, variation, assignment_unit=$unit)) as run:
+    run.answered(openai.chat.completions.create(model=models[variation], messages=messages))
+run.outcome("task_done", {"solved": True})
+""",
+    "typescript": """\
+import { Evidence, kafkaPublisher } from "evidence-client";
+import { Kafka } from "kafkajs";
+
+const evidence = new Evidence(kafkaPublisher(new Kafka({ brokers: [$broker] }).producer()));
+const models = { control: $control, candidate: $candidate };
+
+// For each request. Your feature flag gives the variation: "control" or "candidate".
+const assignment = { flagKey: $flag, unitId, variation, assignmentUnit: $unit };
+await evidence.run(assignment, (run) =>
+  run.answered(openai.chat.completions.create({ model: models[variation], messages })),
+);
+evidence.outcome(assignment, "task_done", { solved: true });
+""",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class StarterFlag:
+    """A flag that compares two models."""
+
+    key: str
+    control: str
+    candidate: str
+    unit: str = "user"
+
+    def save(self, directory: Path, now: datetime) -> Contract:
+        """Write a flag file whose test begins now. Raises SettingsError if the flag already has a file."""
+        file = directory / f"{quote(self.key, safe='').lstrip('.')}.yaml"
+        contract = load_contract(self._text(now), str(file), is_new=True)
+        if existing := file if file.exists() else _find_flag_file(directory, self.key):
+            raise SettingsError(f"{existing} already exists for this flag; edit it, or choose another flag key")
+        save_flag_file(contract, overwrite=False)
+        return contract
+
+    def snippet(self, language: Language) -> str:
+        """Return the code that publishes the flag's events to `evidence dev`."""
+        texts = {"flag": self.key, "control": self.control, "candidate": self.candidate, "unit": self.unit}
+        texts["broker"] = f"127.0.0.1:{BROKER_PORT}"
+        literals = {name: json.dumps(text, ensure_ascii=False) for name, text in texts.items()}
+        return Template(_SNIPPETS[language]).substitute(literals)
+
+    def _text(self, now: datetime) -> str:
+        flag = {
+            "key": self.key,
+            "type": "string",
+            "variations": {"control": self.control, "candidate": self.candidate},
+            "assignment": {"unit": self.unit},
+            "rollback": {"defaultVariation": "control"},
+        }
+        experiment = {
+            "key": f"{self.key}_test",
+            "owner": "your_team",
+            "decisionDate": now.date() + timedelta(weeks=4),
+            "cleanup": "Remove the losing model, and archive the flag",
+            "states": [{"state": "ab", "from": f"{now:%Y-%m-%dT%H:%M}:00Z"}],
+            "allocation": {"control": 0.5, "candidate": 0.5},
+            "metrics": {
+                "solved": _metric("task_done", "solved", goal="increase"),
+                "latency": _metric("ai_model_call", "latencyMs", kind="quantile", quantile=0.95, margin="20%"),
+                "cost": _metric("ai_model_call", "estimatedCost", margin="20%"),
+                "total_cost": _metric("ai_model_call", "estimatedCost", aggregate="sum"),
+            },
+            "primaryMetric": "solved",
+            "guardrailMetrics": ["latency", "cost"],
+            "rollbackWhen": {
+                "unanswered_requests": YAML().load(UNANSWERED_RULE),
+                **quality_rule("solved"),
+                # The mean cost per request misses a candidate that makes users send more requests.
+                "spending": {"metric": "total_cost", "worseBy": "50%"},
+            },
+            "rollbackAction": {"immediate": "Serve control to everyone in your flag service"},
+        }
+
+        text = format_flag_file(flag, experiment)
+        for line_start, comment in _COMMENTS.items():
+            indentation = line_start.removesuffix(line_start.lstrip())
+            text = text.replace(f"\n{line_start}", f"\n{indentation}# {comment}\n{line_start}")
+        return text
+
+
+def _metric(event: str, field: str, **options: object) -> dict[str, Any]:
+    defaults = {"kind": "mean", "aggregate": "mean", "window": "1d", "goal": "decrease"}
+    return {"event": event, "field": field, **defaults, **options}
+
+
+def _find_flag_file(directory: Path, flag_key: str) -> str | None:
+    with suppress(SettingsError, KeyError):
+        return read_flag_files(directory).contracts.flags[flag_key].file
+    return None

@@ -1,0 +1,36 @@
+"""Formats and saves the flag files that `evidence init` and `evidence import` generate."""
+
+import io
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from ruamel.yaml import YAML
+
+from contracts.errors import SettingsError
+from contracts.flags import Contract
+
+
+def quality_rule(primary_metric: str) -> dict[str, Any]:
+    """Return the rollback rule for a candidate that is clearly worse than control, under its name."""
+    return {"worse_than_control": {"metric": primary_metric, "worseBy": "10%"}}
+
+
+def format_flag_file(flag: Mapping[str, Any], experiment: Mapping[str, Any]) -> str:
+    """Return the YAML, with each metric and rule on one line."""
+    yaml = YAML()
+    yaml.default_flow_style = None
+    yaml.width = 1_000
+    text = io.StringIO()
+    yaml.dump({"flag": flag, "experiment": experiment}, text)
+    return text.getvalue()
+
+
+def save_flag_file(contract: Contract, *, overwrite: bool) -> None:
+    file = Path(contract.file)
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        with file.open("w" if overwrite else "x", encoding="utf-8") as output:
+            output.write(contract.text)
+    except OSError as error:
+        raise SettingsError(f"cannot write {file}: {error.strerror}; set EVIDENCE_FLAGS to another folder") from None

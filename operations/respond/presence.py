@@ -1,0 +1,47 @@
+"""Records in the lake that a responder is running, so that readouts can say what would happen after a signal."""
+
+import logging
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from contracts.durations import MINUTE
+from contracts.errors import EvidenceError
+from contracts.times import to_datetime
+from operations.respond.access import AccessChecks
+from operations.respond.responder import Responder
+from signals.responses import ResponderMode, ResponderPresence, write_presence
+from sinks.storage import Storage
+
+log = logging.getLogger(__name__)
+
+_PAUSE_S: Final = 1
+
+
+@dataclass(slots=True)
+class PresenceRecorder:
+    """Writes a record once a minute while the responder can read signals, and when an access check has a new result."""
+
+    storage: Storage
+    responder: Responder
+    mode: ResponderMode
+    access: AccessChecks | None
+    _written: object = None
+
+    def run(self, _clock: Callable[[], int], stop: threading.Event) -> None:
+        while not stop.wait(_PAUSE_S):
+            self.step()
+
+    def step(self) -> None:
+        seen_at = self.responder.succeeded_at
+        access = dict(self.access.results) if self.access else {}
+        state = (seen_at // MINUTE, access)
+        if not seen_at or state == self._written:
+            return
+
+        self._written = state
+        try:
+            write_presence(self.storage, ResponderPresence(to_datetime(seen_at), self.mode, access))
+        except EvidenceError as error:
+            log.warning("readouts will say that no responder is running: %s", error)

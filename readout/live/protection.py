@@ -1,0 +1,49 @@
+"""Finds the rollbacks that are still in effect, and what would happen if a candidate failed now."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Final, get_args
+
+from contracts.flag_files import FailureRule
+from contracts.flags import Contract
+from contracts.times import to_microseconds
+from readout.live.rows import ProtectionStatus
+from readout.observed import ObservedSignal
+from signals.responses import ResponderMode, ResponderPresence, RollbackRecord
+from unit_metrics.population.traffic import TrafficCounts
+
+_MAX_SILENCE: Final = timedelta(minutes=3)
+"""A responder writes its record once a minute. After this time without a record, it counts as stopped."""
+
+
+def rollbacks_in_effect(
+    signals: Iterable[ObservedSignal], records: Mapping[str, RollbackRecord], traffic: TrafficCounts
+) -> list[RollbackRecord]:
+    """Return each variation's newest rollback, unless the variation was restarted. `signals` has the newest first.
+
+    A restart is a request after the rollback was verified or, without a verification, after its signal has ended.
+    """
+    newest: dict[str, ObservedSignal] = {}
+    for signal in signals:
+        if signal.id in records and signal.variation:
+            newest.setdefault(signal.variation, signal)
+
+    rollbacks = []
+    for variation, signal in newest.items():
+        record = records[signal.id]
+        settled_at = record.status_at if record.status == "rolled_back" else signal.ended
+        last_request = traffic.last[traffic.is_variation(variation)].max(initial=0)
+        if settled_at is None or last_request <= to_microseconds(max(settled_at, record.status_at)):
+            rollbacks.append(record)
+    return rollbacks
+
+
+def protection_of(contract: Contract, presences: Sequence[ResponderPresence], now: datetime) -> ProtectionStatus:
+    running = [presence for presence in presences if now - presence.seen_at < _MAX_SILENCE]
+    modes = [presence.mode_for(contract.flag_key) for presence in running]
+    return ProtectionStatus(
+        responder=min(modes, key=get_args(ResponderMode).index, default=None),
+        responder_seen_at=max((presence.seen_at for presence in presences), default=None),
+        rules=[*contract.rollback_rules],
+        watches_failures=any(isinstance(rule, FailureRule) for rule in contract.rollback_rules.values()),
+    )

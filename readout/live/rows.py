@@ -1,0 +1,85 @@
+"""The parts of a readout that describe the present. The field names are those of the JSON, and must not change."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+
+from msgspec import Struct
+
+from signals.responses import ResponderMode
+
+
+class ProvisionalValue(Struct, frozen=True):
+    """A metric in one variation, including the units whose metric window is still open."""
+
+    value: float | None
+    units: int
+    """The units that have a value."""
+
+
+class SourceStatus(Struct, frozen=True):
+    """When the event or table that a metric reads last had a row."""
+
+    name: str
+    field: str | None
+    last_seen: datetime | None
+    other_events: Sequence[str] = ()
+    """If the event has never come: the names of the events that did."""
+    other_fields: Sequence[str] | None = None
+    """If the event has come, but never with the metric's field: the fields that it had."""
+
+
+class ProvisionalMetric(Struct, frozen=True, kw_only=True):
+    """The values of a metric so far."""
+
+    name: str
+    kind: str
+    quantile: float | None
+    measured_in: str | None
+    variations: Mapping[str, ProvisionalValue]
+    """A variation without any value is left out."""
+    counts_from: datetime | None
+    all_count_at: datetime | None
+    """When the first and the last of the values that do not count yet will count; null if there is none."""
+    sources: Sequence[SourceStatus]
+    """One source, or two for a ratio."""
+
+
+class RequestSummary(Struct, frozen=True):
+    """The requests of one variation in a span of time."""
+
+    requests: int
+    unanswered: int
+    """Requests that failed or were cancelled."""
+    fallbacks: int
+    latency_ms: float | None
+    """The median `latencyMs` of the outcomes; null if no outcome has that field."""
+    cost: float | None
+    """The mean `estimatedCost` of the outcomes; null if no outcome has that field."""
+
+
+class ActivityStep(Struct, frozen=True):
+    """The requests that began in one step, by variation."""
+
+    at: datetime
+    variations: Mapping[str, RequestSummary]
+
+
+class RecentActivity(Struct, frozen=True):
+    """The requests of the last hour."""
+
+    step: float = 60
+    """Seconds per step: a minute, or ten seconds if the traffic is less than five minutes old."""
+    steps: Sequence[ActivityStep] = ()
+    variations: Mapping[str, RequestSummary] = {}
+    """The whole hour."""
+    last_request: datetime | None = None
+
+
+class ProtectionStatus(Struct, frozen=True):
+    """What would happen if a candidate failed now."""
+
+    responder: ResponderMode | None
+    """Null if no responder is running."""
+    responder_seen_at: datetime | None
+    rules: Sequence[str]
+    watches_failures: bool

@@ -1,0 +1,139 @@
+"""The sentences about the present, the same on the terminal and on the pages. All times are UTC."""
+
+from collections.abc import Iterator, Mapping
+from datetime import datetime, timedelta
+from typing import Final
+
+from contracts.formatting import amount, duration
+from readout.format import format_value, join_names, moment, shortlist
+from readout.live.rows import ProtectionStatus, ProvisionalMetric, RequestSummary, SourceStatus
+from readout.result import STOP_STEPS, BaseReadout, FullReadout
+from signals.responses import ResponderMode, RollbackRecord, RollbackStatus
+
+ACTIVITY_COLUMNS: Final = ("requests", "unanswered", "fallbacks", "median latency", "mean cost")
+
+RESTART: Final = (
+    "Fix the cause, then give the variation traffic again in your flag service. To leave the incident out of the "
+    "results, mark its time as offline in the flag file's states."
+)
+
+_ROLLBACK_HEADLINES: Final[Mapping[RollbackStatus, str]] = {
+    "changed": "Flag changed {}, verifying the rollback",
+    "unverified": "Flag changed {}, but the rollback is not verified",
+    "still_exposed": "The rollback {} has failed",
+    "rolled_back": "Rolled back {}, verified",
+}
+_RESPONDERS: Final[Mapping[ResponderMode, str]] = {
+    "rolls_back": "A responder would roll this flag back.",
+    "cannot_roll_back": "A responder is running, but cannot change this flag: see its log.",
+    "notifies": "A responder would only notify, and not change the flag.",
+}
+
+
+def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
+    """Return the rollback that the headline reports. Harm that nobody has stopped comes first."""
+    for rollback in readout.rollbacks:
+        if rollback.status == "still_exposed":
+            return rollback
+
+    harmful = {signal.variation for signal in readout.signals if signal.recent and signal.severity == "severe"}
+    harmful |= {name for name, step in readout.next_steps.items() if step in STOP_STEPS}
+    if harmful - stopped_variations(readout) or readout.next_step in {"keep_control", "remove_route"}:
+        return None
+    return next(iter(readout.rollbacks), None)
+
+
+def stopped_variations(readout: BaseReadout) -> set[str | None]:
+    return {rollback.variation for rollback in readout.rollbacks if rollback.status != "still_exposed"}
+
+
+def rollback_headline(rollback: RollbackRecord, now: datetime) -> str:
+    preposition = "at" if rollback.changed_at.date() == now.date() else "on"
+    return _ROLLBACK_HEADLINES[rollback.status].format(f"{preposition} {clock_time(rollback.changed_at, now)}")
+
+
+def explain_rollback(readout: BaseReadout, rollback: RollbackRecord) -> str:
+    """Say why a variation was rolled back, and what the responder did."""
+    [signal] = (signal for signal in readout.signals if signal.id == rollback.signal_id)
+    return f"{signal.summary}. What was done: {rollback.detail}"
+
+
+def describe_protection(protection: ProtectionStatus, now: datetime) -> str:
+    """Say which rules watch the flag, and what a responder would do if a rule fired."""
+    if not protection.rules:
+        return "No rule watches this flag, so nothing would stop failed requests or other harm: add rollbackWhen."
+
+    sentences = [f"Rules: {shortlist(protection.rules)}."]
+    if not protection.watches_failures:
+        sentences.append("No rule watches failed requests.")
+    if protection.responder:
+        sentences.append(_RESPONDERS[protection.responder])
+    else:
+        since = f" since {clock_time(protection.responder_seen_at, now)} UTC" if protection.responder_seen_at else ""
+        sentences.append(f"No responder has been seen{since}: run evidence respond.")
+    return " ".join(sentences)
+
+
+def has_counted_values(readout: BaseReadout) -> bool:
+    """Return whether the comparison has any value to show."""
+    rows = readout.metrics if isinstance(readout, FullReadout) else ()
+    return any(row.value is not None or row.control_value is not None for row in rows)
+
+
+def provisional_cell(metric: ProvisionalMetric, variation: str) -> tuple[str, str]:
+    """Return a variation's value, and the number of units behind it."""
+    if (provisional := metric.variations.get(variation)) is None:
+        return "no value", ""
+    return format_value(provisional.value, metric), f"{provisional.units:,}"
+
+
+def when_counted(metric: ProvisionalMetric, now: datetime) -> str:
+    """Say when the provisional values will count for a verdict."""
+    if metric.counts_from is None or metric.all_count_at is None:
+        return "already" if metric.variations else "–"
+    if metric.counts_from > now:
+        return f"from {clock_time(metric.counts_from, now)}"
+    if metric.all_count_at > now:
+        return f"all by {clock_time(metric.all_count_at, now)}"
+    return "once later events are read"
+
+
+def last_seen(metric: ProvisionalMetric, now: datetime) -> dict[str, str]:
+    """Return how long ago each source of a metric was seen, by the source's name."""
+    return {source.name: ago(source.last_seen, now) if source.last_seen else "never" for source in metric.sources}
+
+
+def source_hints(readout: BaseReadout) -> list[str]:
+    """Say which names have come instead of the events and fields that metrics wait for."""
+    sources = [source for metric in readout.provisional for source in metric.sources]
+    return [*dict.fromkeys(hint for source in sources for hint in _hints(source))]
+
+
+def _hints(source: SourceStatus) -> Iterator[str]:
+    if source.other_events:
+        yield f"No {source.name} event has come. These events have: {join_names(source.other_events)}."
+    if source.other_fields is not None:
+        yield f"No {source.name} event has the field {source.field}. They have: {join_names(source.other_fields)}."
+
+
+def activity_cells(summary: RequestSummary) -> list[str]:
+    """Return the figures for `ACTIVITY_COLUMNS`."""
+    counts = [f"{count:,}" for count in (summary.requests, summary.unanswered, summary.fallbacks)]
+    return [*counts, format_latency(summary.latency_ms), format_cost(summary.cost)]
+
+
+def format_latency(milliseconds: float | None) -> str:
+    return "–" if milliseconds is None else f"{amount(milliseconds)} ms"
+
+
+def format_cost(cost: float | None) -> str:
+    return "–" if cost is None else f"${amount(cost)}"
+
+
+def clock_time(time: datetime, now: datetime) -> str:
+    """Return a time as in 14:05, with its date unless that is today."""
+    return f"{time:%H:%M}" if time.date() == now.date() else moment(time)
+
+
+def ago(time: datetime, now: datetime) -> str:
+    return f"{duration((now - time) // timedelta(microseconds=1))} ago"

@@ -1,0 +1,32 @@
+// Replaces the content of a live page at an interval. Unlike a reload, this keeps open sections and the scroll position.
+const intervalMs = 1000 * document.currentScript.dataset.refresh;
+
+function isInUse() {
+  const hasInput = [...document.querySelectorAll("input")].some((input) => input.value);
+  return hasInput || !getSelection().isCollapsed || document.querySelector(":focus-visible");
+}
+
+async function refresh() {
+  const response = await fetch(location.origin + location.pathname + location.search);
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  const main = page.querySelector("main");
+  const summaries = [...document.querySelectorAll("summary")];
+  const wasOpen = new Map(summaries.map((summary) => [summary.textContent, summary.parentElement.open]));
+  for (const summary of main.querySelectorAll("summary")) {
+    summary.parentElement.open = wasOpen.get(summary.textContent) ?? summary.parentElement.open;
+  }
+  document.title = page.title;
+  document.querySelector("main").replaceWith(main);
+}
+
+function warn(text) {
+  document.querySelector("#age")?.replaceChildren(Object.assign(document.createElement("b"), { textContent: text }));
+}
+
+async function tick() {
+  if (isInUse()) warn("Updates are paused. Click the page to resume.");
+  else if (!document.hidden) await refresh().catch(() => warn("Out of date: the server does not answer."));
+  setTimeout(tick, intervalMs);
+}
+
+setTimeout(tick, intervalMs);

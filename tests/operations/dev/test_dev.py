@@ -1,0 +1,111 @@
+"""The starter flag file, the description of arriving events, and the sample release."""
+
+import json
+import socket
+import threading
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+
+from contracts.errors import SettingsError
+from contracts.flags import ContractBook
+from contracts.times import to_datetime
+from evidence_client import MemoryPublisher
+from operations.dev.event_log import EventLog
+from operations.dev.sample_release import SampleRelease
+from operations.dev.session import DevOptions, DevSession
+from operations.dev.starter import StarterFlag
+from operations.respond.rollback import RollbackRequest
+from operations.respond.services.flagd import FlagdFile
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
+from tests.support.commands import run
+from tests.support.pipeline.lab import NOON, arrived, exposure, outcome
+from tests.support.signals.example import SIGNAL
+
+STARTER = StarterFlag("route", "gpt-4.1", "gpt-5")
+NOW = to_datetime(Clock().now())
+
+
+@pytest.fixture
+def contract(tmp_path):
+    return STARTER.save(tmp_path, NOW)
+
+
+def describe(contract, kind, *values):
+    records = [arrived(offset, value) for offset, value in enumerate(values)]
+    return [*EventLog(ContractBook([contract]), Settings()).describe(kind, records, Clock().now())]
+
+
+def test_the_starter_is_short_live_and_passes_the_checklist(contract):
+    assert len([line for line in contract.text.splitlines() if line.partition("#")[0].strip()]) <= 30
+    assert timedelta() <= NOW - to_datetime(contract.live_since) < timedelta(minutes=1)
+    checked = run({}, "contracts", "check", contract.file)
+    assert checked.returncode == 0, checked.stdout
+
+
+@pytest.mark.parametrize("name", ["route.yaml", "another_name.yml"])
+def test_a_flag_that_has_a_file_gets_no_second_file(contract, tmp_path, name):
+    file = (tmp_path / "route.yaml").rename(tmp_path / name)
+    with pytest.raises(SettingsError, match=f"{name} already exists"):
+        StarterFlag("route", "other", "models").save(tmp_path, NOW)
+    assert ([*tmp_path.iterdir()], file.read_text()) == ([file], contract.text)
+
+
+@pytest.mark.parametrize("model", ["4.10", "no", "llama3:8b", 'a "b" #c', "$flag"])
+def test_model_names_stay_text(tmp_path, model):
+    starter = StarterFlag("team/answer", "gpt-4.1", model)
+    assert starter.save(tmp_path, NOW).variations["candidate"].model_route == model
+    assert json.dumps(model) in starter.snippet("python")
+
+
+def test_the_printed_code_gives_every_metric_a_value(contract, monkeypatch):
+    published = MemoryPublisher()
+    monkeypatch.setattr("evidence_client.KafkaPublisher", lambda _: published)
+    usage = {"prompt_tokens": 9, "completion_tokens": 9, "cost": 0.042}
+    response = {"object": "chat.completion", "model": "gpt-5", "usage": usage, "choices": [{"finish_reason": "stop"}]}
+    openai = SimpleNamespace(chat=SimpleNamespace(completions=SimpleNamespace(create=lambda **_: response)))
+    exec(STARTER.snippet("python"), {"unit_id": "u", "variation": "candidate", "messages": [], "openai": openai})  # noqa: S102
+    assert describe(contract, "outcome", *(json.dumps(event).encode() for event in published.outcomes)) == [
+        "route: outcome ai_model_call, read by latency, cost and total_cost.",
+        "route: outcome task_done, read by solved.",
+    ]
+
+
+def test_a_wrong_event_field_or_model_is_named_once(contract):
+    misnamed = outcome("u", 0)
+    assert describe(contract, "outcome", misnamed, misnamed, misnamed.replace(b"done", b"task_done")) == [
+        "route: outcome done, read by no metric. Metrics read task_done and ai_model_call.",
+        "route: outcome task_done, read by no metric. It lacks solved for solved.",
+    ]
+    assert describe(contract, "exposure", exposure("u", 0)) == [
+        "route: exposures of control, answered by a. The flag file expects gpt-4.1."
+    ]
+
+
+def test_repeated_refusals_are_counted_and_name_their_fix(contract):
+    first, tenth = describe(contract, "exposure", *[exposure("u", 0, flagKey="rout")] * 99)
+    assert first.startswith("Refused 1 exposure (unknown_flag)")
+    assert tenth.startswith("Refused 10 exposures")
+    assert "Correct flagKey" in tenth
+
+
+def test_the_sample_outage_ends_when_its_flag_is_rolled_back(contract, tmp_path):
+    release = SampleRelease(contract, tmp_path / "flagd.json")
+
+    def failures():
+        exposures = [json.loads(next(release.request(f"u{n}", NOON, is_outage=True)).value) for n in range(30)]
+        return {(event["variation"], event["failed"]) for event in exposures}
+
+    assert failures() == {("control", False), ("candidate", True)}
+    signal = SIGNAL.model_copy(update={"time": Clock().now() + 1})
+    FlagdFile(tmp_path / "flagd.json").roll_back(RollbackRequest(signal, "control", apply=True, contract=contract))
+    assert failures() == {("control", False)}
+
+
+def test_a_broker_port_that_is_in_use_is_refused(contract, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        options = DevOptions(tmp_path, other.getsockname()[1], 0, traffic=False, responder_options=())
+        with pytest.raises(SettingsError, match="choose another --broker-port"):
+            DevSession(options, print, threading.Event()).run()

@@ -1,0 +1,78 @@
+"""The tutorial leads from `evidence init` to a verified rollback, in both languages."""
+
+import json
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.support import ROOT
+from tests.support.commands import running
+from tests.support.pages import Terminal, blocks, docs, exchanges, rehearse
+from tests.support.waiting import until
+from tests.support.web_server import get
+
+PAGE = docs("tutorial")
+CLIENT = ROOT / "client-ts"
+
+
+def block(chapter, language):
+    [only] = blocks(chapter, language, PAGE)
+    return only.text
+
+
+@contextmanager
+def service(language, broker):
+    code = block("4. Send traffic", language).replace("127.0.0.1:19092", broker)
+    command = [sys.executable, "service.py"]
+    if language == "ts":
+        Path("node_modules").symlink_to(CLIENT / "node_modules")
+        code = code.replace('"evidence-client"', json.dumps(str(CLIENT / "src" / "index.ts")))
+        command = ["node", "service.mts"]
+    Path(command[1]).write_text(code)
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+@pytest.mark.embedded
+@pytest.mark.parametrize("language", ["python", "ts"])
+def test_the_tutorial_ends_in_a_verified_rollback(language, tmp_path, monkeypatch, request):
+    if language == "ts":
+        request.getfixturevalue("node")
+    monkeypatch.chdir(tmp_path)
+    rehearse(Terminal(tmp_path), exchanges("2. Describe the release", PAGE))
+    Path("flagd.json").write_text(block("2. Describe the release", "json"))
+
+    _, *arguments = shlex.split(block("3. Start the pipeline", "sh"))
+    production = {"EVIDENCE_LAKE": "production", "EVIDENCE_KAFKA_SECURITY_PROTOCOL": "SSL", "APPRISE_URLS": "invalid"}
+    log = tmp_path / "dev.log"
+    with running(production, *arguments, "--port=0", "--broker-port=0", log=log) as dev:
+        try:
+            until(lambda: "All data is temporary" in log.read_text(), 120, "the start")
+            broker, page, lake = re.findall(r"^(?:Publish to|Open|Lake) +(.+)", log.read_text(), re.MULTILINE)
+            with service(language, broker):
+                expected = {*block("4. Send traffic", "text").splitlines()}
+                until(lambda: expected <= {*log.read_text().splitlines()}, 60, "the names of the events")
+                until(lambda: "$0.0034" in get(page).text, 60, "the cost on the page")
+                Path("outage").touch()
+                until(lambda: "rolled back: " in log.read_text(), 150, "the rollback")
+                until(lambda: re.search(r"<h1>Rolled back [^<]+, verified", get(page).text), 60, "the headline")
+                assert "A responder would roll this flag back" in get(page).text
+        finally:
+            dev.send_signal(signal.SIGINT)
+            assert dev.wait(60) == 0, log.read_text()
+
+    assert not Path(lake).exists()
+    assert not Path("production").exists()
+    for port in re.findall(r":(\d+)", f"{broker} {page}"):
+        with socket.socket() as client:
+            assert client.connect_ex(("127.0.0.1", int(port)))

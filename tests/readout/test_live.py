@@ -1,0 +1,125 @@
+"""A readout shows the present: provisional values, the last hour, rollbacks, and what is watched."""
+
+import re
+from datetime import timedelta
+
+import msgspec
+import pytest
+
+from contracts.times import to_microseconds
+from readout import words
+from readout.live.activity import ActivityReader
+from readout.live.protection import protection_of
+from readout.live.rows import RequestSummary
+from readout.live.words import describe_protection, source_hints
+from readout.web.overview import FlagRow, by_urgency, summarize
+from readout.web.page import page
+from signals.responses import ResponderPresence, RollbackRecord
+from signals.store import SignalStore
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, status
+from tests.support.signals.example import SIGNAL
+
+RULES = {"unanswered": {"failed": True, "above": 0.05, "window": "15m", "minimumUnits": 50}}
+
+
+@pytest.mark.parametrize("state", [pytest.param("internal", marks=pytest.mark.slow), "ab"])
+def test_values_are_shown_before_they_count(tmp_path, state):
+    play = Play(tmp_path, states=[(state, 0)])
+    play.traffic(0, 10 * MINUTE, 400, base=0, gain=1)
+    result = play.read()
+
+    solved, _ = result.provisional
+    assert {name: value.value for name, value in solved.variations.items()} == {"control": 0, "candidate": 1}
+    assert (solved.counts_from, solved.sources[0].last_seen) == (at(60 * MINUTE), result.as_of)
+    assert (row(result).value, result.next_step) == (None, "continue")
+    assert "are provisional, and count from 8 June 01:00 UTC" in words.summary(result)
+    assert [sum(step.calls.values()) for step in result.timeline.days] == [40] * 10
+    assert "Solved (provisional)" in page(result)
+
+
+@pytest.mark.slow
+def test_a_misspelt_event_or_field_is_shown_beside_the_names_that_came(tmp_path):
+    play = Play(tmp_path, metrics={"solved": SOLVED | {"event": "don"}, "cost": COST | {"field": "price"}})
+    play.traffic(0, MINUTE, 20)
+    result = play.read()
+    assert "No unit of candidate has a value for solved and cost" in words.summary(result)
+    assert source_hints(result) == [
+        "No don event has come. These events have: done.",
+        "No done event has the field price. They have: cost and solved.",
+    ]
+
+
+def test_the_last_hour_counts_each_request_once_whether_its_window_is_open_or_closed(tmp_path):
+    play = Play(tmp_path, metrics={"solved": SOLVED | {"window": "1m"}}, guardrailMetrics=[])
+    reader = ActivityReader(play.storage, play.contract())
+    play.expose(0, "too old", "candidate")
+    play.expose(30 * MINUTE, "retried", "candidate", failed=True, traceId="t")
+    play.expose(30 * MINUTE, "duplicate", "candidate", cancelled=True)
+    play.work(close=False)
+    assert reader.read(to_microseconds(at(31 * MINUTE))).variations["candidate"] == RequestSummary(3, 2, 0, None, None)
+
+    play.expose(30.5 * MINUTE, "retried", "candidate", fallbackUsed=True, traceId="t")
+    play.expose(30 * MINUTE, "duplicate", "candidate", cancelled=True)
+    play.call(69 * MINUTE, "measured", "control", latencyMs=800, estimatedCost=0.042)
+    play.work()
+    now = to_microseconds(at(70 * MINUTE))
+    activity = reader.read(now)
+    assert activity.variations == {
+        "control": RequestSummary(1, 0, 0, 800, 0.042),
+        "candidate": RequestSummary(2, 1, 1, None, None),
+    }
+    assert (activity.step, len(activity.steps)) == (60, 41)
+    assert ActivityReader(play.storage, play.contract()).read(now) == activity
+
+
+@pytest.mark.slow
+def test_an_outage_has_one_failure_rate_and_its_rollback_leads_until_a_restart(tmp_path):
+    play = Play(tmp_path, rollbackWhen=RULES)
+    for day, unit, variation in play.units(0, 1.5 * MINUTE, 900):
+        play.expose(day, unit, variation, failed=variation == "candidate" and day > MINUTE)
+    play.traffic(1.5 * MINUTE, 3 * MINUTE, 900, {"control": 1})
+    raised = {"time": to_microseconds(at(1.4 * MINUTE)), "rule": "unanswered", "summary": "100% failed, against 0%"}
+    signal = SIGNAL.model_copy(update=raised)
+    SignalStore(play.storage).add(signal)
+    record = RollbackRecord(
+        signal_id=signal.id,
+        variation="candidate",
+        changed_at=at(1.5 * MINUTE),
+        status="rolled_back",
+        status_at=at(2.5 * MINUTE),
+        detail="Set the flag to control.",
+    )
+    play.storage.create_once(record.file_name, msgspec.json.encode(record))
+
+    result = play.read()
+    assert (words.headline(result), words.action(result)) == ("Rolled back at 00:01, verified", None)
+    assert (result.proposal, status(result, "assignment")) == ("pause", "shown")
+    assert "To restart" in page(result)
+    rows = by_urgency([summarize(result, []), FlagRow("unstopped", "ready", "Pause", proposal="pause")], [signal])
+    assert [row.flag_key for row in rows] == ["unstopped", "route"]
+
+    with_other_harm = msgspec.structs.replace(result, next_steps={"candidate": "pause", "third": "pause"})
+    assert words.headline(with_other_harm) == "Pause the rollout of third"
+
+    play.expose(4 * MINUTE, "after the restart", "candidate", failed=True)
+    result = play.read()
+    assert words.headline(result) == "Pause the rollout of candidate"
+    assert re.findall(r"[\d.]+%", words.summary(result)) == ["100%", "0%"]
+
+
+@pytest.mark.parametrize(
+    ("rules", "presences", "sentence"),
+    [
+        (RULES, [], "No responder has been seen:"),
+        (RULES, [(1, "notifies"), (1, "rolls_back")], "would roll this flag back"),
+        (RULES, [(1, "notifies"), (9, "rolls_back")], "would only notify"),
+        (RULES, [(9, "rolls_back")], "No responder has been seen since 11:51"),
+        (RULES, [(1, "rolls_back", {"route": False})], "cannot change this flag"),
+        ({"quality": {"metric": "solved", "worseBy": "10%"}}, [], "No rule watches failed requests"),
+        (None, [(1, "rolls_back")], "No rule watches this flag"),
+    ],
+)
+def test_the_readout_says_what_is_watched(tmp_path, rules, presences, sentence):
+    now = at(0.5)
+    seen = [ResponderPresence(now - timedelta(minutes=minutes), *fields) for minutes, *fields in presences]
+    assert sentence in describe_protection(protection_of(Play(tmp_path, rollbackWhen=rules).contract(), seen, now), now)
