@@ -4,7 +4,7 @@ import { subscribe } from "node:diagnostics_channel";
 import type { Reply, Role } from "./reply.ts";
 import type { Request } from "./request.ts";
 
-/** What is read of a result, or of a part of a stream. */
+/** The fields that are read from a result, or from a part of a stream. */
 interface Part {
   type?: string;
   delta?: string;
@@ -23,6 +23,8 @@ interface Call {
   model: { modelId: string };
 }
 
+type StreamEnd = "closed" | "cancelled" | "broken";
+
 export interface Middleware {
   wrapGenerate<T extends object>(call: Call & { doGenerate: () => PromiseLike<T> }): Promise<T>;
   wrapStream<T extends { stream: ReadableStream }>(call: Call & { doStream: () => PromiseLike<T> }): Promise<T>;
@@ -30,33 +32,40 @@ export interface Middleware {
 
 /** `streamText` returns at once and never throws. Only the SDK's tracing channel says when its last step has ended. */
 export class AiSdk {
-  readonly #current: () => Request | undefined;
-  readonly #traced = new WeakSet<Request>();
+  /** For each `streamText` that is running in a request, the function that releases its hold; the latest is last. */
+  readonly #traced = new WeakMap<Request, Set<() => void>>();
   /** With the SDK's telemetry off, a stream that failed or called a tool holds its request until the next step. */
   readonly #awaitingStep = new WeakMap<Request, () => void>();
 
   constructor(current: () => Request | undefined) {
-    this.#current = current;
     const endings = new WeakMap<object, () => void>();
     subscribe("tracing:ai:telemetry:start", (message) => {
       const span = message as { type: string; error?: unknown };
       const request = current();
+      if (request && span.type === "executeTool")
+        endings.set(
+          span,
+          request.hold(() => true),
+        );
       if (!request || span.type !== "streamText") return;
       const release = request.hold();
-      this.#traced.add(request);
+      const running = this.#traced.get(request) ?? new Set();
+      this.#traced.set(request, running.add(release));
       endings.set(span, () => {
         const answer = request.replies.step.at(-1);
         if (span.error && (!answer?.isComplete || answer.isIntermediate)) request.fail(span.error);
+        running.delete(release);
         release();
       });
     });
     subscribe("tracing:ai:telemetry:asyncEnd", (span) => endings.get(span as object)?.());
   }
 
-  middleware(role: Role): Middleware {
+  /** `requestOfCall` returns the open request, and warns if there is none. */
+  middleware(role: Role, requestOfCall: () => Request | undefined): Middleware {
     return {
       wrapGenerate: async (call) => {
-        const request = this.#current();
+        const request = requestOfCall();
         if (!request) return call.doGenerate();
         const [result, reply] = await attempt(request, role, call, call.doGenerate);
         read(result, reply);
@@ -64,22 +73,31 @@ export class AiSdk {
         return result;
       },
       wrapStream: async (call) => {
-        const request = this.#current();
+        const request = requestOfCall();
         if (!request) return call.doStream();
-        const release = this.#holdStep(request, role, call.params.abortSignal);
+        const signal = call.params.abortSignal;
+        const running = this.#traced.get(request);
+        const releaseStreamText = [...(running ?? [])].at(-1);
+        const release = this.#holdStep(request, role, signal);
         const [result, reply] = await attempt(request, role, call, call.doStream).catch((error) => {
           release(error?.isRetryable);
           throw error;
         });
-        const ended = (wasCancelled: boolean) => {
-          reply.failed ||= !reply.isComplete && !wasCancelled && !call.params.abortSignal?.aborted;
+        const onEnd = (end: StreamEnd) => {
+          reply.failed ||= !reply.isComplete && end !== "cancelled" && !signal?.aborted;
           release(reply.isIntermediate && !reply.failed);
+          if (end === "broken" && releaseStreamText) {
+            // The tracing channel never reports the end of a `streamText` whose connection has dropped.
+            running?.delete(releaseStreamText);
+            releaseStreamText();
+          }
         };
-        return { ...result, stream: observed(result.stream, request, reply, ended) };
+        return { ...result, stream: observe(result.stream, request, reply, onEnd) };
       },
     };
   }
 
+  /** Holds the request during one streamed call. `mayContinue` says that a retry or a further step may follow. */
   #holdStep(request: Request, role: Role, signal?: AbortSignal): (mayContinue: boolean) => void {
     const release = request.hold();
     this.#awaitingStep.get(request)?.();
@@ -114,26 +132,26 @@ async function attempt<T>(request: Request, role: Role, call: Call, send: () => 
   }
 }
 
-function observed(stream: ReadableStream, request: Request, reply: Reply, ended: (wasCancelled: boolean) => void) {
+function observe(stream: ReadableStream, request: Request, reply: Reply, onEnd: (end: StreamEnd) => void) {
   const reader = stream.getReader();
   let wasCancelled = false;
   return new ReadableStream({
     async pull(controller) {
       const { done, value } = await reader.read().catch((error) => {
         request.noteActivity();
-        ended(false);
+        onEnd("broken");
         throw error;
       });
       if (wasCancelled) return;
       if (!done) read(value, reply);
       request.noteActivity();
       if (!done) return controller.enqueue(value);
-      ended(false);
+      onEnd("closed");
       controller.close();
     },
     cancel(reason) {
       wasCancelled = true;
-      ended(true);
+      onEnd("cancelled");
       return reader.cancel(reason);
     },
   });
@@ -144,7 +162,10 @@ function read({ type, delta, modelId, response, finishReason, usage, providerMet
   reply.isIntermediate ||= type === "tool-input-start";
   reply.failed ||= type === "error";
   if (delta) reply.noteOutput();
-  if (!finishReason?.unified) return;
+  if (!finishReason?.unified) {
+    if (finishReason || type === "finish") reply.finishUnread(); // from another version of the SDK
+    return;
+  }
 
   const wasCut = finishReason.unified === "interrupted" || (finishReason.unified === "other" && !finishReason.raw);
   if (!wasCut) {

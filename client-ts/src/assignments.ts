@@ -1,5 +1,9 @@
 /** What a flag has decided for a unit. */
 
+import { checkOptions, warnOnce } from "./warnings.ts";
+
+export const ROUTE_FIELDS = ["modelRoute", "promptVersion", "retrievalProfile"];
+
 export interface Route {
   modelRoute?: string;
   promptVersion?: string;
@@ -23,11 +27,11 @@ export interface Assignment {
 
 export interface FlagOptions {
   unit: string;
-  /** The texts of the context that events contain; nothing else of it is published. */
+  /** The context's string fields to publish as attributes. Other fields stay private. */
   attributes?: string[];
   /** The name of the context's list of segments. */
   segments?: string;
-  /** Names of the flag file by the provider's variants, if these are indexes or IDs. */
+  /** Maps the provider's variants, such as indexes or IDs, to the variation names in the flag file. */
   variations?: Record<string, string>;
 }
 
@@ -47,6 +51,9 @@ export function assignmentOf(
   context: { targetingKey?: string; [name: string]: unknown },
   options: FlagOptions,
 ): Assignment | undefined {
+  checkOptions("assignmentOf()", options, ["unit", "attributes", "segments", "variations"]);
+  if (!context?.targetingKey)
+    warnOnce("the context has no targetingKey, so nothing is recorded; set it to the unit's ID");
   if (!details?.variant || !context?.targetingKey || details.errorCode || UNDECIDED.test(details.reason ?? "")) {
     return undefined;
   }
@@ -60,7 +67,7 @@ export function assignmentOf(
     attributes: textsOf(context, options?.attributes ?? []),
     segments: options?.segments ? (context[options.segments] as string[]) : undefined,
     reason,
-    promised: textsOf(promised, ["modelRoute", "promptVersion", "retrievalProfile"]),
+    promised: textsOf(promised, ROUTE_FIELDS),
   };
 }
 

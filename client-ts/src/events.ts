@@ -53,6 +53,22 @@ export function outcome(unit: Assignment | string, event: string, metrics: Metri
   return encode("outcome", unit, event, options, Object.fromEntries(values));
 }
 
+/** Names the route that has answered a request without an assignment. */
+export function heartbeat(flagKey: string, route: Record<string, string>): Message {
+  return encode("outcome", `flag:${flagKey}`, "ai_heartbeat", {}, { attributes: unlessEmpty(route) });
+}
+
+/** Returns the known parts of a route, as the attributes of a heartbeat. */
+export function routeAttributes({
+  modelRoute,
+  promptVersion,
+  retrievalProfile,
+  settings,
+}: Exposure): Record<string, string> {
+  const parts = { modelRoute, promptVersion, retrievalProfile, settings: JSON.stringify(unlessEmpty(settings)) };
+  return Object.fromEntries(Object.entries(parts).flatMap(([name, value]) => (value ? [[name, String(value)]] : [])));
+}
+
 export function guardrail(unit: Assignment | string, name: string, value: unknown, options: Guardrail): Message {
   const { severity, confirmed } = options;
   if (!isValue(value)) throw new TypeError("value should be a boolean or a finite number");
@@ -92,9 +108,9 @@ function flagFields({ flagKey, experimentKey, variation, attributes, segments }:
   };
 }
 
-function text(value: unknown, field: string, most = 256): string {
-  if (typeof value === "string" && value && value.length <= most) return value;
-  throw new TypeError(`${field} should be a text of 1 to ${most} characters`);
+function text(value: unknown, field: string, maxLength = 256): string {
+  if (typeof value === "string" && value && value.length <= maxLength) return value;
+  throw new TypeError(`${field} should be a text of 1 to ${maxLength} characters`);
 }
 
 function unlessEmpty<T extends object>(collection: T | undefined): T | undefined {

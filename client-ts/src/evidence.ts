@@ -6,36 +6,38 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { AiSdk, type Middleware } from "./ai-sdk.ts";
 import type { Assignment } from "./assignments.ts";
 import * as events from "./events.ts";
+import { HeartbeatSchedule } from "./heartbeats.ts";
+import { awaitHeaders, isApiPromise } from "./openai.ts";
 import { loadListPrices, type Prices } from "./prices.ts";
 import type { Counts, Message, Publisher } from "./publisher.ts";
 import { Request } from "./request.ts";
+import { followReturned, type InRun } from "./returned-streams.ts";
 import { Run } from "./run.ts";
+import { checkOptions } from "./warnings.ts";
 
 export interface EvidenceOptions {
-  /** Asked before the list prices. */
+  /** Your own prices, which take precedence over the list prices. */
   prices?: Prices;
-  /** After this long without activity, a stream counts as abandoned. Default: five minutes. */
+  /** A stream that nobody reads for this long counts as abandoned. Default: five minutes. */
   idleMs?: number;
 }
 
 /** An assignment, or a unit ID where the flag is not known. Without either, nothing is recorded. */
 type Unit = Assignment | string | null | undefined;
 
-const HEARTBEAT_INTERVAL_MS = 10_000;
-const HEARTBEAT_DURATION_MS = 3_600_000;
-
-/** Records exposures, outcomes and guardrails. A service needs one. */
+/** Records exposures, outcomes and guardrails. Create one instance per service. */
 export class Evidence {
   readonly #publisher: Publisher;
   readonly #prices: Prices[];
   readonly #idleMs: number;
   readonly #current = new AsyncLocalStorage<Request>();
   readonly #open = new Set<Request>();
-  readonly #exposedAt = new Map<string, number>();
-  #heartbeatAt = 0;
+  readonly #heartbeats = new HeartbeatSchedule();
   #aiSdk?: AiSdk;
 
-  constructor(publisher: Publisher, { prices, idleMs = 300_000 }: EvidenceOptions = {}) {
+  constructor(publisher: Publisher, options: EvidenceOptions = {}) {
+    checkOptions("new Evidence()", options, ["prices", "idleMs"]);
+    const { prices, idleMs = 300_000 } = options;
     this.#publisher = publisher;
     this.#prices = [...(prices ? [prices] : []), ...loadListPrices()];
     this.#idleMs = idleMs;
@@ -43,6 +45,7 @@ export class Evidence {
 
   /** Calls the handler of one request, and returns or throws what it does. The run lasts until its streams end. */
   run<T>(assignment: Assignment | null | undefined, handler: (run: Run) => T, options?: { traceId?: string }): T {
+    checkOptions("evidence.run()", options, ["traceId"]);
     const request: Request = new Request({ ...assignment?.promised }, () => {
       this.#open.delete(request);
       this.#record(assignment, request, options?.traceId);
@@ -50,32 +53,45 @@ export class Evidence {
     this.#open.add(request);
 
     const release = request.hold();
-    const returned = <V>(value: V) => {
+    const inRun: InRun = (action) => this.#current.run(request, action);
+    const onReturn = <V>(value: V) => {
+      const followed = followReturned(value, request, inRun);
       release();
       request.abandonAfter(this.#idleMs);
-      return value;
+      return followed;
     };
-    const threw = (error: unknown) => {
+    const onError = (error: unknown) => {
       request.fail(error);
       request.end();
       throw error;
     };
     try {
-      const result = this.#current.run(request, handler, new Run(request));
-      return result instanceof Promise ? (result.then(returned, threw) as T) : returned(result);
+      const result = inRun(() => handler(new Run(request, () => this.#skipOutsideRun())));
+      if (isApiPromise(result)) {
+        awaitHeaders(result, request);
+        return onReturn(result); // with its methods `withResponse` and `asResponse`
+      }
+      return result instanceof Promise ? (result.then(onReturn, onError) as T) : onReturn(result);
     } catch (error) {
-      return threw(error);
+      return onError(error);
     }
   }
 
   /** Returns middleware for `wrapLanguageModel`. A `helper`, such as a classifier, adds cost but is not the route. */
   middleware(options?: { helper?: boolean }): Middleware {
+    checkOptions("evidence.middleware()", options, ["helper"]);
     this.#aiSdk ??= new AiSdk(() => this.#current.getStore());
-    return this.#aiSdk.middleware(options?.helper ? "helper" : "step");
+    return this.#aiSdk.middleware(options?.helper ? "helper" : "step", () => {
+      const request = this.#current.getStore();
+      if (request && !request.hasEnded) return request;
+      this.#skipOutsideRun();
+      return undefined;
+    });
   }
 
   /** Records numbers and booleans by the field names that the flag file's metrics read, at any time after the run. */
   outcome(unit: Unit, event: string, metrics: events.Metrics = {}, options: events.EventOptions = {}): void {
+    checkOptions("evidence.outcome()", options, ["at", "eventId"]);
     this.#publish(unit, (known) => {
       for (const [name, value] of Object.entries(metrics)) {
         if (!events.isValue(value ?? 0)) this.#publisher.skip("odd_value", `${name} should be a number or a boolean`);
@@ -86,6 +102,7 @@ export class Evidence {
 
   /** Records the result of a check for something that must not happen. */
   guardrail(unit: Unit, name: string, value: number | boolean, options: events.Guardrail): void {
+    checkOptions("evidence.guardrail()", options, ["severity", "confirmed", "at", "eventId"]);
     this.#publish(unit, (known) => [events.guardrail(known, name, value, options)]);
   }
 
@@ -114,24 +131,24 @@ export class Evidence {
     }
     this.#publish(assignment, (known) => {
       const eventId = randomUUID();
-      this.#exposedAt.set(known.flagKey, Date.now());
+      this.#heartbeats.noteExposure(known.flagKey, Date.now());
       return [
         events.exposure(known, { ...request.exposure(), traceId }, { eventId, at: request.beganAt }),
         events.outcome(known, "ai_model_call", request.measure(this.#prices), { eventId: `${eventId}.call` }),
       ];
     });
-    if (!assignment && request.ending === "answered") this.#sendHeartbeats(Date.now());
+    if (!assignment && request.ending === "answered") this.#publish(request, () => this.#dueHeartbeats(request));
   }
 
-  /** Shows that the service still answers after a flag has stopped assigning, so that a rollback can be verified. */
-  #sendHeartbeats(now: number): void {
-    if (now - this.#heartbeatAt < HEARTBEAT_INTERVAL_MS) return;
-    for (const [flagKey, exposedAt] of this.#exposedAt) {
-      if (now - exposedAt >= HEARTBEAT_INTERVAL_MS && now - exposedAt < HEARTBEAT_DURATION_MS) {
-        this.outcome(`flag:${flagKey}`, "ai_heartbeat");
-        this.#heartbeatAt = now;
-      }
-    }
+  #dueHeartbeats(request: Request): Message[] {
+    const route = events.routeAttributes(request.exposure());
+    const flagKeys = this.#heartbeats.takeDue(JSON.stringify(route), Date.now());
+    return flagKeys.map((flagKey) => events.heartbeat(flagKey, route));
+  }
+
+  #skipOutsideRun(): void {
+    const fix = "make it inside evidence.run(), whose handler must await it or return its stream";
+    this.#publisher.skip("outside_run", `a model call is outside a run, or its run has ended; ${fix}`);
   }
 
   #publish<U>(unit: U | null | undefined, build: (unit: U) => Message[]): void {

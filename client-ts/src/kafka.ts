@@ -2,6 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Kind, type Message, Publisher } from "./publisher.ts";
+import { checkOptions } from "./warnings.ts";
 
 /** A producer of kafkajs, or of a compatible client. It must use Java's partitioner, which is their default. */
 export interface Producer {
@@ -11,7 +12,7 @@ export interface Producer {
 
 export interface KafkaOptions {
   topics?: Partial<Record<Kind, string>>;
-  /** While so many events or bytes wait, further ones are dropped. Defaults: 100,000 and 64 MiB. */
+  /** Limits of the queue; further events are dropped. Defaults: 100,000 and 64 MiB. */
   maxMessages?: number;
   maxBytes?: number;
   /** How long an event is retried. Default: five minutes. */
@@ -29,13 +30,15 @@ const LINGER_MS = 5;
 const RETRY_MS = 1_000;
 
 export function kafkaPublisher(producer: Producer, options: KafkaOptions = {}): Publisher {
+  checkOptions("kafkaPublisher()", options, ["topics", "maxMessages", "maxBytes", "timeoutMs"]);
+  checkOptions("topics", options?.topics, ["exposure", "outcome", "guardrail"]);
   return new KafkaPublisher(producer, options);
 }
 
 class KafkaPublisher extends Publisher {
   readonly #producer: Producer;
   readonly #options: KafkaOptions;
-  /** One for each topic, so that a topic that fails delays no other. */
+  /** One queue per topic, so that a failing topic does not delay the others. */
   readonly #queues: Record<Kind, Queued[]> = { exposure: [], outcome: [], guardrail: [] };
   #bytes = 0;
 

@@ -3,71 +3,197 @@
 import type { Reply, Role } from "./reply.ts";
 import type { Request } from "./request.ts";
 
-// biome-ignore lint/suspicious/noExplicitAny: the package is optional, and gateways bend its types
+// biome-ignore lint/suspicious/noExplicitAny: the package is optional, and gateways deviate from its types
 type Json = any;
 
-/** Reads a response, a stream or a promise of one. The service keeps using the object that it has. */
-export function measure(response: Json, request: Request, role: Role): void {
-  if (typeof response?.then === "function") {
-    const release = request.hold();
-    const arrived = (value: unknown) => measure(value, request, role);
-    const rejected = (error: unknown) => role === "step" && request.failAttempt(error);
-    response.then(arrived, rejected).then(release, release);
-    return;
-  }
-  if (response?.[Symbol.asyncIterator]) {
-    follow(response, request, role);
-    return;
-  }
-  const reply = request.add(role);
-  read(response, reply);
-  reply.isComplete = true;
+/** Reads a response, a stream, or a promise of either. The service keeps using the object that it has. */
+export function measure(result: Json, request: Request, role: Role): void {
+  if (isApiPromise(result)) followApiPromise(result, request, role);
+  else if (typeof result?.then === "function") followPromise(result, request, role);
+  else if (result instanceof Response) readHttp(result, request, role);
+  else if (result?.data && result.response?.headers)
+    measure(result.data, request, role); // from `withResponse`
+  else if (result?.on && result.done) followRunner(result, request, role);
+  else if (result?.getReader || result?.pipe) request.add(role).finishUnread();
+  else if (result?.[Symbol.asyncIterator]) followStream(result, request, role);
+  else readWhole(result, request.add(role));
 }
 
-function follow(stream: Json, request: Request, role: Role): void {
-  const release = request.hold();
-  let reply: Reply | undefined;
-  const arrived = (chunk: unknown) => {
-    reply ??= request.add(role);
-    read(chunk, reply);
-    request.noteActivity();
-  };
-  const ended = (wasCut: boolean) => {
-    // The package throws nothing if a proxy closes the stream.
-    if (reply) reply.failed ||= wasCut && !reply.isComplete;
-    else if (role === "step") request.failAttempt(undefined, wasCut ? undefined : AbortSignal.abort());
-    request.noteActivity();
+/** Returns whether this is the package's own promise. Awaiting it consumes the body, which `asResponse` needs. */
+export function isApiPromise(result: Json): boolean {
+  return Boolean(result?.responsePromise && result.parse && result.asResponse);
+}
+
+/** Holds a request whose handler returned the package's promise, without consuming the body. */
+export function awaitHeaders(call: Json, request: Request): void {
+  const release = request.hold(() => true);
+  call.responsePromise.catch((error: unknown) => request.fail(error)).then(release);
+}
+
+function followApiPromise(call: Json, request: Request, role: Role): void {
+  const parse = call.parse.bind(call);
+  const asResponse = call.asResponse.bind(call);
+  let wantsRawResponse = false;
+  let isMeasured = false;
+  const release = request.hold(() => true);
+  const measureOnce = (result: () => unknown) => {
+    if (isMeasured) return;
+    isMeasured = true;
+    measure(result(), request, role);
     release();
   };
 
-  if (typeof stream.on === "function") {
-    // The helpers named `stream` read by themselves.
-    stream.on("chunk", arrived).on("event", arrived);
-    stream.on("end", () => ended(!stream.aborted));
-    return;
+  call.parse = () => {
+    measureOnce(parse);
+    return parse(); // the package caches the result
+  };
+  call.asResponse = () => {
+    wantsRawResponse = true;
+    return asResponse();
+  };
+  call.responsePromise
+    .then(({ response }: Json) => measureOnce(wantsRawResponse || isJson(response) ? () => response : parse))
+    .catch(() => measureOnce(parse));
+}
+
+function followPromise(promise: PromiseLike<unknown>, request: Request, role: Role): void {
+  const release = request.hold(() => true);
+  const onValue = (value: unknown) => measure(value, request, role);
+  const onError = (error: unknown) => role === "step" && request.failAttempt(error);
+  promise.then(onValue, onError).then(release, release);
+}
+
+function isJson(response: Response): boolean {
+  return Boolean(response.headers.get("content-type")?.startsWith("application/json"));
+}
+
+/** Reads a copy of a JSON body. A stream is left unread, because a copy would keep the service from cancelling it. */
+function readHttp(response: Response, request: Request, role: Role): void {
+  if (!response.ok) {
+    if (role === "step") request.failAttempt(undefined);
+  } else if (isJson(response) && !response.bodyUsed) {
+    const unlessMalformed = (error: unknown) => (error instanceof SyntaxError ? undefined : Promise.reject(error));
+    followPromise(response.clone().json().catch(unlessMalformed), request, role);
+  } else {
+    request.add(role).finishUnread();
   }
+}
+
+/** Collects the chunks of a stream into a reply, and holds the request until the stream ends. */
+class ChunkReader {
+  reply?: Reply;
+  readonly #request: Request;
+  readonly #role: Role;
+  readonly release: () => void;
+
+  constructor(request: Request, role: Role, isBusy?: () => boolean) {
+    this.#request = request;
+    this.#role = role;
+    this.release = request.hold(isBusy);
+  }
+
+  read(chunk: unknown): void {
+    this.reply ??= this.#request.add(this.#role);
+    read(chunk, this.reply);
+    if (!this.reply.isRecognised) this.reply.noteOutput();
+    this.#request.noteActivity();
+  }
+
+  /** Handles an end without an error. The package throws none after an abort, or if a proxy closes the stream. */
+  finish(signal?: AbortSignal): void {
+    if (this.reply && !this.reply.isRecognised && !signal?.aborted) this.reply.finishUnread();
+    else this.interrupt(undefined, signal);
+  }
+
+  interrupt(error: unknown, signal?: AbortSignal): void {
+    if (this.reply?.isComplete) return;
+    if (this.reply) this.reply.failed ||= !signal?.aborted;
+    if (this.#role === "step") this.#request.failAttempt(error, signal);
+  }
+
+  leave(): void {
+    if (!this.reply) this.interrupt(undefined, AbortSignal.abort());
+    else if (!this.reply.isRecognised) this.reply.finishUnread();
+    this.#request.noteActivity();
+  }
+}
+
+function followStream(stream: Json, request: Request, role: Role): void {
   const method = stream.iterator ? "iterator" : Symbol.asyncIterator; // `tee` calls only the private `iterator`
   const chunks = { [Symbol.asyncIterator]: stream[method].bind(stream) };
   stream[method] = async function* () {
-    let wasCut = false;
+    let hasReaderLeft = true;
     try {
       for await (const chunk of chunks) {
-        arrived(chunk);
+        reader.read(chunk);
         yield chunk;
       }
-      wasCut = !stream.controller?.signal.aborted;
+      hasReaderLeft = false;
+      reader.finish(stream.controller?.signal);
     } catch (error) {
-      wasCut = true;
+      hasReaderLeft = false;
+      reader.interrupt(error);
       throw error;
     } finally {
-      ended(wasCut);
+      if (hasReaderLeft) reader.leave();
+      reader.release();
     }
   };
+  const reader = new ChunkReader(request, role); // last, so that a frozen stream does not hold the request
+}
+
+/** Follows the helpers `stream` and `runTools`, which read by themselves. `runTools` makes several model calls. */
+function followRunner(runner: Json, request: Request, role: Role): void {
+  if (runner.ended) {
+    for (const completion of runner.allChatCompletions?.() ?? [undefined]) readWhole(completion, request.add(role));
+    if (runner.errored && role === "step") request.failAttempt(undefined);
+    return;
+  }
+
+  // Leaving a loop aborts the runner, which would look like a deadline.
+  let hasReaderLeft = false;
+  const iterate = runner[Symbol.asyncIterator]?.bind(runner);
+  if (iterate) {
+    runner[Symbol.asyncIterator] = () => {
+      const iterator = iterate();
+      const stop = iterator.return?.bind(iterator);
+      iterator.return = async (value: unknown) => {
+        hasReaderLeft = true;
+        return stop?.(value) ?? { done: true, value };
+      };
+      return iterator;
+    };
+  }
+
+  const reader = new ChunkReader(request, role, () => true);
+  let hasCompletion = false;
+  for (const name of ["chunk", "event"]) runner.on(name, (chunk: unknown) => reader.read(chunk));
+  runner.on("chatCompletion", (completion: unknown) => {
+    if (!reader.reply) readWhole(completion, request.add(role));
+    reader.reply = undefined;
+    hasCompletion = true;
+  });
+  runner.on("end", () => {
+    if (runner.errored && !hasReaderLeft)
+      reader.interrupt(undefined, runner.aborted ? runner.controller?.signal : undefined);
+    else if (reader.reply && hasReaderLeft) reader.leave();
+    else if (reader.reply) reader.finish();
+    else if (!hasCompletion) request.add(role).finishUnread();
+    reader.release();
+  });
+}
+
+function readWhole(response: unknown, reply: Reply): void {
+  read(response, reply);
+  if (reply.isRecognised || reply.failed) reply.isComplete = true;
+  else reply.finishUnread();
 }
 
 function read(item: Json, reply: Reply): void {
   try {
     const body = item.response ?? item; // an event of the Responses API has the response so far
+    reply.isRecognised ||= Boolean(body.choices || body.usage?.prompt_tokens);
+    reply.isRecognised ||= body.object === "response" || /^response\./.test(item.type);
     reply.usage.model = body.model || reply.usage.model;
     reply.usage.serviceTier = body.service_tier ?? reply.usage.serviceTier;
     reply.failed ||= Boolean(body.error) || item.type === "error";
@@ -76,7 +202,7 @@ function read(item: Json, reply: Reply): void {
     if (body.object === "response") readOutput(body, reply);
     if (body.usage) readUsage(body.usage, reply);
   } catch {
-    // What has another form stays unknown; the service must get its response.
+    // Fields of another form stay unknown; the service must get its response.
   }
 }
 
@@ -104,7 +230,7 @@ function readUsage(usage: Json, reply: Reply): void {
   const details = usage.prompt_tokens_details ?? usage.input_tokens_details;
   Object.assign(reply.usage, {
     inputTokens,
-    outputTokens: Math.max(outputTokens, usage.total_tokens - inputTokens || 0), // some count reasoning only there
+    outputTokens: Math.max(outputTokens, usage.total_tokens - inputTokens || 0), // some count reasoning only in the total
     cacheReadTokens: details?.cached_tokens,
     cacheWriteTokens: details?.cache_write_tokens,
     cost: typeof usage.cost === "number" && !usage.is_byok ? usage.cost : undefined,

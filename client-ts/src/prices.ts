@@ -2,6 +2,7 @@
 
 import { createRequire } from "node:module";
 import type { Usage } from "./reply.ts";
+import { warnOnce } from "./warnings.ts";
 
 /** Returns the cost of a call whose model and tokens are known; undefined if its price is unknown. */
 export type Prices = (
@@ -10,7 +11,7 @@ export type Prices = (
 
 const STANDARD_TIER = /^(auto|default|standard|on_demand)$/;
 
-/** Returns the first cost that is known: the stated one, or that of one of the price lists. */
+/** Returns the stated cost, or else the cost from the first price list that has the model. */
 export function costOf(usage: Usage, lists: Prices[]): number | undefined {
   const { model, inputTokens, outputTokens } = usage;
   let cost = usage.cost;
@@ -29,7 +30,7 @@ export function loadListPrices(): Prices[] {
   try {
     library = createRequire(import.meta.url)("@pydantic/genai-prices");
   } catch {
-    return [];
+    return [warnOfMissingPrices];
   }
   const listPrice: Prices = (usage) => {
     if (!STANDARD_TIER.test(usage.serviceTier ?? "default")) return undefined;
@@ -44,4 +45,11 @@ export function loadListPrices(): Prices[] {
     return price?.total_price || undefined;
   };
   return [listPrice];
+}
+
+function warnOfMissingPrices(): undefined {
+  warnOnce(
+    "costs are unknown, because the list prices cannot be loaded; install @pydantic/genai-prices " +
+      "(in node_modules next to a bundle), or pass the option prices",
+  );
 }

@@ -1,8 +1,8 @@
-/** Where events go, and the count of those that do not arrive. */
+/** Where events go, and how many were dropped or skipped. */
 
 export type Kind = "exposure" | "outcome" | "guardrail";
 export type DropReason = "invalid" | "too_large" | "queue_full" | "timed_out";
-export type SkipReason = "no_assignment" | "not_executed" | "odd_value";
+export type SkipReason = "no_assignment" | "not_executed" | "odd_value" | "outside_run";
 
 /** A record for Kafka: the unit ID, and the event as JSON. */
 export interface Message {

@@ -1,6 +1,8 @@
 /** What is known of one response of a model. Content is only tested for presence, and never copied. */
 
-/** What one model call consumed; what is missing is unknown. */
+import { warnOnce } from "./warnings.ts";
+
+/** What one model call consumed; a missing field is unknown. */
 export interface Usage {
   model?: string;
   /** All input tokens, including those read from or written to a cache. */
@@ -9,10 +11,11 @@ export interface Usage {
   cacheReadTokens?: number;
   cacheWriteTokens?: number;
   serviceTier?: string;
-  /** As the service or the response states it. */
+  /** The cost that the service or the response states. */
   cost?: number;
 }
 
+/** A `step` leads to the user's answer. A `helper`, such as a classifier, only adds tokens and cost. */
 export type Role = "step" | "helper";
 type Ending = "finished" | "refused" | "filtered" | "truncated";
 
@@ -31,16 +34,27 @@ export class Reply {
   ending?: Ending;
   isComplete = false;
   failed = false;
+  /** Whether its format is known, so that a stream without a finish reason must have been cut. */
+  isRecognised = false;
   /** Whether the user's answer is still to come, as after a tool call. */
   isIntermediate = false;
-  /** Of a stream, by `performance.now()`. */
+  /** When a stream's first output arrived, by `performance.now()`. */
   firstTokenAt?: number;
 
   noteOutput(): void {
     this.firstTokenAt ??= performance.now();
   }
 
-  /** Takes a finish reason. An unfamiliar one completes the reply, but its ending is unknown. */
+  /** Completes a reply whose format is unknown. That is no failure. */
+  finishUnread(): void {
+    this.isComplete = true;
+    warnOnce(
+      "a response has a format that the client cannot read, so its tokens and ending may be unknown; " +
+        "use a supported SDK version and its parsed response, or report the call with run.executed()",
+    );
+  }
+
+  /** Records a finish reason. An unknown reason completes the reply, but its ending is unknown. */
   finish(reason: string): void {
     const name = reason.replace("-", "_");
     this.isComplete = true;

@@ -5,6 +5,9 @@ import type { Exposure, Metrics } from "./events.ts";
 import { costOf, type Prices } from "./prices.ts";
 import { Reply, type Role } from "./reply.ts";
 
+/** An `abort` is a deadline or a user who left; its signal does not say which. */
+type Interruption = "error" | "abort" | "reader_left";
+
 export class Request {
   readonly beganAt = new Date();
   readonly settings: Record<string, string> = {};
@@ -17,11 +20,11 @@ export class Request {
   /** The reply that the user gets, unless the service has reported another route since. */
   #answer?: Reply;
   /** What has stopped the last attempt. */
-  #problem?: "error" | "abort";
+  #problem?: Interruption;
   readonly #promised: Route;
   readonly #started = performance.now();
   #activeAt = this.#started;
-  #holds = 0;
+  readonly #holds = new Set<{ isBusy: () => boolean }>();
   #idle?: NodeJS.Timeout;
   #onEnd?: () => void;
 
@@ -32,6 +35,10 @@ export class Request {
 
   get hasRun(): boolean {
     return this.isReported || this.replies.step.length > 0 || this.#problem !== undefined;
+  }
+
+  get hasEnded(): boolean {
+    return !this.#onEnd;
   }
 
   add(role: Role): Reply {
@@ -52,14 +59,22 @@ export class Request {
     this.noteActivity();
   }
 
-  /** Takes what an attempt has thrown. The abort error of the openai package has the name `Error`. */
+  /** Records the error of an attempt. A timeout is a failure, even if it arrives through an abort signal. */
   fail(error: unknown, signal?: AbortSignal): void {
-    const names = error instanceof Error ? `${error.name} ${error.constructor.name}` : "";
-    this.#problem ??= signal?.aborted || /AbortError|^TimeoutError/.test(names) ? "abort" : "error";
+    const wasAborted = signal?.aborted || /AbortError/.test(namesOf(error));
+    const hasTimedOut = isTimeout(error) || isTimeout(signal?.reason);
+    if (hasTimedOut) this.#problem = "error";
+    else this.#problem ??= wasAborted ? "abort" : "error";
     this.noteActivity();
   }
 
-  /** Takes the error of a model call that gave no reply. Earlier replies were then only steps towards an answer. */
+  /** Records that the reader has cancelled a stream or left its loop. */
+  noteReaderLeft(reason?: unknown): void {
+    this.#problem ??= isTimeout(reason) ? "error" : "reader_left";
+    this.noteActivity();
+  }
+
+  /** Records the error of a model call that gave no reply. Earlier replies were then only steps towards an answer. */
   failAttempt(error: unknown, signal?: AbortSignal): void {
     if (this.#answer) this.#answer.isIntermediate = true;
     this.fail(error, signal);
@@ -67,27 +82,35 @@ export class Request {
 
   noteActivity(): void {
     this.#activeAt = performance.now();
+    this.restartIdleTimer();
+  }
+
+  restartIdleTimer(): void {
     this.#idle?.refresh();
   }
 
-  /** Keeps the request open until the returned function is called. Its handler and each stream hold it. */
-  hold(): () => void {
-    let isHeld = true;
-    this.#holds += 1;
+  /** Keeps the request open until the returned function is called. While a holder is busy, the request is not idle. */
+  hold(isBusy = () => false): () => void {
+    const hold = { isBusy };
+    this.#holds.add(hold);
     return () => {
-      if (isHeld) this.#holds -= 1;
-      isHeld = false;
-      if (!this.#holds && this.hasRun) this.end(); // otherwise a stream may be about to start
+      this.#holds.delete(hold);
+      this.restartIdleTimer();
+      if (!this.#holds.size && this.hasRun) this.end(); // if nothing has run, a stream may be about to start
     };
   }
 
-  /** Nothing tells of a stream that is no longer read, so it counts as abandoned after a time without activity. */
+  /** No event reports that a stream is no longer read, so a request counts as abandoned after this idle time. */
   abandonAfter(idleMs: number): void {
-    if (this.#onEnd) this.#idle = setTimeout(() => this.abandon(), idleMs).unref();
+    if (this.hasEnded) return;
+    this.#idle = setTimeout(() => {
+      if ([...this.#holds].some((hold) => hold.isBusy())) this.restartIdleTimer();
+      else this.abandon();
+    }, idleMs).unref();
   }
 
   abandon(): void {
-    if (this.#holds) this.#problem ??= "abort";
+    if (this.#holds.size) this.#problem ??= "reader_left";
     this.end();
   }
 
@@ -98,14 +121,17 @@ export class Request {
     onEnd?.();
   }
 
-  /** A request is cancelled if it was interrupted before any output for the user. */
+  /** A request is cancelled if it was aborted before its answer was whole, or its reader left before any output. */
   get ending(): "answered" | "failed" | "cancelled" {
     const answer = this.#answer;
     if (this.#problem === "error" || answer?.failed) return "failed";
-    if (!answer) return this.#problem ? "cancelled" : "answered";
-    const wasInterrupted = this.#problem === "abort" || !answer.isComplete;
-    const hasOutput = answer.isComplete || answer.firstTokenAt !== undefined;
-    return wasInterrupted && (answer.isIntermediate || !hasOutput) ? "cancelled" : "answered";
+    if (!answer) {
+      const hasReportedAnswer = this.isReported && this.#problem !== "abort";
+      return this.#problem && !hasReportedAnswer ? "cancelled" : "answered";
+    }
+    if (answer.isComplete) return this.#problem && answer.isIntermediate ? "cancelled" : "answered";
+    const hasOutput = answer.firstTokenAt !== undefined && !answer.isIntermediate;
+    return hasOutput && this.#problem !== "abort" ? "answered" : "cancelled";
   }
 
   exposure(): Exposure {
@@ -140,7 +166,7 @@ export class Request {
     };
   }
 
-  /** Returns another model that answered a step, if the assigned one gave the answer and would hide it. */
+  /** Returns an unassigned model that answered an earlier step, if the assigned model gave the final answer. */
   #strayModel(models: string[]): string | undefined {
     const bare = (model = "") => model.replace(/^.*\//, "");
     const assigned = bare(this.#promised.modelRoute);
@@ -152,4 +178,13 @@ export class Request {
 
 function modelsOf(replies: Reply[]): string[] {
   return replies.flatMap(({ failed, usage }) => (failed ? [] : (usage.model ?? [])));
+}
+
+/** Includes the name of the class, because all errors of the openai package have the name `Error`. */
+function namesOf(error: unknown): string {
+  return error instanceof Error ? `${error.name} ${error.constructor.name}` : "";
+}
+
+function isTimeout(error: unknown): boolean {
+  return error instanceof Error && /TimeoutError/.test(`${namesOf(error)} ${namesOf(error.cause)}`);
 }

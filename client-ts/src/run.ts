@@ -1,15 +1,33 @@
 /** What a service can report about the request that it is answering. No method throws. */
 
-import type { Route } from "./assignments.ts";
+import { ROUTE_FIELDS, type Route } from "./assignments.ts";
 import { measure } from "./openai.ts";
 import type { Role, Usage } from "./reply.ts";
 import type { Request } from "./request.ts";
+import { checkOptions } from "./warnings.ts";
+
+const USAGE_FIELDS = [
+  "model",
+  "inputTokens",
+  "outputTokens",
+  "cacheReadTokens",
+  "cacheWriteTokens",
+  "serviceTier",
+  "cost",
+];
 
 export class Run {
-  readonly #request: Request;
+  readonly #state: Request;
+  readonly #onLateCall: () => void;
 
-  constructor(request: Request) {
-    this.#request = request;
+  constructor(request: Request, onLateCall: () => void) {
+    this.#state = request;
+    this.#onLateCall = onLateCall;
+  }
+
+  get #request(): Request {
+    if (this.#state.hasEnded) this.#onLateCall();
+    return this.#state;
   }
 
   /** Measures a response of the openai package, its stream or its promise, and returns it. */
@@ -17,17 +35,20 @@ export class Run {
     return this.#measure(response, "step");
   }
 
-  /** The same for a helper call, such as a classifier: its tokens and cost count, but it is not the route. */
+  /** Measures a helper call, such as a classifier: its tokens and cost count, but it is not the route. */
   used<T>(response: T): T {
     return this.#measure(response, "helper");
   }
 
-  /** Reports a call of any other model client. Parts of the route that it omits are the assigned ones. */
+  /** Reports a call of any other model client. Omitted parts of the route keep their assigned values. */
   executed(route: Route, usage?: Usage): void {
-    this.#request.report({ ...this.#request.route, ...route });
+    checkOptions("the route of run.executed()", route, ROUTE_FIELDS);
+    checkOptions("the usage of run.executed()", usage, USAGE_FIELDS);
+    const request = this.#request;
+    request.report({ ...request.route, ...route });
     if (usage) {
-      const reply = this.#request.add("step");
-      reply.usage = { model: this.#request.route.modelRoute, ...usage };
+      const reply = request.add("step");
+      reply.usage = { model: request.route.modelRoute, ...usage };
       reply.isComplete = true;
     }
   }
@@ -60,7 +81,7 @@ export class Run {
     try {
       measure(response, this.#request, role);
     } catch {
-      // The service must get its response, also a frozen one.
+      // The service must get its response, even if it is frozen.
     }
     return response;
   }

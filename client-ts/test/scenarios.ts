@@ -18,10 +18,10 @@ export interface Scenario {
 const PROMPT = "a secret question";
 const MODEL = "gpt-4.1";
 
-/** The deadline of a request passes once the server says that it hangs, so no test depends on the clock. */
+/** Aborts without a reason, as asyncio does. It waits until the server says that it hangs, so no test depends on the clock. */
 function deadline(baseURL: string): AbortSignal {
   const controller = new AbortController();
-  void fetch(`${baseURL}/hangs`).then(({ ok }) => ok && controller.abort(new DOMException("late", "TimeoutError")));
+  void fetch(`${baseURL}/hangs`).then(({ ok }) => ok && controller.abort());
   return controller.signal;
 }
 

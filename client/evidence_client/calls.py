@@ -91,15 +91,20 @@ class CallState:
 
     @property
     def cancelled(self) -> bool:
-        """Whether it was interrupted before any output for the user."""
+        """Whether its task was cancelled before the answer was whole, or its reader left before any output.
+
+        asyncio cancels a task in the same way for a deadline and for a user who left, so neither counts as failed.
+        """
         if self.failed:
             return False
         if self.answer is None:
             return self.raised is not None and self.reported is None
         if self.answer.calls_tool and self.raised is not None:
             return True
-        if self.answer.has_output or self.answer.is_complete:
+        if self.answer.is_complete:
             return False
+        if self.answer.has_output:
+            return self.answer.was_interrupted or self.raised not in (None, GeneratorExit)
         return self.raised is not None or self.answer.is_observed
 
     @property

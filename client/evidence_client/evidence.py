@@ -71,7 +71,7 @@ class Evidence:
 
         With None the block still runs, but records no exposure. An exposure names the trace of the request:
         `trace_id`, or else that of the current OpenTelemetry span, if it is sampled. A `hedged` call is one of several
-        that race; it records nothing if it is cancelled before any answer.
+        that race; it records nothing if it is cancelled before its answer is whole.
         """
         return Run(self, assignment, trace_id, hedged=hedged)
 
@@ -177,8 +177,10 @@ class Evidence:
         if assignment is None:
             self._skip_unassigned()
             if not (failed or cancelled):
-                for unit_id in self._heartbeats.take_due(began_at):
-                    self.outcome(unit_id, heartbeats.EVENT)
+                attributes = heartbeats.route_attributes(route, settings)
+                for unit_id in self._heartbeats.take_due(repr(attributes), began_at):
+                    heartbeat = events.outcome(unit_id, heartbeats.EVENT, {"attributes": attributes})
+                    self._publish("outcome", heartbeat, None, None)
             return
         body = events.exposure(
             assignment, self._exposure_event, route, fallback_used=fallback_used, failed=failed, cancelled=cancelled

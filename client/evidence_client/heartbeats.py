@@ -1,9 +1,14 @@
-"""Shows that a service still answers after a flag has stopped assigning, so that a rollback can be verified.
+"""Shows which route answers after a flag has stopped assigning, so that a rollback can be verified.
 
 A disabled flag assigns nobody, so its exposures stop, just as they do when the service is down.
 """
 
+import json
+from collections.abc import Mapping
 from typing import Final
+
+from evidence_client.assignments import Route
+from evidence_client.events import NOT_USED
 
 EVENT: Final = "ai_heartbeat"
 UNIT_PREFIX: Final = "flag:"
@@ -19,16 +24,32 @@ class HeartbeatSchedule:
 
     def __init__(self) -> None:
         self._exposed_at: dict[str, float] = {}
-        self._sent_at = 0.0
+        self._sent_routes: set[str] = set()
+        self._interval_began_at = 0.0
 
     def note_exposure(self, flag: str, now: float) -> None:
         self._exposed_at[flag] = now
 
-    def take_due(self, now: float) -> list[str]:
-        """Return the units that need a heartbeat, now that a request was answered without an assignment."""
-        if now - self._sent_at < INTERVAL_S:
-            return []
+    def take_due(self, route: str, now: float) -> list[str]:
+        """Return the units that need a heartbeat, now that this route has answered without an assignment."""
         silent = [flag for flag, at in self._exposed_at.copy().items() if INTERVAL_S <= now - at < DURATION_S]
-        if silent:
-            self._sent_at = now
+        if not silent:
+            return []
+        if now - self._interval_began_at >= INTERVAL_S:
+            self._interval_began_at = now
+            self._sent_routes.clear()
+        if route in self._sent_routes:
+            return []
+        self._sent_routes.add(route)
         return [UNIT_PREFIX + flag for flag in silent]
+
+
+def route_attributes(route: Route, settings: Mapping[str, str] | None) -> dict[str, str]:
+    """Return the known parts of a route, as the attributes of a heartbeat."""
+    parts = {
+        "modelRoute": route.model_route,
+        "promptVersion": route.prompt_version,
+        "retrievalProfile": route.retrieval_profile,
+        "settings": json.dumps(dict(settings)) if settings else None,
+    }
+    return {name: value for name, value in parts.items() if isinstance(value, str) and value != NOT_USED}

@@ -23,7 +23,7 @@ from openfeature.provider import FeatureProvider
 
 from evidence_client.assignments import Assignments, NamesOfVariations, VariationNames
 from evidence_client.evidence import Evidence
-from evidence_client.guard import never_raises
+from evidence_client.guard import log, never_raises
 
 if TYPE_CHECKING:
     from openfeature.evaluation_context import EvaluationContext
@@ -55,6 +55,7 @@ class EvidenceHook(Hook):
         """Store assignments in `assignments`; `variations` has names by the provider's variants."""
         self._assignments = assignments
         self._variations = VariationNames(variations)
+        self._warned_flags: set[str] = set()
 
     def finally_after(
         self,
@@ -66,7 +67,12 @@ class EvidenceHook(Hook):
         flag = details.flag_key
         context = _pop_context(flag) or hook_context.evaluation_context
         unit_id = context.targeting_key
-        if flag not in self._assignments.flags or not unit_id:
+        if flag not in self._assignments.flags:
+            return
+        if not unit_id:
+            if flag not in self._warned_flags:
+                self._warned_flags.add(flag)
+                log.warning("%s was evaluated without a targeting key, so it assigns nothing; pass the unit's ID", flag)
             return
         reason = None if details.reason is None else str(details.reason)
         if details.error_code is not None or not details.variant or (reason or "").upper() in UNDECIDED:

@@ -82,6 +82,8 @@ class ModelReply:
     """Whether it asks for a tool, so that the user's answer is still to come."""
     earlier_models: list[str | None] = field(default_factory=list)
     """If a framework's result covers several model calls: the models of all calls but the last."""
+    was_interrupted: bool = False
+    """Whether its task was cancelled while reading the stream."""
     failed: bool = False
     fell_back: bool = False
     first_token_at: float | None = None

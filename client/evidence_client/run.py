@@ -15,7 +15,7 @@ from evidence_client.assignments import Assignment, Route
 from evidence_client.calls import CallState
 from evidence_client.events import Metrics
 from evidence_client.guard import never_raises
-from evidence_client.responses import ModelReply
+from evidence_client.reading import ReplyReader
 from evidence_client.streams import observe
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class Run:
     | called in the block | it ends normally | it is cancelled | it raises an error |
     |---|---|---|---|
     | nothing | none, `not_executed` | the assigned route, `cancelled` | the assigned route, `failed` |
-    | `answered`, `cached` or `executed` | what ran | what ran; `cancelled` after a tool call | what ran, `failed` |
+    | `answered`, `cached` or `executed` | what ran | what ran; `cancelled` if unfinished | what ran, `failed` |
     | `fell_back`, before or after those | the fallback | the fallback | the fallback, `failed` |
 
     Failed and cancelled calls are exposures: without them, a bad variation would lose its worst units and look better.
@@ -214,15 +214,13 @@ class Run:
 
             call = self._call
             reader = call.add_helper() if route is None else call.add_answer(response, route, self.promised)
-            reply = reader.reply
-            reply.cost = cost
-            if (observed := observe(response, reader, partial(self._on_stream_end, call, reply))) is not None:
+            reader.reply.cost = cost
+            on_end = partial(self._on_stream_end, call, reader, type(response))
+            if (observed := observe(response, reader, on_end)) is not None:
                 return cast("Response", observed)
 
             reader.read(response)
-            is_understood = reader.protocol is not None or reply.usage.model is not None or reply.failed
-            if route is not None and not is_understood:
-                self._evidence.skip("odd_value", _NO_MODEL.format(type(response).__name__))
+            self._warn_if_unreadable(call, reader, type(response))
         except Exception as error:  # noqa: BLE001 - the service must get its response
             self._evidence.skip("odd_value", f"a response could not be read: {type(error).__name__}")
         return response
@@ -232,8 +230,16 @@ class Run:
     ) -> object:
         return self._measure(await pending, cost, route)
 
-    def _on_stream_end(self, call: CallState, reply: ModelReply) -> None:
-        if call.has_exited and reply is call.answer:
+    def _warn_if_unreadable(self, call: CallState, reader: ReplyReader, response_type: type) -> None:
+        reply = reader.reply
+        is_understood = reader.protocol is not None or reply.usage.model is not None or reply.failed
+        if reader in call.steps and not is_understood:
+            self._evidence.skip("odd_value", _NO_MODEL.format(response_type.__name__))
+
+    def _on_stream_end(self, call: CallState, reader: ReplyReader, response_type: type) -> None:
+        if reader.reply.is_complete:
+            self._warn_if_unreadable(call, reader, response_type)
+        if call.has_exited and reader is call.answer_reader:
             self._record(call)
 
     @never_raises

@@ -125,6 +125,8 @@ class ObservedStream:
             self._reader.read_exhausted()
         elif isinstance(error, Exception):
             reply.failed = True
+        elif error is not None and not isinstance(error, GeneratorExit):
+            reply.was_interrupted = True
         self._on_end()
 
 
