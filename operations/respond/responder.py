@@ -2,7 +2,7 @@
 
 Signals about the same variation form one incident, which normally ends in one notification: it was rolled back, or it
 needs a person. A flag service's "OK" proves nothing, so a rollback counts only once the variation's exposures have
-stopped while the service still answers: with other variations, or outside the test.
+stopped while something harmless answers: another variation, or its route outside the test.
 """
 
 import logging
@@ -16,21 +16,24 @@ from urllib.parse import quote
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, KafkaError
-from contracts.flags import ContractBook
+from contracts.flags import Contract, ContractBook
 from contracts.formatting import duration
 from contracts.times import to_datetime
 from operations.respond.deadline import CallDeadline
 from operations.respond.journal import ResponseJournal
 from operations.respond.notifications import Notification, Notifier
 from operations.respond.rollback import (
+    ChangeUnconfirmed,
     FlagService,
     FlagServiceUnavailable,
+    PolledFlagService,
     RollbackRefused,
     RollbackRequest,
     roll_back,
     rollback_target,
 )
 from operations.respond.topics import RecentExposures, RecentHeartbeats, read_signals
+from operations.respond.traffic import RollbackEvidence, weigh_traffic
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.flags_in_use import ReleasedFlags, read_released
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
@@ -90,6 +93,7 @@ class _Incident:
     retry_at: int = 0
     change: str = ""
     changed_at: int = 0
+    last_exposed_at: int = 0
     closed_at: int = 0
     reported: set[IncidentStatus] = field(default_factory=set)
     progress: tuple[RollbackStatus, str] | None = None
@@ -126,6 +130,7 @@ class Responder:
         self._incidents: list[_Incident] = []
         self._exposures: RecentExposures | None = None
         self._heartbeats: RecentHeartbeats | None = None
+        self._own_changes: dict[str, list[tuple[int, int]]] = {}  # by flag; see `RollbackRequest.own_changes`
         self.book = ContractBook()
         self.attempted_at = 0
         """When the last step began."""
@@ -146,6 +151,8 @@ class Responder:
     def step(self, clock: Callable[[], int]) -> None:
         """Read new signals, change flags, and check earlier changes."""
         self.attempted_at = clock()
+        if isinstance(self._policy.service, PolledFlagService):
+            self._policy.service.poll()
         try:
             self._assign_to_incidents(read_signals(self._signals), clock())
             for incident in self._incidents:
@@ -196,7 +203,7 @@ class Responder:
 
     def _attempt_rollback(self, incident: _Incident, clock: Callable[[], int]) -> None:
         try:
-            incident.change = self._roll_back(incident, clock())
+            incident.change = self._roll_back(incident, clock)
         except FlagServiceUnavailable as error:
             log.warning("retrying: %s", error)
             waited = clock() - incident.opened_at
@@ -213,7 +220,8 @@ class Responder:
                 self._journal.write(signal, "changed", incident.change)
             self._show(IncidentUpdate(incident.signals[0], "changed", f"{incident.change}."))
 
-    def _roll_back(self, incident: _Incident, now: int) -> str:
+    def _roll_back(self, incident: _Incident, clock: Callable[[], int]) -> str:
+        now = clock()
         signal = max(
             incident.signals, key=lambda signal: (signal.id not in self._ended, signal.rollback_helps, signal.time)
         )
@@ -231,13 +239,18 @@ class Responder:
         if self._policy.service is None:
             raise RollbackRefused("no flag service is configured")
 
-        rollback = RollbackRequest(signal, incident.target, self._policy.apply, self.book.flags.get(signal.flag_key))
+        own_changes = self._own_changes.setdefault(signal.flag_key, [])
+        contract = self.book.flags.get(signal.flag_key)
+        rollback = RollbackRequest(signal, incident.target, self._policy.apply, contract, own_changes)
         try:
             change = roll_back(self._policy.service, rollback)
-        except (FlagServiceUnavailable, RollbackRefused):
+        except (FlagServiceUnavailable, RollbackRefused) as error:
             if self._policy.apply:
                 self.failed_at[signal.flag_key] = now
+            if isinstance(error, ChangeUnconfirmed):
+                own_changes.append((now, clock()))
             raise
+        own_changes.append((now, clock()))
         self.failed_at.pop(signal.flag_key, None)
         return change
 
@@ -258,33 +271,56 @@ class Responder:
             self._exposures = RecentExposures(self._reader, self._settings.exposures_topic, decoder)
         self._exposures.update(now)
         for incident in changed:
-            exposures, others = self._exposures.times(incident.signals[0], incident.target)
-            if self._heartbeats is not None:
-                others.append(self._heartbeats.last(incident.signals[0]))
-            self._verify(incident, exposures, others, now)
+            self._verify(incident, self._evidence_for(incident, self._exposures), now)
 
-    def _verify(self, incident: _Incident, exposures: list[int], other_answers: list[int], now: int) -> None:
-        """Verify a change from the times of the harmful variation's exposures, and of the service's other answers."""
-        last = max([incident.changed_at, *exposures])
+    def _evidence_for(self, incident: _Incident, recent: RecentExposures) -> RollbackEvidence:
+        signal = incident.signals[0]
+        contract = self.book.flags.get(signal.flag_key)
+        exposures = recent.of(signal)
+        heartbeats = self._heartbeats.of(signal) if self._heartbeats else {}
+
+        variations = {*exposures, *(contract.variations if contract else ())}
+        harmless = set(variations)
+        for other in self._incidents:
+            if other.signals[0].flag_key == signal.flag_key:
+                harmless -= _harmful_variations(other, variations, contract)
+        harmful = _harmful_variations(incident, variations, contract)
+        return weigh_traffic(exposures, heartbeats, contract, harmful=harmful, harmless=harmless)
+
+    def _verify(self, incident: _Incident, evidence: RollbackEvidence, now: int) -> None:
+        """Report what the evidence shows. A request that began before the change only postpones the verification."""
         if incident.closed_at:
-            if last > incident.closed_at:  # the rollout was restarted, so the next signal is about new harm
+            if evidence.harmful_began_at > incident.closed_at:  # a restart, so the next signal is about new harm
                 self._incidents.remove(incident)
-        elif now - last >= max(self._policy.quiet, _significant_pause(exposures)):
-            if max(other_answers, default=0) > last + self._policy.quiet // 2:
+            return
+
+        last = max(incident.changed_at, evidence.harmful_heartbeat_at, *evidence.harmful_arrivals)
+        incident.last_exposed_at = last
+        if now - last >= max(self._policy.quiet, _significant_pause(evidence.harmful_arrivals)):
+            if evidence.harmless_answer_at > last + self._policy.quiet // 2:
                 incident.closed_at = now
                 self._report(incident, "rolled_back", f"{incident.change}. No exposures for {duration(now - last)}.")
             else:
-                why = "All exposures of the flag have stopped, so what users get is unverified. Check the service."
+                why = "Its exposures have stopped, but no harmless variation is known to answer. Check the service."
                 self._report(incident, "unverified", f"{incident.change}. {why}")
-        elif last - incident.changed_at > self._policy.grace:
-            self.failed_at[incident.signals[0].flag_key] = last
-            problem = f"{incident.change}, but exposures still arrive {duration(last - incident.changed_at)} later"
-            self._report(incident, "still_exposed", f"{problem}. Check targeting rules, overrides and cached flags.")
+            return
+
+        deadline = incident.changed_at + self._policy.grace
+        if evidence.harmful_began_at > deadline:
+            delay = duration(evidence.harmful_began_at - incident.changed_at)
+            problem = f"exposures still arrive {delay} later. Check targeting rules, overrides and cached flags"
+        elif evidence.harmful_heartbeat_at > deadline:
+            problem = "requests without an assignment still run the harmful route. Check the default in your code"
+        else:
+            return
+        self.failed_at[incident.signals[0].flag_key] = last
+        self._report(incident, "still_exposed", f"{incident.change}, but {problem}.")
 
     def _report_unverified(self, now: int) -> None:
         for incident in self._incidents:
             is_undecided = incident.change and not incident.closed_at and "still_exposed" not in incident.reported
-            if is_undecided and now - incident.changed_at > self._policy.grace + self._policy.quiet + MINUTE:
+            silence = now - max(incident.changed_at, incident.last_exposed_at)
+            if is_undecided and silence > self._policy.grace + self._policy.quiet + MINUTE:
                 why = "Exposures are too rare to tell yet whether they have stopped, or Kafka is unavailable."
                 self._report(incident, "unverified", f"{incident.change}. {why}")
 
@@ -339,6 +375,13 @@ class Responder:
 
 def _incident_key(signal: Signal) -> tuple[str | None, ...]:
     return signal.flag_key, signal.variation, signal.segment, signal.severity
+
+
+def _harmful_variations(incident: _Incident, variations: set[str | None], contract: Contract | None) -> set[str | None]:
+    """Return the incident's variation. A signal without a variation concerns all candidates."""
+    if variation := incident.signals[0].variation:
+        return {variation} - {incident.target}
+    return variations - {incident.target, contract.control if contract else None}
 
 
 def _is_watched(incident: _Incident, now: int) -> bool:

@@ -1,8 +1,9 @@
 """What a flag service is asked to do, and how that can fail."""
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, variations_serving
@@ -10,6 +11,8 @@ from signals.signal import Signal
 
 CODE_DEFAULT: Final = "the default in your code"
 """What SDKs return for a flag that is disabled."""
+
+_CLOCK_SKEW: Final = 2_000_000  # µs between our clock and a flag service's, which may also round to seconds
 
 
 class RollbackRefused(EvidenceError):
@@ -28,6 +31,10 @@ class FlagServiceUnavailable(EvidenceError):
     """The flag service did not answer; retry later."""
 
 
+class ChangeUnconfirmed(FlagServiceUnavailable):
+    """A change was sent without a proper answer, so the flag service may have applied it."""
+
+
 @dataclass(frozen=True, slots=True)
 class RollbackRequest:
     """A request to stop serving the variation of a signal."""
@@ -37,6 +44,8 @@ class RollbackRequest:
     """The variation to serve instead."""
     apply: bool
     contract: Contract | None = None
+    own_changes: Sequence[tuple[int, int]] = ()
+    """When our earlier rollbacks of this flag began and ended, in µs. A change at such a time is no restart."""
 
     def variations(self, name: str | None, value: object) -> set[str]:
         """Return the flag file's variations that match a flag service's variation, by its name or else its value."""
@@ -52,7 +61,11 @@ class RollbackRequest:
         return self.target in self.variations(name, value) and not self.is_harmful(name, value)
 
     def is_harmful(self, name: str | None, value: object) -> bool:
-        return self.signal.variation in self.variations(name, value)
+        """Return whether the signal concerns a flag service's variation; if it names none, all candidates."""
+        variations = self.variations(name, value)
+        if self.signal.variation is None and self.contract is not None:
+            return not variations.isdisjoint(self.contract.candidates)
+        return self.signal.variation in variations
 
     def check_disabling(self) -> None:
         """Raise RollbackRefused if services read a disabled flag as the harmful variation."""
@@ -62,11 +75,12 @@ class RollbackRequest:
             )
 
     def authorize(self, changed_at: int, change: str, served: str) -> None:
-        """Raise RollbackRefused if this is a dry run, or if the flag was changed after the signal.
+        """Raise RollbackRefused if this is a dry run, or if someone else changed the flag after the signal.
 
         `changed_at` is the flag's last change, in µs. `change` and `served` describe the rollback for a dry run.
         """
-        if changed_at > self.signal.time:
+        is_own = any(began - _CLOCK_SKEW <= changed_at <= ended + _CLOCK_SKEW for began, ended in self.own_changes)
+        if changed_at > self.signal.time and not is_own:
             raise RollbackRefused("the flag was changed after the signal, so someone may have restarted it")
         if not self.apply:
             raise DryRun(change, served)
@@ -77,6 +91,14 @@ class FlagService(Protocol):
 
     def roll_back(self, rollback: RollbackRequest) -> str:
         """Change the flag, and say what was done. Raises RollbackRefused or FlagServiceUnavailable."""
+
+
+@runtime_checkable
+class PolledFlagService(Protocol):
+    """A flag service that does not record when each flag was changed."""
+
+    def poll(self) -> None:
+        """Note which flags have changed since the last call. Never raises."""
 
 
 def roll_back(service: FlagService, rollback: RollbackRequest) -> str:

@@ -3,15 +3,19 @@
 import logging
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
+import msgspec
 import pyarrow as pa
 from pydantic import ValidationError
 
+from contracts.durations import HOUR
 from contracts.errors import KafkaError
-from contracts.events import HEARTBEAT_UNIT_PREFIX
+from contracts.events import HEARTBEAT_UNIT_PREFIX, Outcome
+from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS
 from contracts.records import Record
 from contracts.times import record_time
+from operations.respond.traffic import ReportedRoute, VariationTraffic
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_names
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
@@ -21,6 +25,16 @@ log = logging.getLogger(__name__)
 
 _LOOK_BACK: Final = 2_000  # records per partition, to learn how frequent exposures usually are
 _MAX_TIMES: Final = 20  # per variation
+_MAX_REQUEST: Final = HOUR  # an event time that is older than this suggests a wrong time zone, not a long request
+
+
+class _Exposure(NamedTuple):
+    flag: str | None
+    variation: str | None
+    published_at: int
+    duration: int = 0
+    was_answered: bool = False
+    route: ReportedRoute | None = None
 
 
 def read_signals(tail: TopicTail) -> list[Signal]:
@@ -42,47 +56,64 @@ class RecentExposures:
         self._tail = TopicTail(reader, topic, _LOOK_BACK)
         self._topic = topic
         self._decoder = decoder
-        self._times: dict[tuple[str | None, str | None], list[int]] = defaultdict(list)
+        self._traffic: dict[str | None, dict[str | None, VariationTraffic]] = defaultdict(dict)
         self._is_following = False
 
     def update(self, now: int) -> None:
         """Read to the end of the topic. A new record counts as of now, whatever its producer's clock says."""
         for _, records in self._tail.read():
-            for flag, variation, time in self._decode(records, now):
-                self._times[flag, variation].append(now if self._is_following else min(time, now))
-        for times in self._times.values():
-            times[:] = sorted(times)[-_MAX_TIMES:]
+            for exposure in self._decode(records, now):
+                self._add(exposure, now if self._is_following else min(exposure.published_at, now))
         self._is_following = True
 
-    def times(self, signal: Signal, target: str) -> tuple[list[int], list[int]]:
-        """Return the sorted times of the latest exposures of a signal's variation, and the times of other variations.
+    def of(self, signal: Signal) -> dict[str | None, VariationTraffic]:
+        """Return the traffic of the signal's flag, by variation."""
+        by_experiment = self._traffic[signal.experiment_key] if signal.experiment_key else {}
+        return by_experiment | self._traffic[signal.flag_key]
 
-        A signal without a variation concerns all variations except the target.
-        """
-        harmful: list[int] = []
-        others: list[int] = []
-        for (flag, variation), times in self._times.items():
-            if flag is not None and flag in {signal.flag_key, signal.experiment_key}:
-                is_harmful = variation != target and signal.variation in {None, variation}
-                (harmful if is_harmful else others).extend(times)
-        return sorted(harmful), others
+    def _add(self, exposure: _Exposure, arrived_at: int) -> None:
+        traffic = self._traffic[exposure.flag].setdefault(exposure.variation, VariationTraffic())
+        traffic.arrivals = sorted([*traffic.arrivals, arrived_at])[-_MAX_TIMES:]
+        traffic.last_began_at = max(traffic.last_began_at, arrived_at - exposure.duration)
+        if exposure.was_answered:
+            traffic.last_answered_at = max(traffic.last_answered_at, arrived_at)
+            traffic.last_route = exposure.route or traffic.last_route
 
-    def _decode(self, records: Sequence[Record], now: int) -> Iterator[tuple[str | None, str | None, int]]:
+    def _decode(self, records: Sequence[Record], now: int) -> Iterator[_Exposure]:
         decoded = self._decoder.decode("exposure", self._topic, records, now)
         events = decoded.events
-        columns = (events["flag_key"], events["variation"], events["record_time"].cast(pa.int64()))
-        yield from zip(*(column.to_pylist() for column in columns), strict=True)
+        rows = events.select(["flag_key", "variation", "failed", "cancelled", "fallback_used", *ROUTE_COLUMNS])
+        times = (events[name].cast(pa.int64()).to_pylist() for name in ("event_time", "record_time"))
+        for row, began_at, published_at in zip(rows.to_pylist(), *times, strict=True):
+            duration = published_at - began_at  # both are usually from the producer's clock, so its skew cancels out
+            yield _Exposure(
+                row["flag_key"],
+                row["variation"],
+                published_at,
+                duration if 0 < duration < _MAX_REQUEST else 0,
+                was_answered=not (row["failed"] or row["cancelled"]),
+                route=None if row["fallback_used"] else ReportedRoute(*(row[name] for name in ROUTE_COLUMNS)),
+            )
+
+        book = self._decoder.book
         for refusal in decoded.refused:
-            names = extract_names(refusal.record, self._decoder.book)
-            yield names.flag, names.variation, record_time(refusal.record.timestamp)
+            names = extract_names(refusal.record, book)
+            contract = book.flags.get(names.flag or "") or book.experiments.get(names.flag or "")
+            flag = contract.flag_key if contract else names.flag
+            yield _Exposure(
+                flag,
+                names.variation,
+                record_time(refusal.record.timestamp),
+                was_answered=_claims_answer(refusal.record),
+            )
 
 
 class RecentHeartbeats:
-    """Tracks heartbeats, by which services report that they still answer while a flag is disabled or assigns nobody."""
+    """Tracks heartbeats, by which services report which route answers while a flag is disabled or assigns nobody."""
 
     def __init__(self, reader: TopicReader, topic: str) -> None:
         self._tail = TopicTail(reader, topic, look_back=0)
-        self._seen_at: dict[bytes, int] = {}  # by the record's key, which is its unit
+        self._seen_at: dict[bytes, dict[ReportedRoute, int]] = defaultdict(dict)  # by the record's key
         self._has_warned = False
 
     def update(self, now: int) -> None:
@@ -90,13 +121,36 @@ class RecentHeartbeats:
         prefix = HEARTBEAT_UNIT_PREFIX.encode()
         try:
             for _, records in self._tail.read():
-                self._seen_at |= {record.key: now for record in records if record.key and record.key.startswith(prefix)}
+                for record in records:
+                    if record.key and record.key.startswith(prefix) and (route := _heartbeat_route(record)):
+                        self._seen_at[record.key][route] = now
         except KafkaError as error:
             if not self._has_warned:
                 log.warning("cannot read heartbeats, so a disabled flag may stay unverified: %s", error)
             self._has_warned = True
 
-    def last(self, signal: Signal) -> int:
-        """Return when the signal's flag last had a heartbeat, or 0."""
-        names = filter(None, (signal.flag_key, signal.experiment_key))
-        return max(self._seen_at.get(f"{HEARTBEAT_UNIT_PREFIX}{name}".encode(), 0) for name in names)
+    def of(self, signal: Signal) -> dict[ReportedRoute, int]:
+        """Return when each route last had a heartbeat for the signal's flag."""
+        seen_at: dict[ReportedRoute, int] = {}
+        for name in filter(None, (signal.experiment_key, signal.flag_key)):
+            seen_at |= self._seen_at[f"{HEARTBEAT_UNIT_PREFIX}{name}".encode()]
+        return seen_at
+
+
+def _claims_answer(record: Record) -> bool:
+    """Return whether a refused exposure, such as that of a flag without a known file, reports an answered request."""
+    try:
+        fields = msgspec.json.decode(record.value or b"", type=dict)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return False
+    return not (fields.get("failed") or fields.get("cancelled"))
+
+
+def _heartbeat_route(record: Record) -> ReportedRoute | None:
+    """Return the route in a heartbeat's attributes; None if the record is malformed."""
+    try:
+        attributes = Outcome.model_validate_json(record.value or b"").attributes or {}
+        msgspec.json.decode(attributes.get("settings", "{}"), type=dict[str, str])
+    except (ValidationError, msgspec.DecodeError):
+        return None
+    return ReportedRoute(*(attributes.get(name) for name in (*ROUTE_DIMENSIONS.values(), "settings")))

@@ -11,7 +11,7 @@ from typing import Any, Final
 from urllib.error import HTTPError
 from urllib.request import HTTPRedirectHandler, Request, build_opener
 
-from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused
+from operations.respond.rollback import ChangeUnconfirmed, FlagServiceUnavailable, RollbackRefused
 
 _TIMEOUT_S: Final = 10
 _MAX_RETRY_AFTER_S: Final = 900
@@ -56,6 +56,7 @@ class ApiClient:
         data = None if body is None else json.dumps(body).encode()
         headers = {"Content-Type": content_type, "User-Agent": "evidence-pipeline", **self.headers}
         request = Request(self.url + path, data, headers, method=method)  # noqa: S310 - the scheme was checked
+        unavailable = FlagServiceUnavailable if method == "GET" else ChangeUnconfirmed
         self._await_turn()
         try:
             with build_opener(_NoRedirects).open(request, timeout=_TIMEOUT_S) as response:
@@ -64,10 +65,12 @@ class ApiClient:
             error.close()
             if (seconds := error.headers.get("Retry-After", "")).isdecimal():
                 self._limited_until = time.monotonic() + min(int(seconds), _MAX_RETRY_AFTER_S)
+            if error.code >= HTTPStatus.INTERNAL_SERVER_ERROR:
+                raise unavailable(f"the flag service answered HTTP {error.code}") from None
             raise _error_for_status(error.code, _RETRIED | self.retried) from None
         except (OSError, HTTPException) as error:
             cause = type(getattr(error, "reason", error)).__name__
-            raise FlagServiceUnavailable(f"the flag service cannot be reached ({cause})") from None
+            raise unavailable(f"the flag service cannot be reached ({cause})") from None
 
     def _await_turn(self) -> None:
         if time.monotonic() < self._limited_until:
@@ -79,7 +82,7 @@ class ApiClient:
 
 def _error_for_status(status: int, retried: Collection[int]) -> Exception:
     problem = f"the flag service answered HTTP {status}"
-    if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in retried:
+    if status in retried:
         return FlagServiceUnavailable(problem)
     if status < HTTPStatus.BAD_REQUEST:
         return RollbackRefused(f"{problem}, a redirect; use a URL that needs no login")

@@ -51,6 +51,17 @@ def find_target(rollback: RollbackRequest, variations: Sequence[Json], service: 
     return max(matching, key=lambda variation: variation.get("name") == rollback.target)
 
 
+def find_harmful(rollback: RollbackRequest, variations: Sequence[Json], service: str) -> list[Json]:
+    """Return the variations to take away. If the target has only one alternative, that may have any name."""
+    target = find_target(rollback, variations, service)
+    others = [variation for variation in variations if variation is not target]
+    harmful = [variation for variation in others if rollback.is_harmful(variation.get("name"), variation.get("value"))]
+    if not harmful and len(others) > 1:
+        name = rollback.signal.variation or "that is a candidate"
+        raise RollbackRefused(f"the flag has no variation {name} in {service}; use the names of the flag file")
+    return harmful or others
+
+
 def url_path(template: str, *names: object) -> str:
     return template.format(*(quote(str(name), safe="") for name in names))
 

@@ -3,11 +3,11 @@
 import json
 
 from operations.respond.rollback import RollbackRefused, RollbackRequest
-from operations.respond.services.base import HttpService, find_target, parse_timestamp, url_path
+from operations.respond.services.base import HttpService, Json, find_harmful, find_target, parse_timestamp, url_path
 
 
 class FeatBit(HttpService):
-    """Sets the default variation. Also changes the targeting rules and the disabled variation, which override it."""
+    """Serves the target wherever the default, a targeting rule or the disabled flag served the harmful variation."""
 
     default_url = "https://app-api.featbit.co"
     needs = ("FLAGS_TOKEN", "--environment")
@@ -16,11 +16,7 @@ class FeatBit(HttpService):
         path = url_path("/api/v1/envs/{}/feature-flags/{}", self.environment, rollback.signal.flag_key)
         flag = self.api.get(path)["data"]
         target = find_target(rollback, flag["variations"], "FeatBit")["id"]
-        harmful = {
-            variation["id"]
-            for variation in flag["variations"]
-            if rollback.is_harmful(variation["name"], variation.get("value"))
-        }
+        harmful = {variation["id"] for variation in find_harmful(rollback, flag["variations"], "FeatBit")}
         targeted_users = sum(
             len(users["keyIds"]) for users in flag.get("targetUsers") or () if users["variationId"] in harmful
         )
@@ -29,17 +25,23 @@ class FeatBit(HttpService):
             parse_timestamp(flag["updatedAt"]), "change the flag in FeatBit", rollback.target + exception
         )
 
-        json_paths = ["/fallthrough"]
-        for index, rule in enumerate(flag.get("rules") or ()):
-            if not harmful or any(served["id"] in harmful for served in rule["variations"]):
-                json_paths.append(f"/rules/{index}")
-
-        served = [{"id": target, "rollout": [0, 1], "exptRollout": 1}]
-        patch = [{"op": "replace", "path": f"{json_path}/variations", "value": served} for json_path in json_paths]
+        rules = {"/fallthrough": flag["fallthrough"]}
+        rules |= {f"/rules/{index}": rule for index, rule in enumerate(flag.get("rules") or ())}
+        patch: list[Json] = [
+            {"op": "replace", "path": f"{pointer}/variations", "value": _replace(rule["variations"], harmful, target)}
+            for pointer, rule in rules.items()
+            if any(share["id"] in harmful for share in rule["variations"])
+        ]
         if flag.get("disabledVariationId") in harmful:
             patch.append({"op": "replace", "path": "/disabledVariationId", "value": target})
         answer = json.loads(self.api.send("PATCH", path, patch))
         if not answer["success"]:
             raise RollbackRefused(f"FeatBit rejected the change: {answer['errors']}")
-        rules = f"{len(json_paths) - 1} of the targeting rules"
-        return f"Set the default and {rules} in FeatBit, so users get {rollback.target}{exception}"
+        return f"Replaced the variation in FeatBit, so its users get {rollback.target}{exception}"
+
+
+def _replace(split: list[Json], harmful: set[str], target: str) -> list[Json]:
+    """Give the harmful shares of a split to the target. All ranges stay, so no other user is reassigned."""
+    if {share["id"] for share in split} <= {*harmful, target}:
+        return [{"id": target, "rollout": [0, 1], "exptRollout": 1}]
+    return [{**share, "id": target} if share["id"] in harmful else share for share in split]

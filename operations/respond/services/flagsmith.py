@@ -7,11 +7,12 @@ from typing import Final
 from operations.respond.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
 from operations.respond.services.base import HttpService, Json, parse_timestamp, url_path
 
+_TOTAL_WEIGHT: Final = 100
 _FLAGSMITH_FIELDS: Final = {"unicode": "string_value", "int": "integer_value", "bool": "boolean_value"}
 
 
 class Flagsmith(HttpService):
-    """Disables the feature and its segment overrides. Also resets its value and variants, which disabling keeps."""
+    """Disables the feature and its segment overrides. Also replaces harmful values, which SDKs would still return."""
 
     default_url = "https://api.flagsmith.com"
     token_prefix = "Api-Key "  # noqa: S105 - no secret
@@ -23,12 +24,14 @@ class Flagsmith(HttpService):
         default = flag["environment_default"]
         overrides = flag["segment_overrides"]
         value, served = _flagsmith_value(rollback, feature, [default, *overrides])
+        if value is not None and any(_keeps_other_value(rollback, state, value) for state in [default, *overrides]):
+            served += ", or the harmless base value that the feature already had for them"
         changed_at = self._changed_at(feature["id"], has_overrides=bool(overrides))
         rollback.authorize(changed_at, "disable the feature and its variants in Flagsmith", served)
 
         def rolled_back(state: Json) -> Json:
             change: dict[str, object] = {"enabled": False}
-            if value is not None:
+            if value is not None and not _keeps_other_value(rollback, state, value):
                 change["value"] = value
             if state.get("variants"):
                 change["variants"] = [{"id": variant["id"], "weight": 0} for variant in state["variants"]]
@@ -81,6 +84,13 @@ def _flagsmith_value(rollback: RollbackRequest, feature: Json, states: Sequence[
     if rollback.target == "control" and has_harmful_variant and not rollback.variations(None, base["value"]):
         return base, rollback.target
     raise RollbackRefused(f"no value of the feature in Flagsmith is {rollback.target}; add a variant with this key")
+
+
+def _keeps_other_value(rollback: RollbackRequest, state: Json, target: Json) -> bool:
+    """Return whether some users get a base value that is neither harmful nor the target, such as `off`."""
+    base = (state.get("value") or {}).get("value")
+    is_served = sum(variant["weight"] for variant in state.get("variants") or ()) < _TOTAL_WEIGHT
+    return is_served and base != target["value"] and not rollback.is_harmful(None, base)
 
 
 def _to_api_value(value: str | int) -> Json:

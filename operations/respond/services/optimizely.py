@@ -29,18 +29,23 @@ class Optimizely(HttpService):
             raise RollbackRefused(
                 f"nothing serves {rollback.signal.variation} in Optimizely; give its variation this key"
             )
-        target = self._find_target(rollback, flag, keys)
+        default = ruleset["default_variation_key"]  # it also serves all users outside the test
+        if default in harmful:
+            default = self._find_target(rollback, flag, keys)
         rules = _enabled_rules(ruleset, harmful)
         change = f"{len(rules)} of the flag's rules in Optimizely"
-        served = f"{rollback.target}, unless another rule applies"
+        served = f"the default, {default}, unless another rule applies"
         rollback.authorize(parse_timestamp(ruleset["updated_time"]), f"disable {change}", served)
 
         patch = [_replace(f"/rules/{key.replace('~', '~0').replace('/', '~1')}/enabled", value=False) for key in rules]
-        patch.append(_replace("/default_variation_key", value=target))
+        if default != ruleset["default_variation_key"]:
+            patch.append(_replace("/default_variation_key", value=default))
+        if not patch:
+            return f"The variation's rules in Optimizely are already disabled, so their users get {served}"
         changed = json.loads(self.api.send("PATCH", path, patch, "application/json-patch+json"))
-        if changed.get("default_variation_key") != target or _enabled_rules(changed, harmful):
+        if changed.get("default_variation_key") != default or _enabled_rules(changed, harmful):
             raise RollbackRefused("Optimizely has not applied the change; check whether changes need approval")
-        return f"Disabled {change} and set its default, so users get {served}"
+        return f"Disabled {change}, so their users get {served}"
 
     def _find_target(self, rollback: RollbackRequest, flag: str, keys: set[str]) -> str:
         """Return the key of the target. If no rule serves it yet, look it up among all variations of the flag."""

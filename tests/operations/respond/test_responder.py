@@ -5,6 +5,8 @@ import threading
 import pytest
 
 from contracts.durations import HOUR, MINUTE
+from contracts.times import format_time
+from evidence_client import Assignment, Evidence, MemoryPublisher
 from operations.demo.broker import free_port
 from operations.respond.metrics import RESPONDER_METRICS, ResponderHealth
 from operations.respond.notifications import Notifier
@@ -14,7 +16,7 @@ from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import Settings
 from signals.responses import RollbackReader
 from sinks.storage import open_storage
-from tests.support.flag_services.apis import webhook
+from tests.support.flag_services.apis import growthbook, webhook
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import FLAG, exposure
@@ -34,7 +36,7 @@ class Scene:
         self.settings = Settings(lake=str(folder / "lake"), flags=folder)
         self.hook = hook
         self.service = flag_service("webhook", url=url, token="", project="", environment="")
-        self.topics = MemoryReader({"rollback_signals": {0: []}, "exposures": {0: []}})
+        self.topics = MemoryReader({"rollback_signals": {0: []}, "exposures": {0: []}, "outcomes": {0: []}})
         self.now = SIGNAL.time + 200 * DAY
         self.statuses = []
         self.start()
@@ -45,9 +47,9 @@ class Scene:
             self.settings, policy, self.topics, Notifier(channels), lambda update: self.statuses.append(update.status)
         )
 
-    def publish(self, topic, value):
+    def publish(self, topic, value, **fields):
         log = self.topics.logs[topic][0]
-        log.append(a_record(value, len(log), timestamp=self.now // 1000))
+        log.append(a_record(value, len(log), timestamp=self.now // 1000, **fields))
 
     def signal(self, **changes):
         self.publish("rollback_signals", SIGNAL.model_copy(update={"time": self.now, **changes}).to_bytes())
@@ -216,3 +218,73 @@ def test_the_lake_shows_each_status_of_a_rollback_with_the_time_of_the_change(sc
     scene.after(2)
     verified = rollbacks.read()[SIGNAL.id]
     assert (changed.status, verified.status, verified.changed_at) == ("changed", "rolled_back", changed.changed_at)
+
+
+def test_requests_that_began_before_a_rollback_neither_fail_nor_restart_it(scene):
+    began = format_time(scene.now)
+    scene.signal()
+    assert scene.after(6, "candidate", timestamp=began) == ["changed"]
+    assert scene.after(2) == ["rolled_back"]
+    scene.after(0.1, "candidate", timestamp=began)
+    scene.signal(id="late failures")
+    assert (scene.after(0.1), len(scene.hook.changes)) == (["rolled_back"], 1)
+
+
+def test_long_requests_that_began_after_a_rollback_fail_it(scene):
+    scene.signal()
+    statuses = []
+    for _ in range(12):
+        statuses += scene.after(0.5, "candidate", timestamp=format_time(scene.now - 3 * MINUTE))
+    assert statuses == ["changed", "still_exposed"]
+
+
+@pytest.mark.parametrize("ending", ["failed", "cancelled"])
+def test_unanswered_requests_of_the_target_verify_nothing(scene, ending):
+    scene.signal()
+    assert scene.after(2, **{ending: True}) == ["changed", "unverified"]
+
+
+@pytest.mark.parametrize(
+    ("models", "status"),
+    [
+        ("a", "rolled_back"),
+        ("titles a", "rolled_back"),
+        ("a b", "still_exposed"),
+        ("titles", "unverified"),
+        ("none", "unverified"),
+    ],
+)
+def test_a_heartbeat_counts_for_the_variation_whose_route_it_names(scene, models, status):
+    published = MemoryPublisher()
+    evidence = Evidence(published, clock=lambda: scene.now / 1e6)
+    with evidence.run(Assignment("route", "u", "candidate", "user")) as run:
+        run.executed(model_route="b")
+
+    scene.signal()
+    statuses = []
+    for _ in range(12):
+        published.messages.clear()
+        for model in models.split():
+            with evidence.run(None) as run:
+                run.executed(model_route=model)
+        for message in published.messages:
+            scene.publish("outcomes", message.value, key=b"flag:route")
+        scene.publish("outcomes", b"not a heartbeat", key=b"flag:route")
+        statuses += scene.after(0.25, serving=None)
+    assert statuses == ["changed", status]
+
+
+def test_our_own_change_is_no_restart_but_a_later_edit_is(scene):
+    double = growthbook("2026-01-01T00:00:00Z")
+    [feature] = (answer["feature"] for answer in double.answers.values())
+    double.reply = lambda _: feature.update(dateUpdated=format_time(scene.now))
+    harmed_at = scene.now
+    with double.serving() as url:
+        scene.service = flag_service("growthbook", url=url, token="token", project="", environment="production")
+        scene.start()
+        for variation in ("first", "second"):
+            scene.signal(id=variation, flag_key="a/b", variation=variation, time=harmed_at)
+            assert scene.after(0.25) == ["changed"]
+        feature["dateUpdated"] = format_time(scene.now)
+        scene.signal(id="third", flag_key="a/b", variation="third", time=harmed_at)
+        assert scene.after(0.1) == ["needs_action"]

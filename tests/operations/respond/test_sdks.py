@@ -225,3 +225,86 @@ def test_flagd(tmp_path, is_list):
     assert served() == {"old", "new"}
     FlagdFile(file).roll_back(ROLLBACK)
     assert served() == {"old"}
+
+
+def assert_only_harm_is_taken_away(served, roll_back):
+    """Roll back two candidates in turn. `served` returns each user's variation."""
+    assert set(served()) == set(WITH_OUTSIDERS)
+    for harmful in ("candidate", "second"):
+        expected = ["control" if name == harmful else name for name in served()]
+        roll_back(replace(ROLLBACK, signal=ROLLBACK.signal.model_copy(update={"variation": harmful})))
+        assert served() == expected
+
+
+WITH_OUTSIDERS = ["control", "off", "candidate", "second"]
+FLAGD_SPLIT = {"fractional": [[name, 25] for name in WITH_OUTSIDERS]}
+
+
+@pytest.mark.parametrize(
+    "targeting",
+    [FLAGD_SPLIT, {"if": [{"in": [{"var": "targetingKey"}, USERS[:40]]}, FLAGD_SPLIT, None]}, {"$ref": "split"}],
+    ids=["split", "audience", "shared rule"],
+)
+def test_flagd_leaves_other_users_alone(tmp_path, targeting):
+    variants = {name: name for name in WITH_OUTSIDERS}
+    flag = {"state": "ENABLED", "variants": variants, "defaultVariant": "off", "targeting": targeting}
+    file = tmp_path / "flags.json"
+    file.write_text(json.dumps({"flags": {KEY: flag}, "$evaluators": {"split": FLAGD_SPLIT}}))
+    os.utime(file, (1, 1))
+
+    def served():
+        sdk = FlagdCore()
+        sdk.set_flags(json.loads(file.read_text()))
+        return [sdk.resolve_string_value(KEY, "code", EvaluationContext(user)).value for user in USERS]
+
+    assert_only_harm_is_taken_away(served, FlagdFile(file).roll_back)
+
+
+def test_launchdarkly_leaves_other_users_alone(tmp_path):
+    split = {"variations": [{"variation": index, "weight": 25_000} for index in range(4)]}
+    rule = {"clauses": [{"attribute": "key", "op": "in", "values": USERS[:40]}], "rollout": split}
+    double = replace(apis.launchdarkly(LONG_AGO), content_type="application/json")
+    [flag] = double.answers.values()
+    flag["variations"] = [{"_id": name, "name": name} for name in WITH_OUTSIDERS]
+    state = flag["environments"]["production"]
+    state |= {"on": True, "fallthrough": {"variation": 1}, "rules": [rule]}
+    state["targets"] = [{"variation": 2, "values": USERS[-1:]}]
+
+    def served():
+        definition = {"key": KEY, "version": 1, "salt": "s", "variations": WITH_OUTSIDERS, **state}
+        (tmp_path / "flags.json").write_text(json.dumps({"flags": {KEY: definition}}))
+        source = Files.new_data_source([str(tmp_path / "flags.json")])
+        with LDClient(Config("key", update_processor_class=source, send_events=False, diagnostic_opt_out=True)) as sdk:
+            return [sdk.variation(KEY, Context.create(user), "code") for user in USERS]
+
+    def roll_back(rollback):
+        apis.apply_patch(flag, change_of("launchdarkly", replace(double, changes=[]), rollback))
+
+    assert_only_harm_is_taken_away(served, roll_back)
+
+
+def test_featbit_leaves_other_users_alone():
+    split = [{"id": name, "rollout": [index / 4, (index + 1) / 4]} for index, name in enumerate(WITH_OUTSIDERS)]
+    double = apis.featbit(LONG_AGO)
+    [flag] = (answer["data"] for answer in double.answers.values())
+    flag |= {"key": KEY, "name": KEY, "variationType": "string", "isEnabled": True, "targetUsers": []}
+    flag["variations"] = [{"id": name, "name": name} for name in WITH_OUTSIDERS]
+    flag["variationMap"] = {name: name for name in WITH_OUTSIDERS}
+    flag["rules"] = [{"conditions": [{"property": "keyid", "op": "NotEqual", "value": USERS[0]}], "variations": split}]
+    flag["fallthrough"] = {"variations": [{"id": "off", "rollout": [0, 1]}]}
+
+    def served():
+        sdk = Evaluator(lambda _: None, lambda _: None)
+        return [sdk.evaluate(flag, FBUser.from_dict({"key": user, "name": user})).value for user in USERS]
+
+    def roll_back(rollback):
+        apis.apply_patch(flag, change_of("featbit", replace(double, changes=[]), rollback))
+
+    assert_only_harm_is_taken_away(served, roll_back)
+
+
+def test_flagsmith_keeps_the_value_of_users_outside_the_test():
+    double, _, _ = flagsmith_with("off", None, "new")
+    change = change_of("flagsmith", double)
+    assert "value" not in change["environment_default"]
+    assert change["segment_overrides"][0]["value"]["value"] == "old"

@@ -50,7 +50,7 @@ def test_the_flag_is_left_alone(name, changed, options, reason):
 
 
 @pytest.mark.parametrize(("name", "dump"), [("flags.json", json.dumps), ("flags.yaml", yaml.safe_dump)])
-def test_a_flagd_file_is_changed_until_someone_edits_it(tmp_path, name, dump):
+def test_a_flag_in_a_flagd_file_is_changed_until_someone_edits_that_flag(tmp_path, name, dump):
     variants = {"candidate": "on", "fallback": "a"}
     flags = {key: {"variants": {**variants}, "defaultVariant": "candidate", "targeting": {"if": []}} for key in "abc"}
     file = tmp_path / name
@@ -59,14 +59,18 @@ def test_a_flagd_file_is_changed_until_someone_edits_it(tmp_path, name, dump):
 
     flagd = FlagdFile(file)
     flagd.roll_back(rollback("a"))
-    flagd.roll_back(rollback("b"))
+    assert yaml.safe_load((tmp_path / f"{name}.1000000.bak").read_text())["flags"] == flags
+    flagd.roll_back(rollback("a"))
+    edited = yaml.safe_load(file.read_text())
+    edited["flags"]["c"]["state"] = flags["c"]["state"] = "ENABLED"
+    file.write_text(dump(edited))
     os.utime(file, (4e9, 4e9))
+    flagd.roll_back(rollback("b"))
     with pytest.raises(RollbackRefused, match="changed after the signal"):
         flagd.roll_back(rollback("c"))
 
     rolled_back = {"variants": variants, "defaultVariant": "fallback"}
     assert yaml.safe_load(file.read_text())["flags"] == flags | {"a": rolled_back, "b": rolled_back}
-    assert yaml.safe_load((tmp_path / f"{name}.1000000.bak").read_text())["flags"] == flags
 
 
 @pytest.mark.parametrize("name", [name for name in DOUBLES if not name.startswith("statsig")])
@@ -116,8 +120,18 @@ def test_requests_keep_to_the_rate_limit_and_to_retry_after(monkeypatch):
         for problem in ("HTTP 429", "asked for a pause"):
             with pytest.raises(FlagServiceUnavailable, match=problem):
                 service.roll_back(rollback())
-        assert pauses == pytest.approx([0, 0.6, 0.6])
+        assert pauses == pytest.approx([0, 0.6])
         clock.sleep(30)
         double.status = 200
         service.roll_back(rollback())
     assert len(double.changes) == 1
+
+
+@pytest.mark.parametrize(("before", "after"), [("off", "off"), ("candidate", "fallback")])
+def test_optimizely_changes_its_default_only_if_that_is_harmful(before, after):
+    double = DOUBLES["optimizely"](BEFORE)
+    ruleset = double.answers[double.expected[1]]
+    ruleset["default_variation_key"] = before
+    roll_back("optimizely", double)
+    roll_back("optimizely", double)
+    assert (ruleset["default_variation_key"], len(double.changes)) == (after, 1)

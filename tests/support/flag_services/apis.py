@@ -73,10 +73,11 @@ class Double:
 def featbit(changed):
     path = "/api/v1/envs/production/feature-flags/a%2Fb"
     variations = [{"id": name.upper(), "name": name} for name in ("control", "candidate", "fallback")]
-    rules = [{"variations": [{"id": "CONTROL"}]}, {"variations": [{"id": "CONTROL"}, {"id": "CANDIDATE"}]}]
+    rules = [{"variations": [{"id": "CONTROL"}]}, {"variations": [{"id": "FALLBACK"}, {"id": "CANDIDATE"}]}]
     served = [{"id": "FALLBACK", "rollout": [0, 1], "exptRollout": 1}]
     patch = [{"op": "replace", "path": f"/{place}/variations", "value": served} for place in ("fallthrough", "rules/1")]
     flag = {"updatedAt": changed, "variations": variations, "rules": rules}
+    flag["fallthrough"] = {"variations": [{"id": "CANDIDATE"}]}
     return Double("token", {path: {"data": flag}}, ("PATCH", path, patch))
 
 
@@ -159,7 +160,6 @@ def optimizely(changed):
     variations = {"items": [{"key": key} for key in ("off", "control", "candidate", "fallback")]}
     patch = [
         {"op": "replace", "path": "/rules/test/enabled", "value": False},
-        {"op": "replace", "path": "/default_variation_key", "value": "fallback"},
     ]
     answers = {path: ruleset, f"{flag}/variations?per_page=100": variations}
     reply = partial(apply_patch, ruleset)

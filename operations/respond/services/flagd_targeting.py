@@ -1,0 +1,50 @@
+"""Replaces variants in flagd's targeting rules, which are JsonLogic. Conditions and weights stay as they are."""
+
+import json
+from collections.abc import Collection, Iterator
+from typing import Any, Final, TypeAlias
+
+Rule: TypeAlias = Any
+
+_BOOLEANS: Final = {"true": True, "false": False}  # a condition's result selects the variant of that name
+
+
+def variant_name(key: object) -> str:
+    """Return a name that YAML may have read as a boolean or a number."""
+    return key if isinstance(key, str) else json.dumps(key)
+
+
+def replace_variants(rule: Rule, harmful: Collection[str], target: str) -> Rule:
+    """Return a rule that gives the target where `rule` gave a harmful variant. Changes `rule` in place."""
+    if not isinstance(rule, dict):
+        return target if variant_name(rule) in harmful else rule
+    if _is_computed(rule):
+        results = [*sorted(harmful), *(value for name, value in _BOOLEANS.items() if name in harmful)]
+        return {"if": [{"in": [json.loads(json.dumps(rule)), results]}, target, rule]}
+
+    for arguments, index in _branches(rule):
+        arguments[index] = replace_variants(arguments[index], harmful, target)
+    return rule
+
+
+def gives_only(rule: Rule, variant: str) -> bool:
+    """Return whether each result of the rule is this variant, or null, which selects the default."""
+    if not isinstance(rule, dict):
+        return rule is None or variant_name(rule) == variant
+    return not _is_computed(rule) and all(gives_only(arguments[index], variant) for arguments, index in _branches(rule))
+
+
+def _is_computed(rule: Rule) -> bool:
+    """Return whether the rule does not list its results, as with `var` or `$ref`."""
+    return bool(rule.keys() - {"if", "fractional"})
+
+
+def _branches(rule: Rule) -> Iterator[tuple[list[Rule], int]]:
+    """Yield the position of each result in `if: [condition, result, …, otherwise]` or `fractional`."""
+    arguments = rule.get("if", [])
+    for index in range(len(arguments)):
+        if index % 2 or index == len(arguments) - 1:
+            yield arguments, index
+    for bucket in rule.get("fractional", []):
+        if isinstance(bucket, list):
+            yield bucket, 0

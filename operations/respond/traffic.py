@@ -1,0 +1,86 @@
+"""What exposures and heartbeats show about a rollback. Times are µs, by the responder's clock."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from contracts.flags import Contract, Route
+
+
+class ReportedRoute(NamedTuple):
+    """The route that answered a request. A part is None if the service did not report it."""
+
+    model: str | None
+    prompt: str | None
+    retrieval: str | None
+    settings: str | None
+
+
+@dataclass(slots=True)
+class VariationTraffic:
+    """The latest exposures of one variation."""
+
+    arrivals: list[int] = field(default_factory=list)
+    last_began_at: int = 0
+    last_answered_at: int = 0
+    last_route: ReportedRoute | None = None
+    """The route of the last answer that needed no fallback."""
+
+
+class RollbackEvidence(NamedTuple):
+    """The traffic of a flag, divided into harmful and harmless. A time is 0 if there was no such request."""
+
+    harmful_arrivals: list[int]
+    """When the latest exposures of the harmful variation arrived, in order."""
+    harmful_began_at: int
+    harmful_heartbeat_at: int
+    harmless_answer_at: int
+
+
+def weigh_traffic(
+    exposures: Mapping[str | None, VariationTraffic],
+    heartbeats: Mapping[ReportedRoute, int],
+    contract: Contract | None,
+    *,
+    harmful: Collection[str | None],
+    harmless: Collection[str | None],
+) -> RollbackEvidence:
+    """Divide a flag's traffic by the names of its variations.
+
+    A heartbeat counts for the side whose route it names. It shows nothing if it fits both sides, as when only their
+    prompts differ and it names none. It also shows nothing if it fits neither side: it is from another feature.
+    """
+    routes = _known_routes(exposures, contract)
+    harmful_heartbeats = [0]
+    harmless_answers = [0, *(exposures[name].last_answered_at for name in harmless if name in exposures)]
+    for reported, seen_at in heartbeats.items():
+        fitting = {name for name, route in routes.items() if _fits(reported, route)}
+        if not fitting:
+            continue
+        if fitting.issubset(harmless):
+            harmless_answers.append(seen_at)
+        elif fitting.isdisjoint(harmless) and fitting.intersection(harmful):
+            harmful_heartbeats.append(seen_at)
+
+    harmful_traffic = [exposures[name] for name in harmful if name in exposures]
+    return RollbackEvidence(
+        harmful_arrivals=sorted(time for traffic in harmful_traffic for time in traffic.arrivals),
+        harmful_began_at=max((traffic.last_began_at for traffic in harmful_traffic), default=0),
+        harmful_heartbeat_at=max(harmful_heartbeats),
+        harmless_answer_at=max(harmless_answers),
+    )
+
+
+def _known_routes(
+    exposures: Mapping[str | None, VariationTraffic], contract: Contract | None
+) -> dict[str | None, Route]:
+    """Return each variation's route from the flag file, or else from its exposures, as for a boolean flag."""
+    routes = {name: Route.reported(*traffic.last_route) for name, traffic in exposures.items() if traffic.last_route}
+    if contract is not None:
+        routes.update((name, route) for name, route in contract.variations.items() if route.parts)
+    return routes
+
+
+def _fits(reported: ReportedRoute, route: Route) -> bool:
+    has_common_part = bool(route.parts.keys() & Route.reported(*reported).parts.keys())
+    return has_common_part and not route.drift(*reported)
