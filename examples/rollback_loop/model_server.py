@@ -1,13 +1,15 @@
 """A local stand-in for the APIs of OpenAI and Anthropic that misbehaves on request."""
 
 import json
+import random
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-FAULTS = ("swap", "429", "hang", "cut")
+FAULTS = ("swap", "429", "flaky", "hang", "stall", "cut", "drop")
+FLAKY_SHARE = 0.4
 DATED = {
     "gpt-4o": "gpt-4o-2024-08-06",
     "gpt-4.1": "gpt-4.1-2025-04-14",
@@ -63,11 +65,11 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         fault = self.server.faults.get(request["model"])
-        if fault == "429":
+        if fault == "429" or (fault == "flaky" and random.random() < FLAKY_SHARE):  # noqa: S311 - no secret
             self.send_error(429)
             return
         if fault == "hang":
-            self.rfile.read(1)  # until the caller gives up
+            self._wait_until_caller_leaves()
             return
 
         api = {"completions": chat, "responses": responses, "messages": messages}[self.path.rpartition("/")[2]]
@@ -77,16 +79,24 @@ class _Handler(BaseHTTPRequestHandler):
             return
 
         text = ""
-        for event in events[:3] if fault == "cut" else events:
+        for event in events[:3] if fault in {"cut", "drop", "stall"} else events:
             if "type" in event:
                 text += f"event: {event['type']}\n"
             text += f"data: {json.dumps(event)}\n\n"
-        self._send("text/event-stream", text)
+        self._send("text/event-stream", text, is_whole=fault != "drop")
+        if fault == "stall":
+            self._wait_until_caller_leaves()
 
-    def _send(self, content_type: str, text: str) -> None:
+    def _wait_until_caller_leaves(self) -> None:
+        with suppress(ConnectionError):
+            self.rfile.read(1)
+
+    def _send(self, content_type: str, text: str, *, is_whole: bool = True) -> None:
         with suppress(ConnectionError):
             self.send_response(200)
             self.send_header("Content-Type", content_type)
+            if not is_whole:  # the socket closes in the middle of the announced body, so the caller gets an error
+                self.send_header("Content-Length", str(2 * len(text)))
             self.end_headers()
             self.wfile.write(text.encode())
 

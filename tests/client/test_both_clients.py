@@ -8,6 +8,7 @@ from contextlib import suppress
 import openai
 import pytest
 
+from benchmarks.outages.play import Plan, play
 from contracts.columns import KINDS
 from contracts.events import Exposure, Outcome
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route
@@ -144,3 +145,20 @@ def test_a_typescript_agent_that_leaves_requests_unanswered_is_paused(node, url,
     readout = json.loads(deployment.evidence("readout", "route", "--json").stdout)
     [failures] = (check["rates"] for check in readout["checks"] if check["name"] == "failure")
     assert (failures, readout["next_step"]) == ({"control": 0, "candidate": 0.25}, "pause")
+
+
+def test_the_example_in_the_typescript_readme_compiles(node, tmp_path):
+    [example] = re.findall(r"```ts\n(.*?)```", (PACKAGE / "README.md").read_text(), re.DOTALL)
+    (tmp_path / "example.mts").write_text(example)
+    (tmp_path / "node_modules").symlink_to(PACKAGE / "node_modules")
+    options = {"strict": True, "paths": {"evidence-client": [str(PACKAGE / "src/index.ts")]}}
+    project = {"extends": str(PACKAGE / "tsconfig.json"), "compilerOptions": options, "include": ["example.mts"]}
+    (tmp_path / "tsconfig.json").write_text(json.dumps(project))
+    run(PACKAGE / "node_modules/.bin/tsc", cwd=tmp_path)
+
+
+@pytest.mark.slow
+def test_each_outage_ends_in_one_rollback_and_one_notification(node, apache, tmp_path):
+    hurried = {"settings": {"checkpoint_interval": "5s"}, "respond_options": ("--verify-for", "10s")}
+    plan = Plan(rate=3, healthy_s=0, faults=("drop", "stall", "healthy"), workers=1, afterwards_s=0, **hurried)
+    assert [problem for trial in play(apache.bootstrap, tmp_path, plan) for problem in trial.problems()] == []
