@@ -16,7 +16,7 @@ from benchmarks.outages.play import OUTAGES, Plan, play
 from benchmarks.testbed import start_testbed
 
 HEAD = """\
-| the candidate | client | first failure, s into the outage | flag changed, s after that failure | notified, s after it |
+| the candidate | client | first failure, s into the outage | flag changed, s after it | notified, s after it |
 |---|---|---:|---:|---:|"""
 
 

@@ -130,7 +130,9 @@ async def _serve(deployment, plan, trials, chat):
     flagd = _Flagd(deployment.home / "flagd.json")
     async with AsyncExitStack() as stack:
         services = {
-            client: await stack.enter_async_context(service(deployment.fields["bootstrap_servers"], topics, plan.timeout_s))
+            client: await stack.enter_async_context(
+                service(deployment.fields["bootstrap_servers"], topics, plan.timeout_s)
+            )
             for client, service in SERVICES.items()
         }
         started_at = time.time()

@@ -108,7 +108,8 @@ class ChunkReader {
   interrupt(error: unknown, signal?: AbortSignal): void {
     if (this.reply?.isComplete) return;
     if (this.reply) this.reply.failed ||= !signal?.aborted;
-    if (this.#role === "step") this.#request.failAttempt(error, signal);
+    const wasReplaced = this.reply && this.reply !== this.#request.replies.step.at(-1); // as by a retry
+    if (this.#role === "step" && !wasReplaced) this.#request.failAttempt(error, signal);
   }
 
   leave(): void {

@@ -117,4 +117,6 @@ test("a disabled flag assigns nothing, and its requests give heartbeats", (conte
     published.outcomes.map((each) => `${each.event} ${each.unitId}`),
     ["ai_model_call u", "ai_heartbeat flag:route"],
   );
+  evidence.run(undefined, (run) => run.executed({ modelRoute: "gpt-4o" }));
+  assert.deepEqual(published.outcomes[2]?.attributes, { modelRoute: "gpt-4o" });
 });

@@ -380,7 +380,7 @@ def _incident_key(signal: Signal) -> tuple[str | None, ...]:
 def _harmful_variations(incident: _Incident, variations: set[str | None], contract: Contract | None) -> set[str | None]:
     """Return the incident's variation. A signal without a variation concerns all candidates."""
     if variation := incident.signals[0].variation:
-        return {variation} - {incident.target}
+        return set() if variation == incident.target else {variation}
     return variations - {incident.target, contract.control if contract else None}
 
 

@@ -119,3 +119,27 @@ def test_the_retry_of_a_failed_attempt_is_not_deduplicated(published):
             if fails:
                 raise ConnectionError
     assert [exposure["traceId"] for exposure in published.exposures] == ["a", "b", "b", "d"]
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_returned", [False, True], ids=["read in the block", "returned unread"])
+async def test_a_deadline_after_the_first_word_cancels_the_request(run, published, is_returned):
+    async def stalling():
+        yield {"object": "chat.completion.chunk", "choices": [{"delta": {"content": "Your"}}]}
+        deadline.reschedule(0)
+        await asyncio.Event().wait()
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(None) as deadline:
+            with run:
+                stream = run.answered(stalling())
+                if not is_returned:
+                    _ = [chunk async for chunk in stream]
+            _ = [chunk async for chunk in stream]
+    assert [exposure["cancelled"] for exposure in published.exposures] == [True]
+
+
+def test_a_stream_of_an_unknown_format_gives_a_warning(run, published):
+    with run:
+        list(run.answered(iter([{"token": "Your"}])))
+    assert published.counts().skipped == {"odd_value": 1}

@@ -39,7 +39,7 @@ class Double:
             return 400, {}
         if self.status == 200:
             self.changes.append((method, path, json.loads(body or "null")))
-        return self.status, self.reply(json.loads(body)) if self.reply else {"success": True}
+        return self.status, self.reply(json.loads(body)) if self.reply and self.status == 200 else {"success": True}
 
     @contextmanager
     def serving(self):
