@@ -1,9 +1,10 @@
 """Measures how long five outages of a candidate take to be rolled back, with both clients and default settings.
 
 Each outage and a healthy candidate have one flag per client, and all play side by side. The exit status is 1 unless
-each outage ends in one rollback and one true notification. Needs Node.js, and `npm ci` in client-ts.
+each outage ends in one rollback and one true notification. Needs Node.js, and `npm ci` in client-ts. Measure on an
+idle machine: on a busy one, the TypeScript service skips requests. The responder runs without readouts.
 
-python -m benchmarks.outages [--rate 4] [--healthy 60] [--timeout 10] [--bootstrap HOST:PORT]
+python -m benchmarks.outages [--rate 2] [--healthy 60] [--timeout 10] [--bootstrap HOST:PORT]
 """
 
 import argparse

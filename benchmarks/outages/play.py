@@ -44,7 +44,7 @@ _GIVE_UP_S = 420
 class Plan:
     """The traffic, and what differs from the default settings."""
 
-    rate: float = 4
+    rate: float = 2
     healthy_s: float = 60
     timeout_s: float = 10
     faults: tuple = tuple(OUTAGES)
