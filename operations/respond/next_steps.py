@@ -140,7 +140,7 @@ class NextStepWatcher:
 
     def _announce_if_changed(self, flag_key: str, readout: Mapping[str, Any], now: int) -> None:
         step = readout["next_step"]
-        if step is None:
+        if step is None or _is_reported_as_incident(readout):
             return
         stage = f"{readout['experiment_key']} {readout['epoch']} {readout['state']}"
         announced = self._announced.get(flag_key) or self._load(flag_key)
@@ -191,6 +191,18 @@ class NextStepWatcher:
                 self._storage.replace(_file_name(flag_key), msgspec.json.encode(self._announced[flag_key]))
         except StorageUnavailable as error:
             log.warning("a restart may repeat a notification: %s", error)
+
+
+def _is_reported_as_incident(readout: Mapping[str, Any]) -> bool:
+    """Return whether the next step only repeats a signal or a rollback, for which the responder notifies."""
+    step = readout["next_step"]
+    if step not in {"pause", "roll_back", "resume"}:
+        return False
+
+    signals = [signal for signal in readout["signals"] if signal["recent"] and signal["severity"] == "severe"]
+    reported = {incident["variation"] for incident in (*signals, *readout["rollbacks"])}
+    concerned = {name for name, variation_step in readout["next_steps"].items() if variation_step == step}
+    return bool(reported) and concerned <= reported
 
 
 def _describe_verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:

@@ -28,6 +28,7 @@ class Release:
         self.writer = self.lab.writer(storage)
         self.now = NOON
         self.readout = {"experiment_key": "test", "epoch": 1, "state": "ab", "decision": {"owner": None}}
+        self.readout |= {"signals": [], "rollbacks": []}
         self.cpu = 0
         self.computed = 0
         self.told = []
@@ -70,6 +71,15 @@ def test_each_step_is_notified_once_despite_flapping_and_restarts(release):
     assert release.goes("expand", "continue", "expand", "pause") == ["pause"]
     release.readout["state"] = "decision"
     assert release.goes("continue", "pause") == ["pause"]
+
+
+def test_an_incident_gets_no_second_notification_from_the_readout(release):
+    release.readout["signals"] = [{"variation": "candidate", "recent": True, "severity": "severe"}]
+    assert release.goes("pause") == []
+    release.readout |= {"signals": [], "rollbacks": [{"variation": "candidate"}]}
+    assert release.goes("pause", "resume") == []
+    release.readout["rollbacks"] = [{"variation": "another candidate"}]
+    assert release.goes("pause") == ["pause"]
 
 
 def test_an_earlier_step_is_notified_again_after_it_has_held_for_hours(release):
