@@ -165,7 +165,7 @@ class DayRow(Struct, frozen=True):
     incidents: Mapping[str, Mapping[str, float]] = {}
     """Like `means`, for `the fallback rate` and `the failure rate`."""
     provisional: Mapping[str, Mapping[str, float]] = {}
-    """Like `means`, with the values so far of the metrics that have no `means` yet."""
+    """Like `means`, with the values so far for the steps after a metric's last `means`."""
 
 
 class TimelineMilestone(Struct, frozen=True):

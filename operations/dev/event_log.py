@@ -74,7 +74,9 @@ class EventLog:
 
         fields = {None, *dict(event["values"] or ())}
         served = [metric.name for metric in readers if metric.field in fields]
-        lacking = [f"{metric.field} for {metric.name}" for metric in readers if metric.field not in fields]
+        lacking = [
+            f"the field {metric.field} of the metric {metric.name}" for metric in readers if metric.field not in fields
+        ]
         line = f"{subject}, read by {join_names(served or ['no metric'])}."
         return f"{line} It lacks {join_names(lacking)}." if lacking else line
 

@@ -111,9 +111,9 @@ def source_hints(readout: BaseReadout) -> list[str]:
 
 def _hints(source: SourceStatus) -> Iterator[str]:
     if source.other_events:
-        yield f"No {source.name} event has come. These events have: {join_names(source.other_events)}."
+        yield f"No event named {source.name!r} has come. Events that did come: {join_names(source.other_events)}."
     if source.other_fields is not None:
-        yield f"No {source.name} event has the field {source.field}. They have: {join_names(source.other_fields)}."
+        yield f"No {source.name!r} event has the field {source.field!r}. Its fields: {join_names(source.other_fields)}."
 
 
 def activity_cells(summary: RequestSummary) -> list[str]:

@@ -130,7 +130,8 @@ def _days(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> Iterat
     def add(
         days: list[_ByName], name: str, cohort: Cohort, values: Iterable[GroupValues], quantile: float | None
     ) -> None:
-        arms = cohort.map(partial(_arms_by_day, spans, quantile), cohort.groups, values)
+        """Add values to the last steps of the timeline, as many as `days` has."""
+        arms = cohort.map(partial(_arms_by_day, spans[len(spans) - len(days) :], quantile), cohort.groups, values)
         for variation, daily_arms in zip(cohort.names, arms, strict=True):
             for arm, of_day in zip(daily_arms, days, strict=True):
                 if arm and arm.count >= _MIN_UNITS_PER_DAY:
@@ -142,9 +143,10 @@ def _days(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> Iterat
         for metric in metrics_by_role(history.contract):
             measured = cohorts[metric.unit].measure(metric, so_far=population.is_provisional)
             add(means, metric.name, cohorts[metric.unit], measured.values, metric.quantile)
-            if not any(metric.name in of_step for of_step in means):
+            if measured.pending_units:
+                counted = max((number for number, of_step in enumerate(means, 1) if metric.name in of_step), default=0)
                 values = [provisional_values(population, group, metric) for group in cohorts[metric.unit].groups]
-                add(provisional, metric.name, cohorts[metric.unit], values, metric.quantile)
+                add(provisional[counted:], metric.name, cohorts[metric.unit], values, metric.quantile)
         for name, rate in _RATES.items():
             shares = [*map(rate, cohorts[None].groups)]
             if any(side.has_rows.any() for side in shares):

@@ -35,6 +35,7 @@ class PlotLine(NamedTuple):
 
     color: int
     dots: Sequence[PlotPoint]
+    is_dashed: bool = False
 
     @property
     def path(self) -> str:

@@ -73,15 +73,14 @@ class ReleasePlots:
     def _metrics(self) -> Iterator[tuple[str, TimePlot]]:
         rows = {row.name: row for row in self._readout.metrics} if isinstance(self._readout, FullReadout) else {}
         for row in rows.values():
-            title = label(row.name, row.quantile)
-            days = [day.means.get(row.name, {}) for day in self._days]
-            if not any(days):
-                title += " (provisional)"
-                days = [day.provisional.get(row.name, {}) for day in self._days]
-            if values := [value for day in days for value in day.values()]:
+            counted = [day.means.get(row.name, {}) for day in self._days]
+            provisional = [day.provisional.get(row.name, {}) for day in self._days]
+            if values := [value for day in (*counted, *provisional) for value in day.values()]:
                 axis = ValueAxis(*_axis_limits(values, row))
-                lines = self.time.lines(days, axis, partial(format_value, row=row))
-                yield row.name, TimePlot(title, axis.ticks(_tick_formatter(row)), [*lines])
+                write = partial(format_value, row=row)
+                lines = [*self.time.lines(counted, axis, write)]
+                lines += [line._replace(is_dashed=True) for line in self.time.lines(provisional, axis, write)]
+                yield row.name, TimePlot(label(row.name, row.quantile), axis.ticks(_tick_formatter(row)), lines)
 
     def _incidents(self) -> Iterator[tuple[str, TimePlot]]:
         for name, title in INCIDENT_TITLES.items():

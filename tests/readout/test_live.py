@@ -34,7 +34,7 @@ def test_values_are_shown_before_they_count(tmp_path, state):
     assert (row(result).value, result.next_step) == (None, "continue")
     assert "are provisional, and count from 8 June 01:00 UTC" in words.summary(result)
     assert [sum(step.calls.values()) for step in result.timeline.days] == [40] * 10
-    assert "Solved (provisional)" in page(result)
+    assert "curve c1 dashed" in page(result)
 
 
 @pytest.mark.slow
@@ -44,8 +44,8 @@ def test_a_misspelt_event_or_field_is_shown_beside_the_names_that_came(tmp_path)
     result = play.read()
     assert "No unit of candidate has a value for solved and cost" in words.summary(result)
     assert source_hints(result) == [
-        "No don event has come. These events have: done.",
-        "No done event has the field price. They have: cost and solved.",
+        "No event named 'don' has come. Events that did come: done.",
+        "No 'done' event has the field 'price'. Its fields: cost and solved.",
     ]
 
 

@@ -77,7 +77,7 @@ def test_a_wrong_event_field_or_model_is_named_once(contract):
     misnamed = outcome("u", 0)
     assert describe(contract, "outcome", misnamed, misnamed, misnamed.replace(b"done", b"task_done")) == [
         "route: outcome done, read by no metric. Metrics read task_done and ai_model_call.",
-        "route: outcome task_done, read by no metric. It lacks solved for solved.",
+        "route: outcome task_done, read by no metric. It lacks the field solved of the metric solved.",
     ]
     assert describe(contract, "exposure", exposure("u", 0)) == [
         "route: exposures of control, answered by a. The flag file expects gpt-4.1."
