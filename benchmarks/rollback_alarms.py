@@ -14,6 +14,7 @@ import numpy.typing as npt
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
+from signals.statistics.outages import OUTAGE_SPANS, is_outage
 from signals.statistics.silence import find_silence
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.threshold_significance import ThresholdTest, span_lengths
@@ -25,6 +26,7 @@ Values = npt.NDArray[np.float64]
 Steps = npt.NDArray[np.int64]
 
 _WINDOW: Final = 900_000_000
+_LENGTHS: Final = span_lengths(_WINDOW)
 _SILENCE: Final = 600_000_000 // STEP  # steps
 _UNITS: Final = 1_000  # in a window and variation, on average over the day
 _MINIMUM: Final = 200
@@ -60,9 +62,8 @@ def _sliding(steps: Values, length: int, stride: int = STEP) -> Values:
     return total[..., end] - total[..., np.maximum(end - length // stride, 0)]
 
 
-def _share_spans(units: Steps, affected: Steps) -> SpanShares:
+def _share_spans(units: Steps, affected: Steps, lengths: Steps = _LENGTHS) -> SpanShares:
     """Return the shares of affected units, every step; each unit has one event."""
-    lengths = span_lengths(_WINDOW)
     trials, hits = [
         np.array([_sliding(each.astype(float), length) for length in lengths]) for each in (units, affected)
     ]
@@ -80,7 +81,9 @@ def _rate(true: float, allowed: float) -> Callable[[np.random.Generator, float],
 
     def fires(rng: np.random.Generator, days: float) -> bool:
         units = rng.poisson(_UNITS * STEP / _WINDOW * _traffic(rng, days))
-        return bool(_fires(_share_spans(units, rng.binomial(units, true)), allowed, STEP).any())
+        affected = rng.binomial(units, true)
+        has_outage = is_outage(_share_spans(units, affected, OUTAGE_SPANS), allowed).any()
+        return bool(has_outage or _fires(_share_spans(units, affected), allowed, STEP).any())
 
     return fires
 

@@ -18,9 +18,9 @@ from contracts.text import safe_text
 from operations.relay.corrections import SOURCE_HEADER, RetryCorrections
 from operations.relay.sources import RelaySource, record_id
 from pipeline.runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS
-from pipeline.runtime.kafka.ranges import CLIENT_LOG
 from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic
 from pipeline.runtime.kafka.topics import TIMEOUT_S, offsets_of
+from pipeline.runtime.logs import CLIENT_LOG
 from pipeline.runtime.settings import Settings
 from sinks.relay_losses import RelayLetter
 

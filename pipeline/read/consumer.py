@@ -32,6 +32,7 @@ from faust.types import TP, ConsumerMessage, StreamT
 from pipeline.read.background_tasks import explain_refusal
 from pipeline.read.faust_driver import driver
 from pipeline.runtime.kafka.connection import aiokafka_options
+from pipeline.runtime.kafka.failover import failover_consumer
 from pipeline.runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
 from pipeline.runtime.settings import Settings
 
@@ -45,16 +46,10 @@ FETCH_BYTES: Final = 2**19
 """How much the broker waits for in live traffic. A response costs about 3 ms, however few records it has."""
 
 REQUEST_MS: Final = 90_000
-"""How long a broker may take to answer. A request to join the group waits for the rebalance: see `MAX_SESSION`."""
+"""The timeout of a fetch, and of a request to join the group, which waits for the rebalance: see `MAX_SESSION`."""
 
 REBALANCE_MS: Final = 60_000
 """How long the group waits in a rebalance for members that have not joined again."""
-
-METADATA_MS: Final = 10_000
-"""How often the topics' metadata are refreshed.
-
-A worker that joins while a broker starts may see no topics, and gets no partitions of them until the next refresh.
-"""
 
 COMMIT_S: Final = 10.0
 """How long a commit to the group may take. aiokafka retries a commit forever if its topic was deleted."""
@@ -98,7 +93,7 @@ def make_app(
     connection_options = aiokafka_options(settings)
 
     def new_consumer() -> AIOKafkaConsumer:
-        return AIOKafkaConsumer(
+        return failover_consumer(
             **connection_options,
             client_id="evidence-worker",
             group_id=settings.group,
@@ -113,7 +108,6 @@ def make_app(
             heartbeat_interval_ms=settings.session_timeout // 5_000,
             rebalance_timeout_ms=REBALANCE_MS,
             max_poll_interval_ms=round(_DAY_S * 1_000),  # reading waits for the lake or for dead letters, if needed
-            metadata_max_age_ms=METADATA_MS,
         )
 
     app.transport = WholeFetchTransport(app.conf.broker_consumer, app)

@@ -8,6 +8,7 @@ import json
 import logging
 import re
 import sys
+import time
 import traceback
 from datetime import UTC, datetime
 from typing import Final
@@ -25,6 +26,34 @@ OWN_PACKAGES: Final = ("contracts", "sinks", "unit_metrics", "signals", "pipelin
 _SASL_BYTES: Final = r"""(?<=sasl_auth_bytes=)b(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
 """Matches the SASL payload in aiokafka's DEBUG lines, which contains a password or allows guessing it."""
 
+_RETRYING_LOGGERS: Final = (
+    "aiokafka",
+    "aiokafka.cluster",
+    "aiokafka.consumer.fetcher",
+    "aiokafka.consumer.group_coordinator",
+)
+"""These log an error for each attempt to reach a broker. Errors that retries cannot fix are also raised."""
+
+CLIENT_LOG: Final = logging.getLogger("librdkafka")
+"""The logger for the clients of confluent-kafka, which also retry by themselves."""
+
+_REPEAT_S: Final = 60.0
+
+
+class _RateLimitFilter(logging.Filter):
+    """Passes one line of each kind per minute: while a broker is down, Kafka clients log twenty per second."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._next_at: dict[str, float] = {}
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        kind = record.getMessage().partition(" ")[0] if record.name == CLIENT_LOG.name else str(record.msg)
+        if time.monotonic() < self._next_at.get(kind, 0):
+            return False
+        self._next_at[kind] = time.monotonic() + _REPEAT_S
+        return True
+
 
 def configure(settings: Settings) -> None:
     """Send all log lines to stderr, in the format and from the level of the settings."""
@@ -36,6 +65,16 @@ def configure(settings: Settings) -> None:
     logging.basicConfig(level=settings.log_level, handlers=[handler], force=True)
     for name in VERBOSE_LOGGERS:
         logging.getLogger(name).setLevel(logging.WARNING if settings.log_level == "INFO" else logging.NOTSET)
+    for name in (*_RETRYING_LOGGERS, CLIENT_LOG.name):
+        logging.getLogger(name).filters = [] if settings.log_level == "DEBUG" else [_demote_retry, _RateLimitFilter()]
+
+
+def _demote_retry(record: logging.LogRecord) -> bool:
+    """Turn an error without a traceback into a warning; return whether its level is still logged."""
+    if record.levelno == logging.ERROR and not record.exc_info:
+        record.levelno = logging.WARNING
+        record.levelname = "WARNING"
+    return logging.getLogger().isEnabledFor(record.levelno)
 
 
 def _compile_secrets(*secrets: SecretStr | None) -> re.Pattern[str]:
@@ -54,13 +93,13 @@ class _Formatter(logging.Formatter):
         self._as_json = as_json
 
     def format(self, record: logging.LogRecord) -> str:
-        time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        created = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         message = self._secret_pattern.sub("***", record.getMessage())
         error = self._secret_pattern.sub("***", self._format_error(record))
         if self._as_json:
-            body = {"time": time, "level": record.levelname.lower(), "logger": record.name, "message": message}
+            body = {"time": created, "level": record.levelname.lower(), "logger": record.name, "message": message}
             return json.dumps(body | ({"exception": error} if error else {}))
-        line = f"{time} {record.levelname:<7} {message}"
+        line = f"{created} {record.levelname:<7} {message}"
         separator = "\n" if "\n" in error else ": "
         return f"{line}{separator}{error}" if error else line
 

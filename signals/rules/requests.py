@@ -90,7 +90,7 @@ class RequestThresholdDetector(ThresholdDetector[_Rule]):
         arrived = self._by_arrival(units.events, time_range.restarts)
         spans = self._shares(arrived, windows, OUTAGE_SPANS)
         test = ThresholdTest(spans, OUTAGE_SPANS, windows, self.allowed_share, minimum_units=0)
-        has_outage = (is_outage(spans, self.allowed_share) & clusters.are_majority(windows)).any(axis=0)
+        has_outage = np.asarray((is_outage(spans, self.allowed_share) & clusters.are_majority(windows)).any(axis=0))
         may_continue = clusters.may_continue(windows)
 
         def describe(series: RuleSeries, variation: int, window: int) -> SignalNumbers:

@@ -61,9 +61,11 @@ class FailureClusters:
         is_clustered = failed_neighbours / (last - first + 1) > threshold + _MARGIN
 
         arrivals = arrival_times(requests)
-        arrived_within = np.abs(arrivals[last] - arrivals[first])
-        began_within = requests.time[last] - requests.time[first]
-        return cls(requests.at(failed), is_clustered, arrived_within * _BACKLOG_SPEED < began_within, variations)
+        neighbours = np.stack([first, last])
+        arrived_apart = np.abs(arrivals[neighbours] - arrivals[failed])
+        began_apart = np.abs(requests.time[neighbours] - requests.time[failed])
+        is_backlog = np.asarray((arrived_apart * _BACKLOG_SPEED < began_apart).any(axis=0))
+        return cls(requests.at(failed), is_clustered, is_backlog, variations)
 
     def are_majority(self, windows: Integers) -> Booleans:
         """Return where most failures that arrive are part of an outage, by span, variation and window."""

@@ -1,7 +1,7 @@
 """How aiokafka connects to the brokers: TLS and SASL, as `Settings.librdkafka` has them for the other client.
 
-This module replaces a private name of aiokafka, `aiokafka.client.MetadataRequest`.
-tests/pipeline/runtime/kafka/test_connection.py fails when an upgrade moves it.
+This module replaces two names in aiokafka: `client.MetadataRequest` and `conn.AIOKafkaConnection`.
+Tests in tests/pipeline/runtime/kafka fail when an upgrade moves them.
 """
 
 import asyncio
@@ -11,11 +11,13 @@ from functools import partial
 from typing import Any, Final
 
 import aiokafka.client
+import aiokafka.conn
 from aiokafka.abc import AbstractTokenProvider
 from aiokafka.errors import KafkaConnectionError
 from aiokafka.protocol.metadata import MetadataRequest
 
 from contracts.errors import KafkaUnavailable, SettingsError, TlsFailure
+from pipeline.runtime.kafka.failover import FailoverConnection
 from pipeline.runtime.settings import Settings
 from pipeline.runtime.tokens import TokenCache
 
@@ -23,6 +25,7 @@ _HANDSHAKE_TIMEOUT_S: Final = 3.0
 
 # Otherwise a consumer that asks for a topic creates it, with one partition, if the brokers allow that.
 aiokafka.client.MetadataRequest = partial(MetadataRequest, allow_auto_topic_creation=False)
+aiokafka.conn.AIOKafkaConnection = FailoverConnection
 
 
 def aiokafka_options(settings: Settings) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from confluent_kafka import KafkaException, Message, Producer
 
 from contracts.errors import KafkaUnavailable
 from contracts.records import Headers
+from pipeline.runtime.logs import CLIENT_LOG
 
 log = logging.getLogger(__name__)
 
@@ -112,8 +113,9 @@ class RetryingProducer:
             "message.timeout.ms": 0,
             # report a missing topic after 5 s instead of 30 s
             "topic.metadata.propagation.max.ms": 5_000,
+            "topic.metadata.refresh.interval.ms": 10_000,  # finds the new leader if a broker hangs
         }
-        self._producer = Producer(self._configuration, logger=log)
+        self._producer = Producer(self._configuration, logger=CLIENT_LOG)
         self._lock = threading.Lock()
         self._numbers = itertools.count(1)
         self._waiting: dict[int, OutgoingRecord] = {}  # by number, so the first one is the oldest
@@ -226,7 +228,7 @@ class RetryingProducer:
         with self._lock:
             if self._producer is not failed:  # by another thread
                 return
-            self._producer = Producer(self._configuration, logger=log)
+            self._producer = Producer(self._configuration, logger=CLIENT_LOG)
         log.error("the producer of dead letters has failed and is replaced: %s", error.str())
         failed.purge()
         with suppress(KafkaException):  # if `produce` was the first to raise its error
@@ -256,9 +258,11 @@ def deliver(
     configuration: Mapping[str, str | int], records: Iterable[OutgoingRecord], timeout_s: float
 ) -> tuple[list[OutgoingRecord], str]:
     """Send records once. Return the accepted records, and the last error, which is empty if all were accepted."""
-    producer = Producer(
-        {**configuration, **RELIABLE_PRODUCER_OPTIONS, "message.timeout.ms": round(timeout_s * 1_000)}, logger=log
-    )
+    options = {
+        "message.timeout.ms": round(timeout_s * 1_000),
+        "topic.metadata.refresh.interval.ms": 1_000,  # finds the new leader if a broker hangs
+    }
+    producer = Producer({**configuration, **RELIABLE_PRODUCER_OPTIONS, **options}, logger=CLIENT_LOG)
     accepted = []
     problems = [""]
 

@@ -1,6 +1,5 @@
 """Kafka consumers for the relay's topics. They commit offsets only when the caller asks them to."""
 
-import logging
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing
@@ -10,6 +9,7 @@ from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
 from contracts.errors import KafkaUnavailable, NotPermitted
 from pipeline.runtime.kafka.relay_progress import retry_group
+from pipeline.runtime.logs import CLIENT_LOG
 from pipeline.runtime.settings import Settings
 
 PartitionKey = tuple[str, int]
@@ -20,25 +20,6 @@ WAIT_S: Final = 0.2
 END_OF_PARTITION: Final = KafkaError._PARTITION_EOF  # noqa: SLF001 - its public name
 
 _SILENCE_S: Final = 60.0
-
-
-class _RateLimitFilter(logging.Filter):
-    """Passes one line of each kind per `_SILENCE_S`: while brokers are down, librdkafka logs twenty per second."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._next_at: dict[str, float] = {}
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        kind = record.getMessage().partition(" ")[0]
-        if time.monotonic() < self._next_at.get(kind, 0):
-            return False
-        self._next_at[kind] = time.monotonic() + _SILENCE_S
-        return True
-
-
-CLIENT_LOG: Final = logging.getLogger(f"{__name__}.librdkafka")
-CLIENT_LOG.addFilter(_RateLimitFilter())
 
 
 def new_consumer(settings: Settings, group: str, **options: Any) -> Consumer:  # noqa: ANN401 - settings of librdkafka

@@ -4,18 +4,20 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Final, NamedTuple, Protocol
 
-from aiokafka import AIOKafkaConsumer
 from aiokafka.errors import KafkaError as ClientError
 from aiokafka.errors import OffsetOutOfRangeError
 from aiokafka.structs import TopicPartition
+from confluent_kafka.admin import AdminClient
 
 from contracts.errors import KafkaError, KafkaUnavailable, OffsetsLost, TopicsUnfit
 from contracts.records import Record
 from pipeline.runtime.kafka.connection import aiokafka_options, tls_failure
+from pipeline.runtime.kafka.failover import failover_consumer
 from pipeline.runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
-from pipeline.runtime.kafka.topics import await_brokers, offsets_of
+from pipeline.runtime.kafka.topics import await_brokers, live_brokers, offsets_of
 from pipeline.runtime.settings import Settings
 
 _TIMEOUT_S: Final = 60.0  # without a record or the end of a partition
@@ -52,22 +54,26 @@ class KafkaReader:
     def __init__(self, settings: Settings) -> None:
         """Connect to the brokers of the settings. Raises KafkaUnavailable if none answers."""
         self._settings = settings
-        self._admin = await_brokers(settings.librdkafka())
+        self._admin: AdminClient | None = await_brokers(settings.librdkafka())
         logging.getLogger("aiokafka").setLevel(logging.CRITICAL)  # its errors are raised here, or retried
 
     def topic_id(self, topic: str) -> str | None:
-        state = offsets_of(self._admin, [topic]).get(topic)
+        with self._connected() as admin:
+            state = offsets_of(admin, [topic]).get(topic)
         return None if state is None else state.topic_id
 
     def spans(self, topic: str) -> Mapping[int, OffsetSpan]:
-        state = offsets_of(self._admin, [topic]).get(topic)
+        with self._connected() as admin:
+            state = offsets_of(admin, [topic]).get(topic)
         return {} if state is None else {n: OffsetSpan(first, state.end[n]) for n, first in sorted(state.first.items())}
 
     def read(self, spans: Mapping[tuple[str, int], OffsetSpan]) -> Iterator[tuple[str, int, Sequence[Record]]]:
         remaining = {TopicPartition(*partition): span for partition, span in spans.items() if span.first < span.end}
         if not remaining:  # a consumer that is stopped at once raises CancelledError
             return
-        fetches = self._fetches(remaining)
+        with self._connected() as admin:
+            brokers = live_brokers(admin)  # a bootstrap server that hangs would delay every read
+        fetches = self._fetches(brokers, remaining)
 
         async def next_fetch() -> PartitionFetch | None:
             return await anext(fetches, None)
@@ -90,11 +96,24 @@ class KafkaReader:
             finally:
                 loop.run(fetches.aclose())
 
-    async def _fetches(self, remaining: dict[TopicPartition, OffsetSpan]) -> AsyncGenerator[PartitionFetch, None]:
+    @contextmanager
+    def _connected(self) -> Iterator[AdminClient]:
+        """Give the admin client. It is replaced after a timeout, because it would keep asking a broker that hangs."""
+        if self._admin is None:
+            self._admin = await_brokers(self._settings.librdkafka())
+        try:
+            yield self._admin
+        except KafkaUnavailable:
+            self._admin = None
+            raise
+
+    async def _fetches(
+        self, brokers: list[str], remaining: dict[TopicPartition, OffsetSpan]
+    ) -> AsyncGenerator[PartitionFetch, None]:
         """Yield fetches until all spans are read. An empty fetch skips offsets that have no records."""
         fetch_whole_batches()
-        consumer = AIOKafkaConsumer(
-            **aiokafka_options(self._settings),
+        consumer = failover_consumer(
+            **aiokafka_options(self._settings) | {"bootstrap_servers": brokers},
             client_id="evidence-reader",
             enable_auto_commit=False,
             auto_offset_reset="none",

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
 
 from confluent_kafka import Consumer, IsolationLevel, KafkaException, TopicCollection, TopicPartition
@@ -112,6 +112,12 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
                 "start it, or correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA_*",
             ) from None
         return client
+
+
+def live_brokers(client: AdminClient) -> list[str]:
+    """Return the addresses of the brokers that are in the cluster now. Raises KafkaUnavailable."""
+    cluster = _await_result(client.describe_cluster(request_timeout=TIMEOUT_S), "list the brokers")
+    return [f"[{node.host}]:{node.port}" if ":" in node.host else f"{node.host}:{node.port}" for node in cluster.nodes]
 
 
 def extend_dead_letter_topics(settings: Settings, names: Iterable[str], partitions: int) -> None:
@@ -282,13 +288,28 @@ def _required_retention_ms(settings: Settings, contracts: Iterable[Contract]) ->
     return math.ceil((longest_us + settings.allowed_lateness) / 1_000)
 
 
-def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, TopicDescription]:
-    """Describe the named topics, omitting any that do not exist."""
+def _describe_partitions(client: AdminClient, names: Iterable[str]) -> dict[str, TopicDescription]:
+    """Describe the named topics without their configuration, omitting any that do not exist."""
     answers = {
         name: _await_result(future, f"describe the topic {name}", ignored_code=Code.UNKNOWN_TOPIC_OR_PART)
         for name, future in client.describe_topics(TopicCollection([*names]), request_timeout=TIMEOUT_S).items()
     }
-    existing = {name: topic for name, topic in answers.items() if topic is not None}
+    return {
+        name: TopicDescription(
+            name,
+            str(topic.topic_id),
+            {partition.id: partition.leader is not None for partition in topic.partitions},
+            {},
+            min(len(partition.replicas) for partition in topic.partitions),
+        )
+        for name, topic in answers.items()
+        if topic is not None
+    }
+
+
+def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, TopicDescription]:
+    """Describe the named topics, omitting any that do not exist."""
+    existing = _describe_partitions(client, names)
     resources = [ConfigResource(ResourceType.TOPIC, name) for name in existing]
     configs: dict[str, dict[str, str]] = {}
     for resource, future in (
@@ -297,16 +318,7 @@ def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, TopicDescr
         with suppress(KafkaError, KafkaUnavailable):  # a worker does not need the right to read it
             entries = _await_result(future, f"read the configuration of {resource.name}")
             configs[resource.name] = {name: entry.value for name, entry in entries.items() if entry.value is not None}
-    return {
-        name: TopicDescription(
-            name,
-            str(topic.topic_id),
-            {partition.id: partition.leader is not None for partition in topic.partitions},
-            configs.get(name, {}),
-            min(len(partition.replicas) for partition in topic.partitions),
-        )
-        for name, topic in existing.items()
-    }
+    return {name: replace(topic, configs=configs.get(name, {})) for name, topic in existing.items()}
 
 
 def _describe_with_leaders(client: AdminClient, names: Iterable[str]) -> dict[str, TopicDescription]:
@@ -319,7 +331,7 @@ def _describe_with_leaders(client: AdminClient, names: Iterable[str]) -> dict[st
 
 
 def _read_states(client: AdminClient, names: Iterable[str]) -> dict[str, TopicOffsets]:
-    topics = _describe(client, names)
+    topics = _describe_partitions(client, names)
     if not topics:
         return {}
     first = _list_offsets(client, topics.values(), OffsetSpec.earliest())

@@ -34,6 +34,7 @@ def flags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     ("text", "options", "code"),
     [
         (EXAMPLE, ["--strict"], ExitCode.FINE),
+        (EXAMPLE.replace("unanswered_requests:", "#"), ["--strict"], ExitCode.FINE),
         (LATE, [], ExitCode.WRONG),
         (UNPLANNED, [], ExitCode.FINE),
         (UNPLANNED, ["--strict"], ExitCode.WRONG),

@@ -133,3 +133,11 @@ def test_a_text_log_has_level_and_message(capsys: pytest.CaptureFixture[str]) ->
     lines = log_lines(capsys, "text")
     assert lines[0].split(maxsplit=1)[1] == 'INFO    partition 5: "a'
     assert lines[-1].endswith("ERROR   the disk: OSError: no space")
+
+
+def test_attempts_to_reach_a_lost_broker_give_one_warning(capsys):
+    configure(Settings())
+    for attempt in range(100):
+        logging.getLogger("aiokafka").error("Unable connect to node with id %s: %s", 2, attempt)
+    [line] = capsys.readouterr().err.splitlines()
+    assert line.endswith("WARNING Unable connect to node with id 2: 0")

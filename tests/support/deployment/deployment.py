@@ -107,6 +107,7 @@ class Deployment:
         home: Path,
         *,
         partitions: int = 2,
+        replicas: int = 1,
         flag: str = lab.FLAG,
         **more: Any,  # any field of Settings
     ) -> "Deployment":
@@ -130,7 +131,7 @@ class Deployment:
             "close_interval": "1s",
         }
         deployment = cls(fields | more, home, partitions)
-        topics.create_topics(deployment.settings, read_contracts({"route.yaml": flag}), partitions, 1)
+        topics.create_topics(deployment.settings, read_contracts({"route.yaml": flag}), partitions, replicas)
         return deployment
 
     @property

@@ -34,7 +34,7 @@ POM: Final = Path(__file__).with_name("pom.xml")
 CLUSTER_ID: Final = "ZXZpZGVuY2UtdGVzdHM0MQ"  # any 16 bytes in base64url
 USERNAME, PASSWORD = "evidence", "in-the-tests-only"
 PORTS: Final = (15_000, 32_000)
-START_S: Final = 90.0  # it takes 4 s; the rest is for a loaded machine
+START_S: Final = 180.0  # it takes 4 s; the rest is for a loaded machine
 JAVA: Final = ("-Xms256m", "-Xmx768m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 
 _used_ports: set[int] = set()
@@ -138,8 +138,8 @@ class ApacheKafka:
         """The broker's log file."""
         return self.directory / "kafka.log"
 
-    def start(self) -> None:
-        """Start the broker and wait until it answers."""
+    def launch(self) -> None:
+        """Start the process without waiting for it."""
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
                 [*self._java(), "kafka.Kafka", str(self.properties)],
@@ -147,6 +147,11 @@ class ApacheKafka:
                 stdout=log,
                 stderr=subprocess.STDOUT,
             )
+
+    def start(self) -> None:
+        """Start the broker and wait until it answers."""
+        self.launch()
+        assert self.process is not None
         deadline = time.monotonic() + START_S
         while True:
             with contextlib.suppress(KafkaUnavailable):

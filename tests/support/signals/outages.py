@@ -13,7 +13,7 @@ CONTRACT = contract_with("unanswered: {failed: true, cancelled: true, above: 0.0
 
 
 def requests(share, *, hang=0, lasts=np.inf, rollback=np.inf, usual=0.02, per_second=10):
-    """Return exposures; `share` of the candidate's fail after `hang` seconds. Other times are seconds after the onset."""
+    """Return exposures; `share` of the candidate's fail after `hang` seconds. Other times count from the onset."""
     rng = np.random.default_rng(1)
     number = np.arange(3 * ONSET * per_second)
     second = number / per_second - ONSET

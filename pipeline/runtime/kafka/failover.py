@@ -1,0 +1,65 @@
+"""Makes aiokafka turn to other brokers when one hangs with its connections open, as a lost machine does.
+
+aiokafka has one timeout for all requests, and it must outlast a rebalance. Here, only requests that can be slow get
+that timeout, and even these fail as soon as their broker has left the cluster.
+
+This module uses private members of aiokafka. tests/pipeline/runtime/kafka/test_failover.py fails when one moves:
+
+- `AIOKafkaConnection`: `_request_timeout`, `_requests`, `_writer`
+- `AIOKafkaConsumer._client`, and its `_conns`
+"""
+
+from typing import Any, Final
+
+from aiokafka import AIOKafkaConsumer
+from aiokafka.cluster import ClusterMetadata
+from aiokafka.conn import AIOKafkaConnection
+from aiokafka.protocol.fetch import FetchRequest
+from aiokafka.protocol.group import JoinGroupRequest, SyncGroupRequest
+
+QUICK_REQUEST_S: Final = 6.0
+"""The timeout for connecting, metadata and heartbeats. A broker answers a commit within 5 s, even if that fails."""
+
+METADATA_MS: Final = 5_000
+"""How often a consumer asks for the brokers and the leaders of its partitions."""
+
+_REBALANCE_APIS: Final = {JoinGroupRequest.API_KEY, SyncGroupRequest.API_KEY}
+_SLOW_APIS: Final = {FetchRequest.API_KEY, *_REBALANCE_APIS}
+
+
+class FailoverConnection(AIOKafkaConnection):  # type: ignore[misc]
+    """A connection with a short timeout for the requests that a healthy broker answers at once."""
+
+    _request_timeout: float
+
+    async def connect(self) -> object:
+        self._slow_timeout = self._request_timeout
+        self._request_timeout = QUICK_REQUEST_S
+        return await super().connect()
+
+    def send(self, request: Any, expect_response: bool = True) -> object:  # noqa: ANN401, FBT001, FBT002 - aiokafka's signature
+        # A broker answers the requests of a connection in order.
+        is_behind_rebalance = any(pending and pending.API_KEY in _REBALANCE_APIS for _, pending, _ in self._requests)
+        is_slow = request.API_KEY in _SLOW_APIS or is_behind_rebalance
+        self._request_timeout = self._slow_timeout if is_slow else QUICK_REQUEST_S
+        return super().send(request, expect_response)
+
+    def abort(self) -> None:
+        """Fail all pending requests, and close without waiting for the broker's part of a TLS shutdown."""
+        if self._writer is not None:
+            self._writer.transport.abort()
+        self.close()
+
+
+def failover_consumer(**options: object) -> AIOKafkaConsumer:
+    """Return a consumer that disconnects from brokers that have left the cluster."""
+    consumer = AIOKafkaConsumer(**options, metadata_max_age_ms=METADATA_MS)
+    client = consumer._client  # noqa: SLF001
+
+    def disconnect_lost_brokers(cluster: ClusterMetadata) -> None:
+        for (broker, _), connection in client._conns.items():  # noqa: SLF001
+            if cluster.broker_metadata(broker) is None:
+                connection.abort()
+
+    client.cluster.add_listener(disconnect_lost_brokers)
+    return consumer
