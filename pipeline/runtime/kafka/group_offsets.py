@@ -79,7 +79,7 @@ async def _request_for_groups(settings: Settings, groups: list[str], request: _G
     except (errors.KafkaError, OSError) as error:
         raise await asyncio.to_thread(tls_failure, settings) or KafkaUnavailable(
             f"cannot read the offsets of group {groups[len(responses)]}: {str(error) or 'timed out'}; "
-            "see whether the brokers are up"
+            "check that the brokers are up"
         ) from None
     finally:
         await client.close()

@@ -57,7 +57,7 @@ class _ClusterNotReady(KafkaUnavailable):
 
 _REMEDIES: Final = {
     _ClusterNotReady: "see whether all brokers are up, and try again",
-    KafkaUnavailable: "see whether the brokers are up",
+    KafkaUnavailable: "check that the brokers are up",
     KafkaError: "ask the administrators of the cluster for this right, or correct the request",
 }
 

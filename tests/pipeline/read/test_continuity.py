@@ -178,6 +178,6 @@ def test_other_metadata_is_ignored(settings: Settings, metadata: str) -> None:
 
 def test_no_broker_is_an_error(settings_for: Callable[..., Settings]) -> None:
     began = monotonic()
-    with pytest.raises(KafkaUnavailable, match="see whether the brokers are up"):
+    with pytest.raises(KafkaUnavailable, match="check that the brokers are up"):
         check_group(settings_for("127.0.0.1:1"), "a" * 32, 2)
     assert monotonic() - began < 10
