@@ -16,10 +16,11 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 from uuid import uuid4
 
+from contracts.errors import TemporaryFilesFailed
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 
 MAX_CACHE_BYTES: Final = 4 << 30
-"""Beyond this, the least recently used copies are deleted."""
+"""The limit of all caches of a process together. They also leave half of the available disk space free."""
 
 IN_USE_S: Final = 600.0
 """A whole file is not evicted for this long after its last use, since a close or compaction may still open its path."""
@@ -28,6 +29,8 @@ UNLISTED_S: Final = 30.0
 """A file that no manifest lists stays for so long after its last use: its checkpoint may not be committed yet."""
 
 _PARENT_DIRECTORY_VARIABLE: Final = "_EVIDENCE_PARENT_DIRECTORY"
+_SHARED: Final = ".shared-cache"
+_PRIVATE: Final = ".private-cache"
 _PIECE: Final = ".piece"
 _DRAFT: Final = ".draft"
 _SIZE_CHECKS: Final = 32  # the size is checked whenever 1/32 of the capacity has been added
@@ -45,10 +48,10 @@ class FileCache:
     def __init__(self, key: str = "", max_bytes: int = MAX_CACHE_BYTES, clock: Callable[[], float] = time.time) -> None:
         """Share the files of all caches with this `key`. Without one, the files are deleted with this object."""
         self._key = key
-        self._name = _digest(key) if key else uuid4().hex
+        self._name = _digest(key) + _SHARED if key else uuid4().hex + _PRIVATE
         self._max_bytes = max_bytes
         self._clock = clock
-        self._unchecked_bytes = max_bytes  # a child process may find the cache full
+        self._bytes_until_check = 0  # other caches may already fill the disk
 
     def path(self, name: str) -> Path | None:
         """Return the path of the cached file; None if it is not cached."""
@@ -69,22 +72,22 @@ class FileCache:
 
     def piece(self, name: str, label: str) -> bytes | None:
         """Return a version or a range of a file; None if it is not cached."""
-        path = self._piece_path(name, label)
-        with suppress(FileNotFoundError):
+        with suppress(OSError, TemporaryFilesFailed):
+            path = self._piece_path(name, label)
             self._touch(path)
             return path.read_bytes()
         return None
 
     def has_piece(self, name: str, label: str) -> bool:
         """Return whether a piece is cached, and mark it as recently used."""
-        with suppress(FileNotFoundError):
+        with suppress(OSError, TemporaryFilesFailed):
             self._touch(self._piece_path(name, label))
             return True
         return False
 
     def add_piece(self, name: str, label: str, content: bytes) -> None:
-        """Keep a version or a range of a file. Raises `StorageUnavailable` if the disk cannot take it."""
-        with self._writing(self._piece_path(name, label)) as file:
+        """Keep a version or a range of a file, unless it cannot be written."""
+        with suppress(TemporaryFilesFailed), self._writing(self._piece_path(name, label)) as file:
             file.write(content)
 
     def evict(self, *names: str) -> None:
@@ -101,7 +104,7 @@ class FileCache:
         """Delete all other files and their pieces, unless they were just used."""
         listed_digests = set(map(_digest, names))
         unused_since = self._clock() - UNLISTED_S
-        for copy in self._copies():
+        for copy in _copies_in(self._directory()):
             is_listed = copy.path.name.partition("-")[0] in listed_digests
             if not is_listed and copy.used_at <= unused_since:
                 copy.path.unlink(missing_ok=True)
@@ -119,30 +122,36 @@ class FileCache:
             try:
                 with draft.open("xb") as file:
                     yield file
-                self._unchecked_bytes += draft.stat().st_size
+                self._bytes_until_check -= draft.stat().st_size
                 self._touch(draft)
                 draft.replace(path)
             finally:
                 draft.unlink(missing_ok=True)
 
-        if self._unchecked_bytes * _SIZE_CHECKS >= self._max_bytes:
-            self._unchecked_bytes = 0
-            self._shrink()
+            if self._bytes_until_check <= 0:
+                self._shrink()
 
     def _shrink(self) -> None:
-        copies = sorted(self._copies())
-        excess = sum(copy.size for copy in copies) - self._max_bytes
+        """Enforce the limit of this cache, and then the limit of all caches."""
+        self._evict_oldest([*_copies_in(self._directory())], self._max_bytes)
+
+        roots = {process_directory(), Path(os.environ.get(_PARENT_DIRECTORY_VARIABLE) or process_directory())}
+        copies: list[_Copy] = []
+        for root in roots:
+            copies += _copies_in(root, f"*{_SHARED}/*")
+            copies += _copies_in(root, f"*{_PRIVATE}/*{_PIECE}")  # its whole files may be the only copies
+        available = shutil.disk_usage(process_directory()).free + sum(copy.size for copy in copies)
+        capacity = min(MAX_CACHE_BYTES, available // 2)
+        self._evict_oldest(copies, capacity)
+        self._bytes_until_check = min(capacity, self._max_bytes) // _SIZE_CHECKS
+
+    def _evict_oldest(self, copies: list[_Copy], capacity: int) -> None:
+        excess = sum(copy.size for copy in copies) - capacity
         unused_since = self._clock() - IN_USE_S
-        for copy in copies:
+        for copy in sorted(copies):
             if excess > 0 and (copy.path.suffix == _PIECE or copy.used_at <= unused_since):
                 copy.path.unlink(missing_ok=True)
                 excess -= copy.size
-
-    def _copies(self) -> Iterator[_Copy]:
-        for path in self._directory().glob("*"):
-            with suppress(FileNotFoundError):
-                status = path.stat()
-                yield _Copy(status.st_mtime, status.st_size, path)
 
     def _touch(self, path: Path) -> None:
         now = self._clock()
@@ -168,6 +177,14 @@ def cache_of(url: str) -> FileCache:
 def sharing_environment() -> dict[str, str]:
     """Return the environment variables with which a child process uses the caches of this one."""
     return os.environ | {_PARENT_DIRECTORY_VARIABLE: str(process_directory())}
+
+
+def _copies_in(directory: Path, pattern: str = "*") -> Iterator[_Copy]:
+    with suppress(FileNotFoundError):  # another thread may delete its cache
+        for path in directory.glob(pattern):
+            with suppress(FileNotFoundError):
+                status = path.stat()
+                yield _Copy(status.st_mtime, status.st_size, path)
 
 
 def _digest(text: str) -> str:

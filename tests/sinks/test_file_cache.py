@@ -55,3 +55,19 @@ def test_a_scan_that_is_larger_than_the_cache_does_not_fill_the_disk():
     for block in range(50):
         cache.add_piece("large", str(block), bytes(10))
     assert sum(cache.piece("large", str(block)) is not None for block in range(50)) == 10
+
+
+def test_all_caches_of_a_process_share_one_limit(tmp_path, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setattr("sinks.storage.file_cache.MAX_CACHE_BYTES", 100)
+    caches = [FileCache(), FileCache(), FileCache("s3://a/lake")]
+    for block in range(30):
+        caches[block % 3].add_piece("large", str(block), bytes(10))
+    assert len([*tmp_path.rglob("*.piece")]) == 10
+
+
+def test_a_cache_that_cannot_be_written_is_skipped(tmp_path, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "absent"))
+    cache = FileCache()
+    cache.add_piece("a", "0", b"x")
+    assert cache.piece("a", "0") is None
