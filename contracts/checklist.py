@@ -7,7 +7,6 @@ from typing import Final, Literal
 
 from pydantic.alias_generators import to_snake
 
-from contracts.aggregates import aggregate_traits
 from contracts.durations import format_duration
 from contracts.flag_files import (
     FREE_TEXT_FIELDS,
@@ -22,7 +21,7 @@ from contracts.flag_files import (
     TelemetryRule,
 )
 from contracts.flag_reader import FieldPath
-from contracts.flags import ROUTE_DIMENSIONS, Contract, Metric, RatioMetric, Route
+from contracts.flags import ROUTE_DIMENSIONS, Contract, Metric, RatioMetric, Route, is_share, margin_problem
 from contracts.margins import DEFAULT_MARGIN, Margin
 from contracts.times import MAX_TIME
 
@@ -42,6 +41,7 @@ RULES: Final[Mapping[str, Severity]] = {
     "experiment": "warning",
     "primary-metric": "error",
     "guardrail-metrics": "error",
+    "margin": "error",
     "latency-and-cost": "warning",
     "minimum-units": "warning",
     "allocation": "warning",
@@ -132,6 +132,7 @@ def find_violations(contract: Contract, today: date) -> Iterator[RuleViolation]:
         yield from _check_unanswered_rule(contract.experiment)
         yield from _check_primary_metric_rule(contract)
         yield from _check_rule_limits(contract, contract.experiment)
+        yield from _check_margins(contract)
         yield from _check_latency_and_cost(contract)
         yield from _check_decision_date(contract, contract.experiment, today)
 
@@ -313,7 +314,7 @@ def _check_threshold(contract: Contract, rule: RollbackRule) -> Iterator[str]:
             yield from _check_worse_by(contract, rule.metric, rule.worse_by, "0.03")
         case MetricRule(above=above, below=below):
             metric = contract.metric(rule.metric)
-            if _is_share(metric):
+            if is_share(metric):
                 yield from _check_share(above) if above is not None else _check_share(1 - (below or 0), "higher")
             elif _is_never_negative(metric) and above is not None and above <= 0:
                 yield f"always fires: every {metric.name} is above 0; set a higher bound"
@@ -332,14 +333,16 @@ def _check_worse_by(contract: Contract, name: str, margin: Margin, example: str)
         yield "never fires: there is no variation to compare with control; add one"
     elif margin.amount < 1 or may_multiply:
         return
-    elif _is_share(metric):
+    elif is_share(metric):
         yield f"never fires: shares differ by 1 at most; set a lower worseBy, such as {example}"
     elif margin.is_relative and _is_never_negative(metric):
         yield f"never fires: {name} cannot fall by more than 100%; set a lower worseBy, such as 10%"
 
 
-def _is_share(metric: Metric | RatioMetric) -> bool:
-    return isinstance(metric, Metric) and (metric.kind == "proportion" or aggregate_traits(metric.aggregate).is_boolean)
+def _check_margins(contract: Contract) -> Iterator[RuleViolation]:
+    for metric in contract.all_metrics:
+        if problem := margin_problem(metric):
+            yield "margin", ("experiment", "metrics", metric.name, "margin"), problem
 
 
 def _check_share(allowed: float, direction: str = "lower") -> Iterator[str]:
@@ -355,7 +358,7 @@ def _check_share(allowed: float, direction: str = "lower") -> Iterator[str]:
 
 def _is_never_negative(metric: Metric | RatioMetric) -> bool:
     if isinstance(metric, RatioMetric):
-        return all(_is_share(part) or _is_never_negative(part) for part in metric.parts)
+        return all(is_share(part) or _is_never_negative(part) for part in metric.parts)
     names = f"{metric.name} {metric.field}"
     return metric.aggregate == "count" or bool(_LATENCY.search(names) or _COST.search(names))
 

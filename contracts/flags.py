@@ -448,6 +448,15 @@ def _is_served(value: str, serves: VariationRoute | str | float) -> bool:
     return isinstance(parsed, bool) == isinstance(serves, bool) and parsed == serves
 
 
+def is_share(metric: Metric | RatioMetric) -> bool:
+    return isinstance(metric, Metric) and (metric.kind == "proportion" or aggregate_traits(metric.aggregate).is_boolean)
+
+
+def margin_problem(metric: Metric | RatioMetric) -> str | None:
+    """Return why a metric's margin is unusable. The flag file stays valid, so that workers keep reading its events."""
+    return metric.margin.problem_for_share(metric.goal) if metric.margin and is_share(metric) else None
+
+
 def _build_metrics(experiment: Experiment, flag_key: str) -> tuple[Metric | RatioMetric, ...]:
     roles: dict[str | None, Role] = dict.fromkeys(experiment.guardrail_metrics, "guardrail")
     roles[experiment.primary_metric] = "primary"

@@ -39,6 +39,13 @@ class Margin:
         """Return the margin in the metric's own unit, given control's value."""
         return self.amount * abs(control) if self.is_relative else self.amount
 
+    def problem_for_share(self, goal: str) -> str | None:
+        """Return the problem and its fix if no share can be worse by more than this margin."""
+        if self.amount < 1 or (self.is_relative and goal == "decrease"):  # 1% of escalations can become 3%
+            return None
+        points = 5 if self.is_relative or self.amount >= 100 else self.amount  # noqa: PLR2004 - percent
+        return f"the margin {self} allows any loss of a share; for a {points:g}-point margin, write {points / 100:g}"
+
     def __str__(self) -> str:
         """Return the margin as a flag file has it."""
         return f"{self.amount * 100:g}%" if self.is_relative else f"{self.amount:g}"

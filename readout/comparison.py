@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from contracts.comparison import ArmStats, units_needed
-from contracts.flags import Metric, RatioMetric
+from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.margins import DEFAULT_MARGIN, Margin
 from readout.missing_data import MissingData, find_missing_data
 from readout.observed import MetricSample, SamplePair
@@ -73,6 +73,8 @@ class MetricComparison:
 
 def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: ComparisonCriteria) -> MetricComparison:
     """Compare a candidate with control. Without a margin in the flag file, any harm that is shown is too much."""
+    if margin_problem(metric):
+        metric = replace(metric, margin=None)
     pair = among_respondents(pair, metric)
     missing_data = find_missing_data(pair, metric, criteria.level.alpha, criteria.exposed)
     margin = metric.margin or DEFAULT_MARGIN

@@ -121,6 +121,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "no_values": CauseWording(
         "unfit", "No outcome has a value for {metrics}: is the event or the field misspelt?", "See evidence doctor."
     ),
+    "unusable_margin": CauseWording("unfit", "For {metrics}, {value}.", "Correct the flag file."),
     "only_yes": CauseWording(
         "unfit",
         "Every value for {metrics} is yes, and {share:share} of the units have none: does the service leave out false?",

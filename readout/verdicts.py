@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Literal, NamedTuple, get_args
 
-from contracts.flags import Metric, RatioMetric
+from contracts.flags import Metric, RatioMetric, margin_problem
 from readout.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare
 from readout.missing_data import MissingData
 from readout.observed import EMPTY_SAMPLE, InfluentialUnit, MetricStats, SamplePair
@@ -22,6 +22,7 @@ from unit_metrics.population.cohort import ControlAndCandidate
 VerdictCause = Literal[
     "guessed",
     "unusable_source",
+    "unusable_margin",
     "lost_field",
     "no_values",
     "only_yes",
@@ -110,6 +111,7 @@ class _Analysis:
         guards = (
             self._unusable,
             self._harm,
+            self._unusable_margin,
             self._no_values,
             self._not_comparable,
             self._missing_data,
@@ -133,6 +135,9 @@ class _Analysis:
         if self._comparison.finding != "worse" or not self.circumstances.is_comparable:
             return None
         return self._with_dominant("worse")
+
+    def _unusable_margin(self) -> ExplainedVerdict | None:
+        return ExplainedVerdict("unfit", "unusable_margin") if margin_problem(self.metric) else None
 
     def _no_values(self) -> ExplainedVerdict | None:
         """Rule on values that all variations lack."""

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from contracts.flags import Metric, RatioMetric
+from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.formatting import amount, share
 from readout.assessment import CandidateAssessment
 from readout.format import join_names, moment, plain, shortlist
@@ -138,6 +138,8 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             return assessment.objection("lost_field", since=coverage.gaps[-1][0], breaks=True)
         case "no_values":
             return assessment.objection("no_values", breaks=True)
+        case "unusable_margin":
+            return assessment.objection("unusable_margin", value=margin_problem(metric), breaks=True)
         case "only_yes":
             known = min(sample.known for sample in comparison.pair if sample.arm)
             return assessment.objection("only_yes", share=1 - known, breaks=True)
