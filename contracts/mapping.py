@@ -26,6 +26,7 @@ from contracts.conversions import (
 from contracts.durations import HOUR
 from contracts.record_paths import Fields, Finder, make_expander, make_finder
 from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.row_changes import PlaceholderCheck, TableIdentity
 from contracts.source_files import (
     ATTRIBUTE_PREFIX,
     EVENT_FIELDS,
@@ -36,7 +37,7 @@ from contracts.source_files import (
     FieldOrigin,
     paths_of,
 )
-from contracts.times import to_datetime, to_microseconds
+from contracts.times import MIN_TIME, to_datetime, to_microseconds
 from contracts.wire_forms import as_number
 
 _MAX_ID_LENGTH: Final = 256
@@ -114,7 +115,9 @@ class SourceMapping:
         """The events that an unread record could have produced."""
         return tuple(dict.fromkeys(entry.possible_event for entry in self.entries))
 
-    def apply(self, record: Fields, record_id: str, record_time: int, sequence: int = 0) -> MappedRecord:
+    def apply(
+        self, record: Fields, record_id: str, record_time: int, sequence: int = 0, topic: str = ""
+    ) -> MappedRecord:
         """Map a record to events. `record_id` and `record_time` (µs) are the defaults for their ID and time.
 
         The changes of a row are ordered by `record_time`, and then by `sequence`.
@@ -138,12 +141,13 @@ class SourceMapping:
                     event.fields["timestamp"] = to_datetime(record_time)
                 if entry.has_changes:
                     event.fields.update({VERSION_MARKER: record_time, SEQUENCE_MARKER: sequence})
+                    event.fields.update(entry.table_markers(element, topic))
                 else:
                     event.fields["eventId"] = _make_event_id(event, repeats)
                 events.append(event)
         return MappedRecord(events, problem, lost)
 
-    def deletions(self, tombstone: Fields, record_time: int, sequence: int) -> list[MappedEvent]:
+    def deletions(self, tombstone: Fields, record_time: int, sequence: int, topic: str) -> list[MappedEvent]:
         """Return the deletions for a tombstone (a record without a value): the rows whose ID is in its key."""
         events = []
         for entry in self.entries:
@@ -153,6 +157,7 @@ class SourceMapping:
                     event.fields.update(
                         {"timestamp": to_datetime(record_time), VERSION_MARKER: record_time, SEQUENCE_MARKER: sequence}
                     )
+                    event.fields.update(entry.table_markers(tombstone, topic))
                     events.append(event)
         return events
 
@@ -178,13 +183,26 @@ class CompiledEntry:
         self._fields = [_compile(number, name, origin) for name, origin in entry.fields.items()]
         self._nested = [name for name in {**entry.set, **entry.fields} if name.startswith(MAP_PREFIXES[entry.kind])]
 
+        self._table = TableIdentity(entry) if self.has_changes and not changes.shared_ids else None
+        self._conditions = [
+            (_predicate({path: wanted}), PlaceholderCheck([path])) for path, wanted in entry.where.items()
+        ]
+        self._placeholders = [check for _, check in self._conditions]
+        self._placeholders += [PlaceholderCheck(paths_of(origin)) for origin in entry.fields.values()]
+
         fixed = {name: value for name, value in self._constants.items() if name not in entry.fields}
         self.possible_event = MappedEvent(entry.kind, fixed).as_lost()
 
     def matches(self, record: Fields) -> bool:
-        if self.has_changes and (self._is_deleted(record) or not self._is_of_table(record)):
+        if not self.has_changes:
+            return self._is_wanted(record)
+        if self._is_deleted(record) or not self._is_of_table(record):
             return False
-        return self._is_wanted(record)
+        # A condition on an omitted column may still hold, so it must not delete the row.
+        return all(holds(record) or check.is_omitted(record) for holds, check in self._conditions)
+
+    def table_markers(self, record: Fields, topic: str) -> dict[str, int]:
+        return self._table.markers(record, topic) if self._table else {}
 
     def is_change(self, record: Fields) -> bool:
         return self.has_changes and self._is_of_table(record)
@@ -193,6 +211,8 @@ class CompiledEntry:
         """Return the event, and why it is incomplete. A change of a row that does not match gives a deletion."""
         fields, absences, fault = self._read(record)
         if not is_match:
+            if "timestamp" in fields and to_microseconds(fields["timestamp"]) < MIN_TIME:
+                del fields["timestamp"]  # a deletion fills required time columns with 1970
             identity: Fields = {
                 name: fields[name] for name in ("event", "eventId", "unitId", "timestamp") if name in fields
             }
@@ -204,7 +224,7 @@ class CompiledEntry:
         required = self._required
         if ("flagKey" in fields or "experimentKey" in fields) != ("variation" in fields):
             required += ("variation", "flagKey")
-        fault = fault or self._explain_missing_field(required, fields, absences)
+        fault = self._explain_placeholder(record) or fault or self._explain_missing_field(required, fields, absences)
 
         given_id = fields.setdefault("eventId", record_id)
         for name in self._nested:
@@ -230,6 +250,13 @@ class CompiledEntry:
             except IncompleteRecord as incomplete:
                 fault = str(incomplete)
         return fields, absences, fault
+
+    def _explain_placeholder(self, record: Fields) -> str | None:
+        for check in self._placeholders if self.has_changes else ():
+            if check.is_omitted(record):
+                problem = f"events.{self._number}: Debezium left out the unchanged column of {check.paths}"
+                return f"{problem}; set the table's REPLICA IDENTITY to FULL"
+        return None
 
     def _explain_missing_field(
         self, required: Iterable[str], fields: Fields, absences: Sequence[tuple[MappedField, Absence]]

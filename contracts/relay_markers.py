@@ -21,6 +21,12 @@ SEQUENCE_MARKER: Final = "evidence.sequence"
 A row's ID applies across units, because deletions often name no unit.
 """
 
+TABLE_MARKER: Final = "evidence.table"
+"""A hash of a row's database and table. Rows of different tables do not replace each other. Version 0.4.0 wrote none."""
+
+INSERTED_MARKER: Final = "evidence.inserted"
+"""Marks a row's first version. Such a row does not continue another unit's row that has no table marker."""
+
 DELETED_MARKER: Final = "evidence.deleted"
 """Marks a version that counts as no event. It is also the unit ID of a deletion that names no unit."""
 

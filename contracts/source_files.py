@@ -114,6 +114,9 @@ class Changes(_Block):
         {}, description="Conditions that select the table, if the topic has several."
     )
     deleted_when: dict[RecordPath, WhereValue] = Field({}, alias="deletedWhen", description="Conditions of a deletion.")
+    shared_ids: bool = Field(
+        default=False, alias="sharedIds", description="Whether an ID means the same row in all topics and tables."
+    )
 
 
 class EventEntry(_Block):

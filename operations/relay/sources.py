@@ -41,17 +41,17 @@ class RelaySource:
 
     def read(self, message: Message) -> MappedRecord:
         """Return the events of a record. Raises RegistryUnavailable, and nothing else."""
-        order = (message.timestamp()[1] * 1000, message.offset())
+        position = (message.timestamp()[1] * 1000, message.offset(), message.topic())
         try:
             if message.value() is None:
-                return MappedRecord(self.mapping.deletions(self._with_envelope({}, message), *order), None)
+                return MappedRecord(self.mapping.deletions(self._with_envelope({}, message), *position), None)
             records = self.records(message)
             if len(records) == 1:
-                return self.mapping.apply(records[0], record_id(message), *order)
+                return self.mapping.apply(records[0], record_id(message), *position)
 
             mapped = _NOTHING
             for index, record in enumerate(records):
-                part = self.mapping.apply(record, f"{record_id(message)}.{index}", *order)
+                part = self.mapping.apply(record, f"{record_id(message)}.{index}", *position)
                 mapped = MappedRecord(
                     mapped.events + part.events, mapped.problem or part.problem, mapped.lost + part.lost
                 )

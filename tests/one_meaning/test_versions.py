@@ -3,7 +3,14 @@
 import pytest
 
 from contracts.durations import DAY, HOUR
-from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.relay_markers import (
+    DELETED_MARKER,
+    INSERTED_MARKER,
+    SEQUENCE_MARKER,
+    TABLE_MARKER,
+    UNREADABLE_PREFIX,
+    VERSION_MARKER,
+)
 from contracts.times import to_microseconds
 from signals.backtest import read_history
 from signals.rules.detector import TimeRange
@@ -24,7 +31,22 @@ OUTCOMES = [
 ]
 
 
-def test_rules_their_queries_and_the_readout_count_the_last_versions(tmp_path):
+def change(unit, row, version, values):
+    return unit, None, row, {VERSION_MARKER: version, SEQUENCE_MARKER: version, **values}
+
+
+OF_TWO_TABLES = [
+    change("updated", "a", 1, {"v": 1_000}),
+    change("updated", "a", 2, {"v": 1, TABLE_MARKER: 1}),
+    change("retried", "a", 3, {"v": 8, TABLE_MARKER: 2, INSERTED_MARKER: 1}),
+    change("deleted", "b", 4, {"v": 4_000}),
+    change(DELETED_MARKER, "b", 5, {DELETED_MARKER: 1, TABLE_MARKER: 1}),
+    OUTCOMES[-1],
+]
+
+
+@pytest.mark.parametrize("outcomes", [OUTCOMES, OF_TWO_TABLES])
+def test_rules_their_queries_and_the_readout_count_the_last_versions(tmp_path, outcomes):
     rules = {
         "threshold": {"metric": "m", "above": 9, "window": "2h"},
         "worse": {"metric": "m", "worseBy": 1},
@@ -34,7 +56,7 @@ def test_rules_their_queries_and_the_readout_count_the_last_versions(tmp_path):
     play = Play(tmp_path, metrics=metrics, primaryMetric="m", guardrailMetrics=[], rollbackWhen=rules)
     for unit in ("updated", "deleted", "retried", "unreadable"):
         play.expose(0, unit, "candidate", attributes={"plan": "team"})
-    for unit, variation, event_id, values in OUTCOMES:
+    for unit, variation, event_id, values in outcomes:
         play.send("outcomes", MINUTE, unit, variation, event="done", eventId=event_id, **values)
     play.expose(0, "other", "control")
     play.expose(1, "later", "control")
@@ -48,3 +70,15 @@ def test_rules_their_queries_and_the_readout_count_the_last_versions(tmp_path):
         signal = next(watch for watch in watches if watch.variation == "candidate").signal(-1)
         assert signal.evidence.numbers["mean" if detector.kind == "metric" else "value"] == 3
         assert play.ask(detector.query(signal))[0] == ("candidate", 3, 3)
+
+
+def test_a_row_without_a_table_counts_once(tmp_path):
+    play = Play(tmp_path)
+    inserted = {TABLE_MARKER: 1, INSERTED_MARKER: 1}
+    changes = [change("old", row, 1, {}) for row in ("moved", "replayed", "same ID")]
+    changes += [change("new", "moved", 2, {TABLE_MARKER: 1}), change("old", "replayed", 1, inserted)]
+    for unit, _, row, values in (*changes, change("new", "same ID", 2, inserted)):
+        play.send("outcomes", MINUTE, unit, None, event="done", eventId=row, **values)
+    play.work()
+    rows = play.ask("SELECT event_id, unit_id FROM source.current_unit_events ORDER BY ALL")
+    assert rows == [("moved", "new"), ("replayed", "old"), ("same ID", "new"), ("same ID", "old")]

@@ -96,14 +96,36 @@ WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND ki
 CREATE VIEW source.current_unit_events AS
 WITH versions AS NOT MATERIALIZED (
     FROM unit_events WHERE "values"['evidence.version'] IS NOT NULL
+),
+latest AS (
+    -- A row is the last version of an event, or of a row of one table.
+    SELECT
+        *,
+        "values"['evidence.table'] AS table_hash,
+        if("values"['evidence.sequence'] IS NULL, unit_id, '') AS id_scope,
+        ("values"['evidence.version'], coalesce("values"['evidence.sequence'], 0), record_time, "offset") AS recency,
+        max(unit_id) FILTER ("values"['evidence.inserted'] IS NOT NULL) OVER same_row AS inserted_unit
+    FROM versions
+    WINDOW same_row AS (PARTITION BY kind, event, event_id, id_scope, table_hash)
+    QUALIFY 1 = row_number() OVER (same_row ORDER BY recency DESC)
+),
+with_tables AS (
+    -- Version 0.4.0 named no table. Its row continues in the table that has the same ID and unit, or else in a table
+    -- that has changed this ID without inserting it.
+    SELECT *, coalesce(
+        table_hash,
+        min(table_hash) OVER (PARTITION BY kind, event, event_id, unit_id),
+        min(table_hash) OVER (PARTITION BY kind, event, event_id, coalesce(inserted_unit, unit_id)),
+        min(table_hash) FILTER (inserted_unit IS NULL) OVER (PARTITION BY kind, event, event_id)
+    ) AS row_table
+    FROM latest
 )
 FROM unit_events ANTI JOIN versions USING (kind, event, unit_id, event_id)
 UNION ALL
-FROM versions
-QUALIFY "values"['evidence.deleted'] IS NULL AND 1 = row_number() OVER (
-    PARTITION BY kind, event, event_id, if("values"['evidence.sequence'] IS NULL, unit_id, '')
-    ORDER BY "values"['evidence.version'] DESC, "values"['evidence.sequence'] DESC, record_time DESC, "offset" DESC
-);
+SELECT * EXCLUDE (table_hash, id_scope, recency, inserted_unit, row_table)
+FROM with_tables
+QUALIFY "values"['evidence.deleted'] IS NULL
+    AND 1 = row_number() OVER (PARTITION BY kind, event, event_id, id_scope, row_table ORDER BY recency DESC);
 
 -- Formats 1 and 2 stored no duplicate key. session.py replaces this for a lake without their events.
 CREATE MACRO source.may_lack_keys() AS true;

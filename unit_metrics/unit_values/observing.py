@@ -26,7 +26,7 @@ from contracts.columns import Kind
 from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.flags import Contract, Metric, RatioMetric
 from contracts.partitioners import unit_hashes
-from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, TABLE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from sinks.formats.arrays import (
     Booleans,
     DictionaryColumn,
@@ -257,7 +257,12 @@ def _rank_latest_version_first(rows: EventArrays, events: pa.Table) -> EventArra
 
     # A change also replaces any copy that came without a version. Such a copy has the key that includes the unit.
     tombstones = replace(rows, value=np.full(len(rows), IGNORED)).at(is_row_change)
-    return concatenate([versions, tombstones])
+
+    # Each table has its own IDs. Its changes also replace the row as version 0.4.0 relayed it, without a table.
+    table = _integers(map_lookup(events["values"], TABLE_MARKER))
+    without_table = replace(versions, value=np.full(len(rows), IGNORED)).at(table != 0)
+    versions = replace(versions, key=versions.key ^ table)
+    return concatenate([versions, tombstones, without_table])
 
 
 def _read_values(metric: Metric, events: pa.Table) -> Floats:

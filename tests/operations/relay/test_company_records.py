@@ -6,7 +6,7 @@ import json
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from contracts.relay_markers import DELETED_MARKER
+from contracts.relay_markers import DELETED_MARKER, TABLE_MARKER
 from contracts.source_files import read_source_file
 from tests.support.relay.records import debezium, message, track
 from tests.support.relay.sources import AT, events, source
@@ -71,6 +71,38 @@ def test_a_tombstone_deletes_the_row_in_its_key_and_other_tables_delete_nothing(
     [deletion] = events(outcomes("unitId: u, eventId: $key.id", more="changes: {}"), None, key=b'{"id": 3}')
     assert (deletion["eventId"], deletion[DELETED_MARKER]) == ("3", True)
     assert events(outcomes("unitId: u, eventId: id", more="changes: {of: {table: a}}"), {"table": "b", "id": 3}) == []
+
+
+@pytest.mark.parametrize(("field", "condition"), [("v: details.v", ""), ("v: details", ""), ("", "details.v: 1")])
+def test_an_omitted_column_replaces_no_version_unless_the_row_no_longer_matches(field, condition):
+    rows = outcomes(f"unitId: u, eventId: id, {field}", more=f"changes: {{}}, where: {{paid: true, {condition}}}")
+    update = {"id": 1, "u": "a", "paid": True, "details": "__debezium_unavailable_value"}
+    mapped = rows.read(message(update))
+    assert (mapped.events, len(mapped.lost)) == ([], 1)
+    assert "REPLICA IDENTITY" in mapped.problem
+    assert DELETED_MARKER in events(rows, update | {"paid": False})[0]
+
+
+@pytest.mark.parametrize("time", ["1970-01-01T00:00:00.000000Z", "1970-01-01", 0])
+def test_a_flattened_deletion_gets_the_time_of_its_record(time):
+    rows = outcomes(
+        "unitId: u, eventId: id, timestamp: {from: at, zone: UTC}", more="changes: {deletedWhen: {__op: d}}"
+    )
+    [deletion] = events(rows, {"id": 1, "u": "", "at": time, "__op": "d"})
+    assert (deletion["timestamp"], deletion[DELETED_MARKER]) == (AT, True)
+
+
+@pytest.mark.parametrize(("changes", "tables"), [("{}", 2), ("{sharedIds: true}", 1)])
+def test_changes_name_their_table(changes, tables):
+    rows = outcomes("unitId: u, eventId: id", more=f"changes: {changes}")
+    records = [{"op": "u", "id": 1, "u": "a", "source": {"db": db, "lsn": lsn}} for lsn, db in enumerate("aab")]
+    assert len({events(rows, change)[0].get(TABLE_MARKER) for change in records}) == tables
+
+
+def test_a_tombstone_has_the_table_of_its_row():
+    rows = outcomes("unitId: u, eventId: $key.id", more="changes: {}")
+    [insert] = events(rows, {"op": "c", "u": "a", "source": {"db": "a"}}, key=b'{"id": 3}')
+    assert events(rows, None, key=b'{"id": 3}')[0][TABLE_MARKER] == insert[TABLE_MARKER]
 
 
 def test_segment_skips_other_experiments():
