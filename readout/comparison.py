@@ -40,7 +40,7 @@ class ComparisonCriteria:
 
     level: ConfidenceLevel
     limit: ConfidenceLevel | None = None
-    """A separate confidence level for the harmful end of the interval, if there is one."""
+    """A guardrail's own level for tests against its margin. A sequential test uses it only for the harmful end."""
     contrast: float = 1.0
     """How much the routes that actually ran differ, from 0 to 1. Dilution hides harm, so it shrinks the margin."""
     exposed: ControlAndCandidate[float] = ControlAndCandidate(1.0, 1.0)  # noqa: RUF009 - immutable
@@ -86,13 +86,15 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
     strict = _estimate(pair, metric, criteria.level)
     effect = strict
     if criteria.limit:
-        effect = _with_bad_end_of(_estimate(pair, metric, criteria.limit), strict, metric.goal)
+        lenient = _estimate(pair, metric, criteria.limit)
+        effect = _with_bad_end_of(lenient, strict, metric.goal) if criteria.limit.tuned_to else lenient
     if margin.is_relative and not effect.relative:
         margin = Margin(margin.in_unit_of(control.value), is_relative=False)
 
     favourable_bias = sum(missing.max_favourable_bias(metric.goal) for missing in missing_data)
     adverse_bias = sum(missing.max_adverse_bias(metric.goal) for missing in missing_data)
     is_better = strict.absolute.towards(metric.goal).low > favourable_bias
+    has_unaccepted_harm = metric.margin is None and strict.absolute.towards(metric.goal).high < -adverse_bias
 
     # From here on, figures are in the unit of the margin, and an improvement is positive.
     scale = abs(control.value) if margin.is_relative else 1
@@ -111,7 +113,7 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
     needed_contrast = _MIN_CONTRAST_WITHOUT_BOUND if metric.quantile and not undiluted else MIN_CONTRAST
     has_enough = all(has_enough_values(sample, metric) for sample in pair)
     finding: IntervalFinding = "open"
-    if has_enough and improvement.high + adverse_bias / scale < -(margin.amount if metric.margin else 0):
+    if has_enough and (has_unaccepted_harm or improvement.high + adverse_bias / scale < -margin.amount):
         finding = "worse"
     elif has_enough and is_better:
         finding = "better"
@@ -121,12 +123,31 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
     return MetricComparison(pair, margin, missing_data, effect, loss, has_enough, finding, hidden)
 
 
-def looks_worse(comparison: MetricComparison, metric: Metric | RatioMetric) -> bool:
-    """Return whether the interval excludes "no change", and the estimate is worse than the margin allows."""
+def looks_worse(
+    comparison: MetricComparison, metric: Metric | RatioMetric, overall: MetricComparison | None = None
+) -> bool:
+    """Return whether the estimate is worse than the margin allows, and the comparison `falls_behind`."""
     if comparison.effect is None:
         return False
     improvement = comparison.effect.absolute.towards(metric.goal)
-    return improvement.high < 0 and improvement.estimate < -comparison.absolute_margin
+    return improvement.estimate < -comparison.absolute_margin and falls_behind(comparison, metric, overall)
+
+
+def falls_behind(subgroup: MetricComparison, metric: Metric | RatioMetric, overall: MetricComparison | None) -> bool:
+    """Return whether a subgroup's whole interval is worse than the overall effect, or without that, than "no change".
+
+    Effects are compared in the unit of the margin. If all units cost 20% more, a segment with +26% (+15% to +38%) does
+    not fall behind, however expensive its requests are.
+    """
+    if subgroup.effect is None:
+        return False
+    scale = abs(_arm(subgroup.pair.control).value)
+    if overall is None or overall.effect is None or (overall.margin.is_relative and not scale):
+        return subgroup.effect.absolute.towards(metric.goal).high < 0
+
+    margin = overall.margin
+    best_case = _improvement(subgroup.effect, metric, margin, scale if margin.is_relative else 1).high
+    return best_case < _improvement(overall.effect, metric, margin).estimate
 
 
 def has_margin(metric: Metric | RatioMetric) -> bool:

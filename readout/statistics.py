@@ -71,12 +71,16 @@ class ErrorBudget:
 
     @property
     def final(self) -> ConfidenceLevel:
-        """The level of the single analysis of the primary metric at the planned end of the test."""
-        return ConfidenceLevel(0.015 / max(self.candidates, 1))
+        """The level of the single analysis of the primary metric at the planned end of the test.
+
+        With the sequential test's 2.5%, the total is under 5% rather than 6%: both often err in the same tests, and a
+        test that ends uses only part of its sequential budget. `benchmarks.decisions` measures the total.
+        """
+        return ConfidenceLevel(0.035 / max(self.candidates, 1))
 
     @property
     def guardrail_limit(self) -> ConfidenceLevel:
-        """The level of the harmful end of a guardrail's interval: 5%, one-sided, less the final analysis's share.
+        """The level of the harmful end of a guardrail's interval: 5%, one-sided, or 2% before a final analysis.
 
         Guardrails do not share it, since all must be within their margins (an intersection-union test): Berger,
         "Multiparameter hypothesis testing and acceptance sampling", Technometrics 24 (1982).
@@ -85,15 +89,19 @@ class ErrorBudget:
 
     @property
     def final_guardrail_limit(self) -> ConfidenceLevel:
-        """Like `guardrail_limit`, for the final analysis: 3%, one-sided."""
-        return ConfidenceLevel(0.06 / max(self.candidates, 1))
+        """The level at which the final analysis passes or fails a guardrail: 4%, one-sided. See `final`."""
+        return ConfidenceLevel(0.08 / max(self.candidates, 1))
 
     def segments(self, comparisons: int) -> ConfidenceLevel:
         return self._divide(0.01, comparisons)
 
-    def segments_in_one_look(self, comparisons: int) -> ConfidenceLevel:
-        """Return the level of segments for a single look. It can only hold a release, which a later look may undo."""
-        return ConfidenceLevel(self.segments(comparisons).alpha)
+    def segment_difference(self, role: Role, comparisons: int) -> ConfidenceLevel:
+        """Return the level at which a segment is worse than the overall effect, given the comparisons of that role.
+
+        Chance holds a candidate in at most 5% of looks: 4% for the primary metric and 1% for all guardrails, one-sided.
+        That is 2.65 standard errors for ten segments of the primary metric.
+        """
+        return ConfidenceLevel((0.08 if role == "primary" else 0.02) / max(comparisons, 1))
 
     def calls(self, comparisons: int = 1) -> ConfidenceLevel:
         """Return the level for failed calls, and for the thresholds of rollback rules."""

@@ -90,10 +90,7 @@ def judge(
         return sequential
 
     at_end = _Analysis(metric, replace(stats, declared=None), stats.final, final, circumstances).judge()
-    if metric.role == "primary":
-        decides = verdict == "open" or at_end.ruling.verdict in {"better", "worse"}
-    else:
-        decides = verdict == "open" and at_end.ruling.verdict == "as_good"
+    decides = verdict == "open" or at_end.ruling.verdict in {"better", "worse"}
     return at_end._replace(is_final=True) if decides else sequential
 
 

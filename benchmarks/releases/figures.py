@@ -85,7 +85,7 @@ def _should_win(scenario: Scenario) -> bool:
 
 
 def _can_win(scenario: Scenario) -> bool:
-    return _should_win(scenario) and scenario.has_ample_units and not scenario.has_lasting_fault
+    return _should_win(scenario) and not scenario.has_lasting_fault
 
 
 def _is_harmful(scenario: Scenario) -> bool:
@@ -150,13 +150,18 @@ FIGURES: Final = (
     ),
     Figure(
         "it is better, the test has ample units, and it ends as the default",
-        _can_win,
+        lambda scenario: _can_win(scenario) and scenario.has_ample_units,
         _became_default,
         at_least=0.9,
     ),
     Figure(
-        "it harms a segment, turns bad or fails calls, and ends as the default for those harmed",
-        lambda scenario: scenario.truth in {"harms_segment", "turns_bad", "fails"},
+        "it harms a segment, and ends as the default for that segment",
+        lambda scenario: scenario.truth == "harms_segment",
+        _harm_became_default,
+    ),
+    Figure(
+        "it turns bad or fails calls, and ends as the default",
+        lambda scenario: scenario.truth in {"turns_bad", "fails"},
         _harm_became_default,
     ),
     Figure(
@@ -176,8 +181,12 @@ FIGURES: Final = (
         _passed_a_stage,
         at_most=0,
     ),
-    *_beside_t_tests("all releases", lambda _: True),
-    *_beside_t_tests("agents, caches and the like", lambda scenario: scenario.situation in get_args(Feature)),
+    *_beside_t_tests("ample units", lambda scenario: scenario.has_ample_units),
+    *_beside_t_tests("usual size", lambda scenario: not scenario.has_ample_units),
+    *_beside_t_tests(
+        "agents, caches and the like, with ample units",
+        lambda scenario: scenario.has_ample_units and scenario.situation in get_args(Feature),
+    ),
 )
 
 

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from contracts.flags import Metric, RatioMetric
 from readout.assessment import CandidateAssessment
-from readout.comparison import ComparisonCriteria, looks_worse
+from readout.comparison import ComparisonCriteria, MetricComparison, compare, falls_behind, looks_worse
 from readout.objections import ReleaseObjection
 from readout.observed import RECENT_SEGMENTS, MetricStats, SegmentSamples
 from readout.proofs.execution import UNANSWERED
@@ -66,9 +66,11 @@ def _in_segments(
 ) -> Iterator[ReleaseObjection]:
     """Yield at most one objection per segment.
 
-    Shown harm has priority over doubt, and the whole test over its last days.
+    Only a segment that is worse than the overall effect is named. Shown harm has priority over doubt, and the whole
+    test over its last days.
     """
     stats = assessment.trial.metrics[metric.name]
+    overall = compare(stats.overall, metric, assessment.criteria(metric))
     budget = assessment.budget
     is_worse = assessment.verdict(metric) == "worse"
     is_worse_lately |= is_worse
@@ -90,9 +92,14 @@ def _in_segments(
     )
     harmed += _find_harmed_segments(lately, is_worse_overall=is_worse_lately)
 
-    suspects = [] if is_worse else judge_segments(stats.segments, budget.segments_in_one_look(assessment.segment_count))
-    suspects += [] if is_worse_lately else lately
-    doubtful = [part for part in suspects if _is_doubtful(part.judgement, metric)]
+    peers = (peer for peer in assessment.deciding_metrics if peer.role == metric.role)
+    comparisons = sum(len(assessment.trial.metrics[peer.name].segments) for peer in peers)
+    throughout = judge_segments(stats.segments, budget.segment_difference(metric.role, comparisons))
+    behind = [part.segment for part in throughout + lately if falls_behind(part.judgement.comparison, metric, overall)]
+    harmed = [part for part in harmed if part.segment in behind]
+
+    suspects = ([] if is_worse else throughout) + ([] if is_worse_lately else lately)
+    doubtful = [part for part in suspects if _is_doubtful(part.judgement, metric, overall)]
 
     reported = set()
     for cause, parts in (("segment", harmed), ("doubtful_segment", doubtful)):
@@ -134,9 +141,10 @@ def _in_recent_traffic(
         return
 
     criteria = _recent_criteria(assessment)
+    overall = compare(stats.overall, metric, criteria)
     judgements = {days: judge(metric, MetricStats(pair), criteria) for days, pair in stats.recent.items()}
     worse = [days for days, judgement in judgements.items() if judgement.ruling.verdict == "worse"]
-    doubtful = [days for days, judgement in judgements.items() if _is_doubtful(judgement, metric)]
+    doubtful = [days for days, judgement in judgements.items() if _is_doubtful(judgement, metric, overall)]
     if days := next(iter(worse or doubtful), None):
         row = effect_row(metric, assessment.names.candidate, judgements[days])
         cause = "recent" if worse else "doubtful_recent"
@@ -149,7 +157,7 @@ def _recent_criteria(assessment: CandidateAssessment) -> ComparisonCriteria:
     )  # and one for failed calls
 
 
-def _is_doubtful(judgement: MetricJudgement, metric: Metric | RatioMetric) -> bool:
+def _is_doubtful(judgement: MetricJudgement, metric: Metric | RatioMetric, overall: MetricComparison) -> bool:
     """Return whether harm is likely to be beyond the margin. That prevents an expansion, but causes no pause."""
     verdict, cause, *_ = judgement.ruling
-    return verdict in {"open", "worse"} and cause != "guessed" and looks_worse(judgement.comparison, metric)
+    return verdict in {"open", "worse"} and cause != "guessed" and looks_worse(judgement.comparison, metric, overall)
