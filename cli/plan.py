@@ -20,7 +20,7 @@ from pipeline.runtime.settings import load
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from readout.plan import PlannedMetric, PlanningInputs, SampleSizePlan
+    from readout.plan import Bottleneck, PlannedMetric, PlanningInputs, SampleSizePlan
 
 _NUMBER: Final = r"[0-9]{1,12}(?:\.[0-9]{1,12})?"
 _PER_CENT: Final = re.compile(rf"({_NUMBER}) ?%")
@@ -143,13 +143,11 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
             f"{metric.units:,}" if metric.units else "–",
             f"{metric.days:,}" if metric.days else "–",
             *([Text(_format_difference(metric.today, metric, unit))] if result.units else []),
-            style="bold" if metric.name == result.slowest else "",
+            style="bold" if result.bottleneck and metric.name == result.bottleneck.name else "",
         )
-    lines = []
-    if result.slowest:
-        lines.append(
-            f"{label(result.slowest)} takes longest. To wait for all metrics, set minimumUnits: {result.minimum_units}"
-        )
+    lines = _describe_bottleneck(result.bottleneck) if result.bottleneck else []
+    if growing := [label(metric.name).lower() for metric in contract.all_metrics if metric.window.grows]:
+        lines.append(f"Later visits will lower the figures for {join_names(growing)}.")
     if unknown := [label(metric.name).lower() for metric in result.metrics if metric.control is None]:
         lines.append(
             f"Unknown in control: {join_names(unknown)}. Add --baseline; quantiles need the figures of a lake."
@@ -164,6 +162,16 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
         lines.append("For the number of days, add --units-a-day.")
     head = Text.assemble((result.flag_key, "bold"), f"  {result.units:,} {units} so far{rate}\n")
     return Group(head, table, Text("\n" + "\n".join(lines)))
+
+
+def _describe_bottleneck(bottleneck: "Bottleneck") -> list[str]:
+    from readout.format import label, plain  # noqa: PLC0415 - loads NumPy
+
+    name = f"The guardrail {plain(bottleneck.name)}" if bottleneck.role == "guardrail" else label(bottleneck.name)
+    line = f"{name} takes longest."
+    if bottleneck.minimum_units:
+        line += f" To wait for all metrics that decide, set minimumUnits: {bottleneck.minimum_units}"
+    return [line, bottleneck.remedy] if bottleneck.remedy else [line]
 
 
 def _format_value(value: float | None, metric: "PlannedMetric", unit: str | None) -> str:

@@ -372,7 +372,7 @@ def _check_decision_date(contract: Contract, experiment: Experiment, today: date
     if decision < today and state != "cleanup":
         yield "decision-date", path, f"{decision} has passed; decide and add the state cleanup, or set a new date"
     start = next((entry.from_ for entry in experiment.states if entry.state == "ab"), None)
-    if start is not None and decision < (first := _to_date(start + contract.window_us)):
+    if start is not None and decision < (first := _to_date(start + contract.window.minimum)):
         yield "decision-date", path, f"{decision} is before the first result, on {first}; choose a later date"
 
 

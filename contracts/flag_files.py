@@ -227,6 +227,11 @@ class MetricDefinition(_Block):
     window: WindowLength = Field(
         description="How long events count after the first exposure, such as `24h`. At most `90d`."
     )
+    minimum_window: WindowLength | None = Field(
+        None,
+        description="A unit counts this long after its first exposure, such as `1d`, with its events so far. Its later "
+        "visits are added up to `window`. For a mean or proportion with `aggregate: mean` or `each`.",
+    )
     unit: Name | None = Field(
         None,
         description="Attribute of exposures that names another unit, such as `customer_id`. Then the metric reads "

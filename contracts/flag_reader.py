@@ -263,10 +263,24 @@ def _check_metric(
     yield from _check_field(metric, path) if metric.table is None else _check_columns(metric, path)
     yield from _check_kind(metric, path)
     yield from _check_conditions(metric, path)
+    yield from _check_minimum_window(metric, (*path, "minimumWindow"))
     if metric.after is not None and metric.after >= metric.window:
         yield (*path, "after"), "must be shorter than window, which is also measured from the first exposure"
     if attributes is not None and metric.unit not in {None, *attributes}:  # facts would not keep it
         yield (*path, "unit"), f"{metric.unit!r} is not in experiment.attributes; add it there"
+
+
+def _check_minimum_window(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
+    if metric.minimum_window is None:
+        return
+    if metric.kind == "quantile":
+        yield path, "is not for quantiles; remove it, or use kind: mean"
+    elif metric.aggregate not in {"mean", "each"}:
+        yield path, f"needs aggregate: mean or each, because {metric.aggregate} is unknown until the window ends"
+    elif metric.minimum_window >= metric.window:
+        yield path, "must be shorter than window; set window to the length of the test, such as 28d"
+    elif metric.minimum_window <= (metric.after or 0):
+        yield path, "must be longer than after, which is also measured from the first exposure"
 
 
 def _check_field(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
@@ -342,6 +356,8 @@ def _check_ratio(
             yield (*path, field), f"{name!r} is a {part.kind}; name a proportion or a mean"
         elif isinstance(part, MetricDefinition) and part.aggregate == "each":
             yield (*path, field), f"{name!r} compares calls; name a metric with another aggregate, such as sum"
+        elif isinstance(part, MetricDefinition) and part.minimum_window:
+            yield (*path, field), f"{name!r} has a minimumWindow; name a metric without one"
     parts = map(experiment.metrics.get, (ratio.numerator, ratio.denominator))
     units = {part.unit for part in parts if isinstance(part, MetricDefinition)}
     if len(units) > 1:

@@ -4,10 +4,12 @@ The version of a contract is the hash of its text. The lake keeps every version,
 version it was read under. `contracts.flag_files` has the fields of the file.
 """
 
+import dataclasses
 import hashlib
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, time
 from types import MappingProxyType
 from typing import ClassVar, Final, Literal
 
@@ -35,7 +37,8 @@ from contracts.flag_reader import read_flag_file
 from contracts.margins import Margin
 from contracts.model_names import model_name_pattern
 from contracts.route_settings import read_settings, step_models
-from contracts.times import MAX_TIME
+from contracts.times import MAX_TIME, to_microseconds
+from contracts.windows import MetricWindow
 from contracts.wire_forms import as_text
 from contracts.yaml_lines import read_yaml
 
@@ -184,6 +187,12 @@ class Metric:
     """Events count from this long after the window's start. With 0, they may be `ALLOWED_EARLINESS` early."""
     measured_in: str | None = None
     """The unit of measurement, such as `ms`; None if it is unknown."""
+    minimum_window_us: int | None = dataclasses.field(default=None, repr=False)  # rollback rules do not depend on it
+    """How long after its entry a readout counts a unit's value so far; None to wait for the end of the window."""
+
+    @property
+    def window(self) -> MetricWindow:
+        return MetricWindow(self.minimum_window_us or self.window_us, self.window_us)
 
     @property
     def min_event_age(self) -> int:
@@ -230,6 +239,10 @@ class RatioMetric:
     def window_us(self) -> int:
         """How long it takes until both metrics are known."""
         return max(self.numerator.window_us, self.denominator.window_us)
+
+    @property
+    def window(self) -> MetricWindow:
+        return MetricWindow.fixed(self.window_us)
 
 
 @dataclass(frozen=True, slots=True)
@@ -313,6 +326,18 @@ class Contract:
         """When the first state begins in which users may get a candidate, in µs; 0 for a flag without states."""
         live = (since for state, since in self.states if state != "offline")
         return next(live, MAX_TIME) if self.states else 0
+
+    @property
+    def window(self) -> MetricWindow:
+        """The window that spans all metrics of events."""
+        waits = [part.window.minimum for metric in self.all_metrics for part in metric.parts if not part.table]
+        return MetricWindow(max(waits, default=self.window_us), self.window_us)
+
+    @property
+    def decision_time(self) -> int | None:
+        """00:00 UTC of the decision date, in µs."""
+        day = self.experiment.decision_date if self.experiment else None
+        return to_microseconds(datetime.combine(day, time(), UTC)) if day else None
 
     def state_at(self, at_us: int) -> State | None:
         """Return the state of the experiment at a time; None before the first, and for a flag without states."""
@@ -506,6 +531,7 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key:
         aggregate=aggregate,
         per_call=definition.aggregate == "each",
         window_us=definition.window,
+        minimum_window_us=definition.minimum_window,
         goal=definition.goal,
         quantile=definition.quantile,
         role=role,

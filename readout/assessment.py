@@ -17,6 +17,7 @@ from readout.forecast import SampleSizeForecast
 from readout.format import round_significant, to_second
 from readout.objections import ReleaseObjection
 from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, metrics_by_role
+from readout.remedies import suggest_remedy
 from readout.result import EffectTrend, MetricRow, SegmentRow, TrendPoint, UnitDeficit, Verdict
 from readout.rows import metric_row, segment_row
 from readout.statistics import ConfidenceLevel, ErrorBudget
@@ -145,7 +146,7 @@ class CandidateAssessment:
             return None
 
         as_of = self.observed.as_of
-        first_value = (self.observed.first or as_of) + timedelta(microseconds=self.primary.window_us)
+        first_value = (self.observed.first or as_of) + timedelta(microseconds=self.primary.window.minimum)
         return to_second(max(as_of, first_value) + timedelta(days=self._minimum_days - days))
 
     def has_minimum_days(self, days: float) -> bool:
@@ -238,6 +239,7 @@ class CandidateAssessment:
         stats = self.trial.metrics[metric.name]
         comparison = judgement.comparison
         is_open = judgement.ruling.verdict in {"open", "too_few"}
+        needs_remedy = judgement.is_inconclusive and self.observed.phase == "ab"
         needs_sample_size = is_open and self.observed.imported is not None
         ready_at = self._forecast.ready_at(metric, stats, comparison) if is_open else None
         units_needed = self._forecast.units_needed(metric, stats, comparison) if needs_sample_size else None
@@ -251,6 +253,7 @@ class CandidateAssessment:
             is_provisional=self.observed.phase != "ab",
             ready_at=ready_at,
             units_needed=units_needed,
+            remedy=suggest_remedy(metric, stats.usage) if needs_remedy else None,
         )
 
     @property

@@ -174,7 +174,7 @@ def _estimate(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceL
     if pair.control.ladder and pair.candidate.ladder:
         return effect_of(*(quantile_bounds(sample.ladder, errors) for sample in pair))
 
-    rare = 1.0 if metric.kind == "proportion" else max(map(_typical_reading, pair))
+    rare = max(_typical_reading(sample, metric) for sample in pair)
     return effect_of(*mean_bounds(control, candidate, errors, rare))
 
 
@@ -227,9 +227,13 @@ def _clip_to_possible_range(effect: TreatmentEffect, pair: SamplePair, metric: M
     return TreatmentEffect(cut(effect.absolute, 1), cut(effect.relative, abs(control)) if effect.relative else None)
 
 
-def _typical_reading(sample: MetricSample) -> float:
+def _typical_reading(sample: MetricSample, metric: Metric | RatioMetric) -> float:
     """Return the typical size of a reading: how much one more unit with a rare event could add."""
     arm = _arm(sample)
+    if metric.kind == "proportion":
+        # A yes adds 1. Over many visits a unit has a share instead, whose typical size is E[x²] / E[x].
+        share = min(arm.value, 1 - arm.value)
+        return min(share + arm.variance / share, 1) if metric.window.grows and share > 0 else 1
     if not sample.read:
         return 0.0
     return math.sqrt(arm.variance * sample.units * sample.known / sample.read) or abs(arm.value)

@@ -168,7 +168,17 @@ class _Adviser:
             return CandidateAdvice(self.stage.waiting, reasons)
         if awaits_values(assessment):
             return CandidateAdvice(self.stage.waiting, [*self._reasons_for("last_values", halt=halt.reason), *reasons])
-        return self._after_halt(halt, reasons)
+        return self._after_halt(halt, reasons if halt.may_resume else [*reasons, *self._offer_choice(reasons)])
+
+    def _offer_choice(self, blockers: Sequence[ReasonRow]) -> list[ReasonRow]:
+        """Return reasons that leave the choice to the owner, if only inconclusive guardrails prevent a win."""
+        judgements = self.assessment.judgements
+        names = [blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric]
+        if not self._has_gain or len(names) < len(blockers):
+            return []
+        if not all(judgements[name].is_inconclusive for name in names):
+            return []
+        return [*self._gains(), *reasons_of(self.assessment, [self.assessment.objection("open_guardrail", names)])]
 
     def is_cleaned_up(self, *, is_harmful: bool) -> bool:
         """Return whether the losing variation is out of use."""

@@ -26,6 +26,9 @@ class SampleSizeForecast:
         self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison
     ) -> datetime | None:
         """Return when it will be known that a metric is within its margin."""
+        if metric.window.grows:  # its variance falls as units return, at an unknown rate
+            return None
+
         needed = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))
         values = sum(sample.arm.count for sample in stats.overall if sample.arm)
         waits_for_units = not comparison.has_enough or (needed or 0) > values
@@ -37,7 +40,7 @@ class SampleSizeForecast:
             for_final = self._last_entry(stats, self._values_needed(metric, stats, comparison, final_level))
             if for_final and for_final <= end:
                 last_entry = end
-        return last_entry + timedelta(microseconds=metric.window_us) if last_entry else None
+        return last_entry + timedelta(microseconds=metric.window.minimum) if last_entry else None
 
     def units_needed(
         self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison

@@ -48,7 +48,7 @@ def awaits_values(assessment: CandidateAssessment) -> bool:
     for metric in assessment.deciding_metrics:
         stats = assessment.trial.metrics[metric.name]
         coverage = stats.coverage
-        overdue = assessment.observed.as_of - last - timedelta(microseconds=metric.window_us)
+        overdue = assessment.observed.as_of - last - timedelta(microseconds=metric.window.minimum)
         may_reach_minimum_days = assessment.runs_until is not None and assessment.has_minimum_days(
             stats.days + stats.unread_days
         )

@@ -279,6 +279,11 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "stopped": CauseWording("ended", "It gets no traffic any more."),
     "never_tested": CauseWording("ended", "The rollout ended before the test began."),
     "test_ended": CauseWording("ended", "The test has ended."),
+    "open_guardrail": CauseWording(
+        "open_guardrail",
+        "There were too few units to rule out a loss beyond the margin on {metrics}.",
+        "If you accept that risk, make {candidate} the default. Otherwise keep {control}, or run a larger test.",
+    ),
     "final_analysis": CauseWording("ended", "The final analysis is done."),
     "imported": CauseWording("ended", "An imported test gains no more units."),
     "idle_flag": CauseWording("ended", "The flag has had no traffic for {days} days."),

@@ -145,6 +145,16 @@ class SourceCoverage:
 
 
 @dataclass(frozen=True, slots=True)
+class UnitUsage:
+    """How the requests of units are distributed, in a metric's window and after it."""
+
+    counted_share: float = 1.0
+    """The share of the requests that are in the window."""
+    unevenness: float = 1.0
+    """Kish's design effect of the requests per unit: 1 if all units have as many, and 10 if a tenth have all."""
+
+
+@dataclass(frozen=True, slots=True)
 class MetricStats:
     """A metric of a candidate and of control."""
 
@@ -172,6 +182,9 @@ class MetricStats:
     dominants: Sequence[InfluentialUnit] = ()
     alongside: Mapping[str, SamplePair] = field(default_factory=dict)
     """For each other candidate: the samples of the units that entered while both candidates were being tested."""
+    usage: UnitUsage = UnitUsage()
+    per_unit: SamplePair | None = None
+    """The mean per unit, if attrition may bias a metric of single events."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,15 +2,16 @@
 
 import math
 from bisect import bisect_left
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from contracts.comparison import ArmStats, squared_error_margins, tuned_to, units_needed
 from contracts.durations import DAY
-from contracts.flags import Contract, Metric, RatioMetric
+from contracts.flags import Contract, Metric, RatioMetric, Role
 from contracts.margins import DEFAULT_MARGIN, Margin
-from readout.observed import ObservedRelease
+from readout.observed import ObservedRelease, UnitUsage
+from readout.remedies import suggest_remedy
 from readout.statistics import ConfidenceLevel, ErrorBudget
 
 _MAX_UNITS: Final = 10**10  # more than any test gets
@@ -52,6 +53,7 @@ class PlanningInputs:
     values: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     """By metric: the effective sample sizes of control and of a candidate today."""
     has_planned_end: bool = False
+    usage: Mapping[str, UnitUsage] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +75,17 @@ class PlannedMetric:
 
 
 @dataclass(frozen=True, slots=True)
+class Bottleneck:
+    """The primary or guardrail metric that sets the duration of a test. A decision waits for no other metric."""
+
+    name: str
+    role: Role
+    minimum_units: int | None
+    """The units per variation that all deciding metrics need; None if that is more than any test gets."""
+    remedy: str | None
+
+
+@dataclass(frozen=True, slots=True)
 class SampleSizePlan:
     """The plan of a test."""
 
@@ -85,6 +98,7 @@ class SampleSizePlan:
     """The metric that takes longest."""
     minimum_units: int | None
     """The units that each variation has by then: the suggested `minimumUnits` for the flag file."""
+    bottleneck: Bottleneck | None = None
 
 
 def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
@@ -92,12 +106,14 @@ def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
     arms = {}
     yields = {}
     values = {}
+    usage = {}
     for trial in [*observed.trials.values()][:1]:
         for name, stats in trial.metrics.items():
             control, candidate = stats.overall
             if control.arm is None:
                 continue
             arms[name] = control.arm
+            usage[name] = stats.usage
             values[name] = control.arm.count, candidate.arm.count if candidate.arm else 0
             yields[name] = ValuesPerUnit(control.known, control.known)
             if stats.arrivals is not None:
@@ -105,7 +121,7 @@ def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
                     control.known * stats.entered / max(sum(trial.units), 1), control.known * stats.arrivals
                 )
     units_a_day = sum(observed.per_day.values()) or None
-    return PlanningInputs(arms, observed.units, units_a_day, yields, values, observed.planned_end is not None)
+    return PlanningInputs(arms, observed.units, units_a_day, yields, values, observed.planned_end is not None, usage)
 
 
 def units_to_show(control: ArmStats, change: float, design: IntervalDesign) -> int | None:
@@ -159,7 +175,23 @@ def plan(contract: Contract, figures: PlanningInputs, change: Margin | None = No
         metrics=metrics,
         slowest=slowest.name if slowest else None,
         minimum_units=minimum_units,
+        bottleneck=_find_bottleneck(contract, metrics, figures, min(shares.values())),
     )
+
+
+def _find_bottleneck(
+    contract: Contract, planned: Sequence[PlannedMetric], figures: PlanningInputs, smallest_share: float
+) -> Bottleneck | None:
+    deciding = {metric.name: metric for metric in contract.all_metrics if metric.role != "other"}
+    known = [row for row in planned if row.name in deciding and row.control is not None]
+    if not known:
+        return None
+
+    slowest = max(known, key=lambda row: (row.units is None, row.days or 0, row.units or 0))
+    minimum_units = math.ceil(max(row.units or 0 for row in known) * smallest_share) if slowest.units else None
+    metric = deciding[slowest.name]
+    remedy = suggest_remedy(metric, figures.usage.get(metric.name, UnitUsage()))
+    return Bottleneck(metric.name, metric.role, minimum_units, remedy)
 
 
 def _plan_metric(
@@ -185,7 +217,9 @@ def _plan_metric(
     values = units_to_show(arm, target.amount * scale, design)
     values_per_unit = figures.yields.get(metric.name, ValuesPerUnit(1, 1))
     units = _units_for(values / pair_share, values_per_unit, sum(figures.units.values())) if values else None
-    days = math.ceil(units / figures.units_a_day + metric.window_us / DAY) if units and figures.units_a_day else None
+    days = (
+        math.ceil(units / figures.units_a_day + metric.window.minimum / DAY) if units and figures.units_a_day else None
+    )
 
     today = None
     counts = figures.values.get(metric.name, (0, 0))

@@ -37,7 +37,8 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
         return [*_describe_metrics(rows), *texts]
     if step in {"continue", "resume"} and "minimum_units" in rules:
         return texts
-    if step == "pause" and "worse" not in rules:
+    is_in_headline = "open_guardrail" in rules and len(readout.next_steps) == 1
+    if is_in_headline or (step == "pause" and "worse" not in rules):
         return texts
     if step == "exclude_segment":
         scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []
@@ -75,6 +76,12 @@ def _describe_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> 
         elif better and guardrails and all(row.verdict in GOOD_VERDICTS for row in [primary, *guardrails]):
             yield "Every guardrail metric is within its margin."
 
+    if biased := [row for row in rows if row.cause == "attrition" and row.verdict == "open"]:
+        yield (
+            f"One variation's units leave sooner, which may explain the result on {_with_change(biased)}: "
+            "it does not hold when each unit has the same weight."
+        )
+
 
 def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: bool) -> Iterator[str]:
     name = plain(primary.name)
@@ -86,7 +93,7 @@ def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_en
         yield f"As good on {name}, but not shown to be better."
     elif primary.verdict == "too_few" and primary.effect is not None:
         yield f"There are too few units for a verdict on {name} ({change(primary)} so far)."
-    elif primary.effect is not None and primary.verdict != "unfit" and primary.cause != "dominant":
+    elif primary.effect is not None and primary.verdict != "unfit" and primary.cause not in {"dominant", "attrition"}:
         so_far = change(primary) if has_ended else f"{change(primary)} so far"
         yield f"No difference is shown on {name} ({so_far})."
         if better and primary.margin_is_default:

@@ -76,6 +76,7 @@ ReasonCode = Literal[
     "canary",
     "interrupted",
     "ended",
+    "open_guardrail",
     "still_runs",
     "lead",
     "runner_up",
@@ -265,6 +266,10 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     """The cause of the verdict: `interval`, or an overruling cause such as `shortfall`, `too_few` or `dominant`."""
     units_needed: int | None = None
     """For an open metric of an imported test: the units of both variations that it would have needed."""
+    max_window: float | None = None
+    """For a metric with a `minimumWindow`: the seconds after a unit's first exposure in which later visits count."""
+    remedy: str | None = None
+    """For an open metric of an A/B test: the edits with which it would need fewer units, in sentences."""
 
 
 class SegmentRow(EffectRow, frozen=True, kw_only=True):

@@ -38,6 +38,9 @@ class ConfidenceLevel:
 CANARY_HARM_LEVEL: Final = ConfidenceLevel(0.1)
 """The level at which a canary waits because of possible harm. It is lenient, since waiting costs a day at most."""
 
+ATTRITION_LEVEL: Final = ConfidenceLevel(0.1)
+"""The level at which one variation's units leave sooner. It is lenient, since it only adds a second comparison."""
+
 
 @dataclass(frozen=True, slots=True)
 class ErrorBudget:

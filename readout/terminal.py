@@ -133,7 +133,7 @@ def _comparison(readout: FullReadout, width: int) -> Iterator[RenderableType]:
             name = label(row.name, row.quantile) + (f", {row.variation}" if has_several else "")
             table.add_row(Text(name), format_value(row.control_value, row), could_be, allowed, known)
         yield table
-    if notes := words.margins(readout):
+    if notes := words.remedies(readout) + words.margins(readout):
         yield Text(" ".join(notes), "dim")
     scale = MarginScale(readout.metrics, readout.metrics)
     if has_several:

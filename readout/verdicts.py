@@ -34,6 +34,7 @@ VerdictCause = Literal[
     "refusals",
     "undeclared_split",
     "dominant",
+    "attrition",
     "interval",
 ]
 """The cause of a verdict."""
@@ -72,6 +73,11 @@ class MetricJudgement(NamedTuple):
     comparison: MetricComparison
     is_final: bool = False
     """Whether that is the final analysis."""
+
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether the verdict is open only because the interval is too wide."""
+        return (self.ruling.verdict, self.ruling.cause) == ("open", "interval")
 
 
 def judge(
@@ -131,6 +137,8 @@ class _Analysis:
     def _harm(self) -> ExplainedVerdict | None:
         if self._comparison.finding != "worse" or not self.circumstances.is_comparable:
             return None
+        if self._per_unit_finding not in {None, "worse"}:
+            return ExplainedVerdict("open", "attrition")
         return self._with_dominant("worse")
 
     def _unusable_margin(self) -> ExplainedVerdict | None:
@@ -193,7 +201,7 @@ class _Analysis:
         return ExplainedVerdict("open", "refusals") if self.circumstances.has_unequal_refusals else None
 
     def _not_robust(self) -> ExplainedVerdict | None:
-        """Rule on a good finding that rests on periods with an undeclared split, or on one unit or customer."""
+        """Rule on a good finding that rests on periods with an undeclared split, one unit or customer, or attrition."""
         rulings = [
             ExplainedVerdict(finding, "dominant", dominant=dominant) for dominant, finding in self._without_dominants
         ]
@@ -201,6 +209,8 @@ class _Analysis:
             rulings.append(
                 ExplainedVerdict(compare(self.stats.declared, self.metric, self.criteria).finding, "undeclared_split")
             )
+        if self._per_unit_finding:
+            rulings.append(ExplainedVerdict(self._per_unit_finding, "attrition"))
 
         weakest = min(rulings, key=lambda ruling: _FINDINGS.index(ruling.verdict), default=None)
         if weakest is None or _FINDINGS.index(weakest.verdict) >= _FINDINGS.index(self._comparison.finding):
@@ -215,6 +225,10 @@ class _Analysis:
     @cached_property
     def _comparison(self) -> MetricComparison:
         return compare(self.pair, self.metric, self.criteria)
+
+    @cached_property
+    def _per_unit_finding(self) -> IntervalFinding | None:
+        return compare(self.stats.per_unit, self.metric, self.criteria).finding if self.stats.per_unit else None
 
     @cached_property
     def _without_dominants(self) -> list[tuple[InfluentialUnit, IntervalFinding]]:

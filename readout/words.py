@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from contracts.formatting import duration
+from contracts.formatting import amount, duration
 from contracts.margins import Margin
-from readout.format import day, format_value, future_day, join_names, label, moment, unit_name
+from readout.format import change, day, format_value, future_day, join_names, label, moment, plain, shortlist, unit_name
 from readout.live.words import (
     explain_rollback,
     has_counted_values,
@@ -54,7 +54,6 @@ _HEADLINES: Final[Mapping[NextStep, str]] = {
     "expand": "Expand {}",
     "make_default": "Make {} the default",
     "resume": "Resume or end the rollout of {}",
-    "keep_control": "Keep {control}",
     "remove_route": "Remove the unused route",
     "exclude_segment": "Exclude the harmed segment from {}",
     "pause": "Pause the rollout of {}",
@@ -100,17 +99,39 @@ def _describe_next_step(readout: BaseReadout) -> str:
         return _without_comparison(readout)
     if readout.next_step is None:
         return "No recommendation yet" if readout.imported else "The experiment is offline"
-    if readout.next_step == "keep_control" and readout.imported:
-        return "The imported test shows no winner"
+    if readout.next_step == "keep_control":
+        no_winner = "The imported test shows no winner" if readout.imported else f"Keep {readout.control}"
+        return _describe_choice(readout) or no_winner
     if readout.next_step != "continue":
         names = [name for name, step in readout.next_steps.items() if step == readout.next_step]
-        return _HEADLINES[readout.next_step].format(join_names(names), control=readout.control)
+        return _HEADLINES[readout.next_step].format(join_names(names))
 
     if any(_has_ended(readout, name) for name, step in readout.next_steps.items() if step == "continue"):
         return "Wait for the last values"
     text = f"Continue {_CONTINUED[readout.compared_state]}"
     ready = _expected_decision_time(readout)
     return f"{text} until about {future_day(ready, readout.as_of)}" if ready and ready != _NEVER else text
+
+
+def _describe_choice(readout: FullReadout) -> str | None:
+    """Say what a candidate has won and how bad its open guardrails could be, if nothing else stands against it."""
+    name = next((reason.variation for reason in readout.reasons if reason.rule == "open_guardrail"), None)
+    if name is None:
+        return None
+    rows = [row for row in readout.metrics if row.variation == name]
+    gain = next(row for row in rows if row.verdict == "better")
+    risks = [
+        f"{plain(row.name)} could be {_format_possible_loss(row)} worse"
+        for row in rows
+        if row.role == "guardrail" and row.verdict == "open"
+    ]
+    return f"Your choice: {name} wins on {plain(gain.name)} ({change(gain)}), but {shortlist(risks)}"
+
+
+def _format_possible_loss(row: MetricRow) -> str:
+    if row.allowed.is_relative and row.relative is not None:
+        return amount(row.could_lose, "relative")
+    return amount(row.could_lose, "points") if row.kind == "proportion" else format_value(row.could_lose, row)
 
 
 def _without_comparison(readout: BaseReadout) -> str:
@@ -219,7 +240,9 @@ def _warn_of_decision_date(readout: FullReadout) -> list[str]:
     if readout.proposal != "continue" or date is None or any(reason.rule == "ended" for reason in readout.reasons):
         return []
     if date < readout.as_of.date():
-        return [f"The decision date, {day(date)}, has passed; the test goes on until the state decision begins."]
+        passed = f"The decision date, {day(date)}, has passed; the test goes on until the state decision begins."
+        has_later_visits = any(row.max_window for row in readout.metrics)
+        return [passed, "Later visits count only up to that date."] if has_later_visits else [passed]
     if ready and ready.date() > date:
         return [f"The answer will not be complete on {day(date)}, the decision date."]
     return []
@@ -232,11 +255,14 @@ def _has_ended(readout: FullReadout, variation: str) -> bool:
 def _expected_decision_time(readout: FullReadout) -> datetime | None:
     """Return when the test will have enough data for a decision; `_NEVER` if that is not foreseeable.
 
-    Return None if the decision is not waiting for more units.
+    Return None if the decision is not waiting for more units, or also waits for later visits.
     """
     if readout.compared_state != "ab" or any(proof.status != "shown" for proof in readout.proofs):
         return None
-    times = [row.ready_at or _NEVER for row in _undecided_rows(readout, _OPEN)]
+    rows = [*_undecided_rows(readout, _OPEN)]
+    if any(row.max_window for row in rows):
+        return None
+    times = [row.ready_at or _NEVER for row in rows]
     times += [readout.needed.ready_at or _NEVER] if readout.needed else []
     times += [readout.runs_until] if readout.runs_until else []
     return max(times, default=None)
@@ -283,12 +309,33 @@ def _when_known(readout: FullReadout, row: MetricRow) -> str:
         return f"after {day(readout.from_ + timedelta(seconds=row.window))}"
     if row.contrast < MIN_CONTRAST:
         return "never: too diluted"
+    if row.max_window and row.allowed.amount:
+        return "as more visits count"
     return "not within a year" if row.allowed.amount else "never: name a margin"
 
 
 def unknowns_title(readout: FullReadout) -> str:
     is_over = readout.next_step == "keep_control"
     return "Harm that could be hiding" if readout.compared_state == "canary" or is_over else "Not known yet"
+
+
+def remedies(readout: FullReadout) -> list[str]:
+    """Name the guardrail that sets the duration, and say what would shorten the wait for it and the primary metric."""
+    rows = [row for row in readout.metrics if readout.next_steps[row.variation] in {"continue", "keep_control"}]
+    primary = next((row for row in rows if row.role == "primary" and row.remedy), None)
+    sentences = [f"{label(primary.name)} is undecided. {primary.remedy}"] if primary else []
+
+    waiting = [row for row in _undecided_rows(readout, _OPEN) if row in rows]
+    slowest = max(waiting, key=_expected_wait, default=None)
+    if slowest and slowest.role == "guardrail" and slowest.remedy:
+        sentences.append(f"The guardrail {plain(slowest.name)} takes longest. {slowest.remedy}")
+    return sentences
+
+
+def _expected_wait(row: MetricRow) -> tuple[datetime, float]:
+    """Order metrics by their forecast, and those without one by how many margins they could still lose."""
+    margins_at_risk = (row.could_lose or 0) / row.allowed.amount if row.allowed.amount else math.inf
+    return row.ready_at or _NEVER, margins_at_risk
 
 
 def margins(readout: FullReadout) -> list[str]:
@@ -380,6 +427,8 @@ def notes(row: MetricRow) -> str:
         parts.append(f"by {row.unit}")
     if row.window > _DAY_S and not row.is_provisional:
         parts.append(f"after {duration(row.window * 1_000_000)}")
+    if row.max_window:
+        parts.append("with later visits")
     if row.is_final:
         parts.append("final analysis")
     if row.uncovered_units:

@@ -54,7 +54,7 @@ def read_calls(
         rates=rates,
         own_route=mean_share(_ran_own_route(cohort), weights),
         control_route=mean_share(
-            group.route_percentages(cohort.names.control, cohort.history.contract.window_us), weights
+            group.route_percentages(cohort.names.control, cohort.history.contract.window), weights
         ),
         own_route_lately=own_route_lately,
         latest_unanswered=ControlAndCandidate(*(_share_of_calls(group, "unanswered") for group in latest)),
@@ -87,7 +87,7 @@ def _share_without_route(population: ExperimentPopulation, variation: str) -> fl
 
 def _ran_own_route(cohort: Cohort) -> Percentages:
     group = cohort.groups.candidate
-    percentages = group.route_percentages(cohort.names.candidate, cohort.history.contract.window_us)
+    percentages = group.route_percentages(cohort.names.candidate, cohort.history.contract.window)
     return np.where(group["route_drift"], np.uint8(0), percentages)
 
 

@@ -21,7 +21,7 @@ def contrast_of(sampler: MetricSampler, metric: Metric | RatioMetric) -> float:
     if not all(values.is_due.any() for values in sampler.values):
         return 1.0
     control, candidate = (
-        mean_share(group.route_percentages(cohort.names.candidate, metric.window_us), weights, values.is_due)
+        mean_share(group.route_percentages(cohort.names.candidate, metric.window), weights, values.is_due)
         for group, weights, values in zip(cohort.groups, cohort.request_weights, sampler.values, strict=True)
     )
     return round(candidate - control, 6)
@@ -63,7 +63,7 @@ def _foreign_shares(sampler: MetricSampler, metric: Metric | RatioMetric) -> Con
     for is_candidate, group, weights, values in zip(
         (False, True), cohort.groups, cohort.request_weights, sampler.values, strict=True
     ):
-        percentages = group.route_percentages(cohort.names.candidate, metric.window_us)
+        percentages = group.route_percentages(cohort.names.candidate, metric.window)
         percentages = 100 - percentages if is_candidate else percentages
         if values.is_per_call and values.size is not None:
             shares.append(mean_share(percentages, weights * values.size, values.is_due))

@@ -1,11 +1,9 @@
 """Distinguishes what a flag file fixed before the first unit from what was chosen after results could be seen."""
 
 from collections.abc import Sequence
-from datetime import UTC, date, datetime, time
 
 from contracts.durations import DAY
 from contracts.flags import Contract, Metric, RatioMetric
-from contracts.times import to_microseconds
 from readout.observed import metrics_by_role
 from sinks.committing.contract_store import ContractRelease
 from unit_metrics.population.history import ExperimentHistory
@@ -27,13 +25,13 @@ def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRele
         *(contracts[release.version] for release in experiment_releases[experiment_releases.index(before[-1]) :]),
         history.contract,
     ]
-    dates = {contract.experiment.decision_date for contract in in_force if contract.experiment}
-    decision_date = dates.pop() if len(dates) == 1 else None
-    if decision_date is None:
+    dates = {contract.decision_time for contract in in_force if contract.experiment}
+    decision_time = dates.pop() if len(dates) == 1 else None
+    if decision_time is None:
         return None
 
-    planned = _end_of_test(in_force[0], decision_date, first_unit)
-    actual = _end_of_test(history.contract, decision_date, first_unit)
+    planned = _end_of_test(in_force[0], decision_time, first_unit)
+    actual = _end_of_test(history.contract, decision_time, first_unit)
     if abs(actual - planned) >= DAY:  # a date begins at another time in each time zone
         return None
     return min(planned, actual) if planned > first_unit else None
@@ -49,8 +47,8 @@ def find_chosen_later(history: ExperimentHistory, first_unit: int) -> list[str]:
     def is_new(metric: Metric | RatioMetric) -> bool:
         match metric, before.get(metric.name):
             case (Metric(), Metric() as known):
-                is_same_kind = (metric.kind, metric.per_call) == (known.kind, known.per_call)
-                return not is_same_kind or not has_same_definition(metric, known)
+                is_alike = (metric.kind, metric.per_call, metric.window) == (known.kind, known.per_call, known.window)
+                return not is_alike or not has_same_definition(metric, known)
             case (RatioMetric(), RatioMetric()):
                 return any(map(is_new, metric.parts))
             case _:
@@ -59,8 +57,7 @@ def find_chosen_later(history: ExperimentHistory, first_unit: int) -> list[str]:
     return [metric.name for metric in metrics_by_role(history.contract) if is_new(metric)]
 
 
-def _end_of_test(contract: Contract, decision_date: date, first_unit: int) -> int:
+def _end_of_test(contract: Contract, decision_time: int, first_unit: int) -> int:
     """Return the start of the decision date, or of the state `decision` or `cleanup` if that is earlier."""
-    midnight = to_microseconds(datetime.combine(decision_date, time(), UTC))
     ends = [since for state, since in contract.states if state in {"decision", "cleanup"} and since > first_unit]
-    return min([midnight, *ends])
+    return min([decision_time, *ends])

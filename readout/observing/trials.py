@@ -29,6 +29,7 @@ from readout.observing.samples import MetricSampler
 from readout.observing.segments import SegmentMembers, find_segments
 from readout.observing.sources import coverage_of
 from readout.observing.splits import find_imbalance, period_rows
+from readout.observing.usage import sample_after_attrition, usage_of
 from readout.result import PeriodRow
 from unit_metrics.population.cohort import Cohort, ControlAndCandidate, is_conversion_rate
 from unit_metrics.population.entries import UnitGroup
@@ -95,6 +96,8 @@ class TrialReader:
             coverage=coverage_of(self.population, cohort, metric, measured),
             trend=[*_trend(replace(sampler, undiluted=None), overall)],
             dominants=self._dominance(metric.unit).of_metric(sampler, metric),
+            usage=usage_of(cohort, metric),
+            per_unit=sample_after_attrition(sampler, metric),
             alongside={rival: sampler.without(spans).pair() for rival, spans in self._spans_without_rival.items()},
         )
         if metric.unit:
@@ -135,7 +138,7 @@ class TrialReader:
         ]
         known_until = min(population.horizon.complete_until(part) for part in metric.parts)
         phase = TimeSpan(spans[0].since, spans[-1].until)
-        return phase, phase.intersection(TimeSpan(0, known_until - metric.window_us))
+        return phase, phase.intersection(TimeSpan(0, known_until - metric.window.minimum))
 
     def _with_recent_traffic(self, stats: MetricStats, metric: Metric | RatioMetric) -> MetricStats:
         recent = {}
@@ -176,7 +179,7 @@ class TrialReader:
             return None
 
         # If no window is open, there is nothing to wait for. A full rollout, for example, drops the open windows.
-        last_value_at = self.final_at + (metric.window_us if coverage.pending_units else 0)
+        last_value_at = self.final_at + (metric.window.minimum if coverage.pending_units else 0)
         if min(horizon.complete_until(part) for part in metric.parts) < last_value_at:
             return None
         if coverage.has_tail and to_microseconds(coverage.gaps[-1][0]) < self.final_at:

@@ -206,7 +206,7 @@ def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioM
 
     since, until = stats.coverage.gaps[-1]
     is_provisional = assessment.observed.phase != "ab"
-    delay = MAX_SOURCE_DELAY + timedelta(microseconds=metric.window_us if is_provisional else 0)
+    delay = MAX_SOURCE_DELAY + timedelta(microseconds=metric.window.minimum if is_provisional else 0)
     if stats.coverage.has_tail and until - since > delay:
         stray_id = stats.coverage.stray_id
         return assessment.objection("silent_source" if stray_id is None else "stray_rows", since=since, id=stray_id)

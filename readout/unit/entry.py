@@ -91,7 +91,7 @@ class UnitEntry:
         population = self.population
         group = self._group
         known_until = np.min(population.horizon.known_until(metric, group["partition"]))
-        has_ended = bool(group.entered_at[0] + metric.window_us <= known_until)
+        has_ended = bool(group.entered_at[0] + metric.window.minimum <= known_until)
 
         # A customer's value belongs to the unit with which the customer entered.
         rows = np.array([0])

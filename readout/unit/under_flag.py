@@ -1,7 +1,7 @@
 """Says how a unit counts under one flag, and which records its metrics are from."""
 
 from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any, NamedTuple
 
 import duckdb
@@ -9,7 +9,7 @@ import msgspec
 
 from contracts.aggregates import aggregate_traits
 from contracts.flags import Metric
-from contracts.times import to_datetime
+from contracts.times import to_datetime, to_microseconds
 from readout.observed import metrics_by_role
 from readout.unit.entry import UnitEntry
 from readout.unit.result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
@@ -49,7 +49,7 @@ def as_assigned_unit(unit_rows: UnitRows, progress: Progress, connection: duckdb
 
     events_since = to_datetime(entry.population.horizon.events_since)
     answered = entry.has("answered") or any((record.fate, record.kind) == ("by_unit", "outcome") for record in records)
-    is_open = entry.entered_at + _duration(history.contract.window_us) > entry.known_until
+    is_open = entry.entered_at + _duration(history.contract.window.minimum) > entry.known_until
     incidents = [text for mark, text in CAVEATS.items() if entry.has(mark)]
     counted_rows = [row for row in rows if not entry.is_from_outage(row["time"])]
     if len(counted_rows) < len(rows):
@@ -105,7 +105,7 @@ def as_other_units(
 def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> MetricOfUnit:
     value, is_known, left_out = entry.value(metric)
     exposed = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
-    read = [row for row in rows if row["variation"] in {None, *exposed} and _reads(metric, row, entry.entered_at)]
+    read = [row for row in rows if row["variation"] in {None, *exposed} and _reads(metric, row, entry)]
     if metric.unit != entry.attribute:  # it reads the records of the unit's customer, for example
         read = []
     horizon = entry.population.horizon
@@ -114,7 +114,7 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
         kind=metric.kind,
         unit=metric.unit,
         value=value,
-        known=entry.entered_at + _duration(metric.window_us),
+        known=entry.entered_at + _duration(metric.window.minimum),
         is_known=is_known,
         problem=horizon.table_errors.get(metric.name),
         records=[msgspec.convert(row, RecordOfUnit).place for row in _deciding_records(metric, read)],
@@ -124,13 +124,14 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
     )
 
 
-def _reads(metric: Metric, row: Row, entered_at: datetime) -> bool:
+def _reads(metric: Metric, row: Row, entry: UnitEntry) -> bool:
     """Return whether a metric reads a record of the unit."""
     event_name = row["guardrail"] if metric.reads == "guardrail" else row["event"]
     if not row["is_counted"] or (row["kind"], event_name) != (metric.reads, metric.event):
         return False
 
-    is_in_window = _duration(metric.min_event_age) <= row["time"] - entered_at < _duration(metric.window_us)
+    length = metric.window.length(to_microseconds(entry.entered_at), entry.population.grows_until)
+    is_in_window = _duration(metric.min_event_age) <= row["time"] - entry.entered_at < _duration(length)
     has_field = metric.field is None or metric.field in (row["values"] or {})
     return is_in_window and has_field and all(condition.holds(*_fields_of(row)) for condition in metric.where)
 

@@ -186,7 +186,8 @@ def test_a_candidate_that_stops_while_another_is_tested_was_dropped():
         (0.3, 5_000, {"segment": "exclude_segment", "recent": "pause"}),
         (0.4, 400, {"segment": "continue", "recent": "continue"}),  # worse, and probably beyond the margin
         (0.52, 5_000, {"segment": "expand", "recent": "expand"}),  # worse, but probably within it
-        (0.4, 50, {"segment": "expand", "recent": "expand"}),  # perhaps chance
+        (0.4, 50, {"segment": "continue", "recent": "expand"}),  # three standard errors behind the overall gain
+        (0.47, 25, {"segment": "expand", "recent": "expand"}),  # perhaps chance
     ],
 )
 @pytest.mark.parametrize("rule", ["segment", "recent"])

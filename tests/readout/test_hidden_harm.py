@@ -99,8 +99,8 @@ def test_named_segments_of_a_large_lake_are_found_in_a_sample_and_compared_in_fu
 
 @pytest.mark.parametrize(
     ("solved", "step"),
-    [(0.5, "expand"), (0.42, "continue"), (0.2, "exclude_segment")],
-    ids=["chance", "likely", "shown"],
+    [(0.62, "expand"), (0.55, "expand"), (0.5, "continue"), (0.42, "continue"), (0.2, "exclude_segment")],
+    ids=["chance", "within the margin", "far behind the others", "likely", "shown"],
 )
 def test_likely_harm_to_a_segment_holds_the_release_and_shown_harm_stops_it(solved, step):
     observed = observation({"candidate": {"solved": 0.7}}, units=100_000)

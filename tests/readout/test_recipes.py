@@ -7,8 +7,10 @@ import pytest
 
 from contracts.yaml_lines import read_yaml
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route
+from readout.lake import observe
+from readout.plan import plan, planning_inputs
 from tests.support import ROOT
-from tests.support.readout.releases import SOLVED, Play, at, metric, row
+from tests.support.readout.releases import MINUTE, MODELS, SOLVED, Play, at, metric, row
 
 pytestmark = pytest.mark.slow
 
@@ -108,3 +110,48 @@ def test_harm_is_rolled_back(tmp_path, title):
             service.evidence.outcome(assignment, "ticket", {"solved": solved})
     play.call(10, "later", "control")  # all windows have ended
     assert play.read().next_step == "roll_back"
+
+
+def serve_users(play):
+    """Serve users of whom a few are heavy. The candidate solves more, at the same cost and speed."""
+    service = Service(play, "A test on users")
+    for number, assignment in enumerate(service.assignments(300)):
+        for _ in range(40 if number % 30 == 0 else 1):
+            with service.evidence.run(assignment) as run:
+                play.now += MINUTE / 60
+                run.answered(reply(MODELS[assignment.variation]))
+            service.code["finished"](assignment, play.rng.random() < 0.3 + 0.6 * (assignment.variation == "candidate"))
+
+
+def test_heavy_users_do_not_keep_the_cost_of_a_test_on_users_open(tmp_path):
+    play = Play(tmp_path, **fields("A test on users"), minimumUnits=100)
+    serve_users(play)
+    result = play.read()
+    assert [row(result, name).verdict for name in ("solved", "cost", "total_cost")] == ["better", "as_good", "open"]
+    assert row(result, "latency").known == 1
+
+    observed = observe(tmp_path, "route", at(play.now))
+    bottleneck = plan(play.contract(guardrailMetrics=["cost", "total_cost"]), planning_inputs(observed)).bottleneck
+    assert bottleneck.name == "total_cost"
+    assert "aggregate: mean" in bottleneck.remedy
+    assert plan(play.contract(), planning_inputs(observed)).bottleneck.name != "total_cost"
+
+
+def test_the_metrics_to_copy_read_what_the_client_publishes(tmp_path):
+    table = re.findall(r"\| (.*) \| `(\{event.*\})`", (ROOT / "docs" / "flag-files.md").read_text())
+    of_requests = [text for title, text in table if re.search("answer|cost|return", title)]
+    metrics = {f"m{number}": read_yaml(text, "flag-files.md").content for number, text in enumerate(of_requests)}
+    play = Play(tmp_path, metrics=metrics, primaryMetric="m0", guardrailMetrics=[])
+    service = Service(play, "A test on users")
+    assignments = [*service.assignments(20)]
+    for _ in range(8):
+        for assignment in assignments:
+            with service.evidence.run(assignment) as run:
+                run.answered(reply(MODELS[assignment.variation]))
+        play.now += 1
+
+    play.work()
+    measured = observe(tmp_path, "route", at(play.now)).trials["candidate"].metrics
+    assert len(measured) == 5
+    for name, stats in measured.items():
+        assert all(sample.read == sample.units > 0 for sample in stats.overall), metrics[name]

@@ -6,6 +6,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from benchmarks.decisions import total_errors
 from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, units_for_power
 from contracts.comparison import ArmStats, half_width, sequential_boundary
 from contracts.quantiles import WeightedDistribution
@@ -139,14 +140,16 @@ def test_the_primary_metric_gets_most_of_the_error_budget() -> None:
 
 
 def test_a_guardrail_shares_five_percent_with_the_final_analysis_if_there_is_one() -> None:
-    planned, unplanned = (ErrorBudget(1, 5, 5_000, has_planned_end=each) for each in (True, False))
-    assert planned.guardrail_limit.alpha + planned.final_guardrail_limit.alpha == pytest.approx(2 * 0.05)
+    false_winners, false_passes = total_errors(units=50_000, looks=100, experiments=20_000)
+    assert 0.018 < false_winners < 0.025
+    assert 0.04 < false_passes < 0.05
+    unplanned = ErrorBudget(1, 5, 5_000)
     assert unplanned.guardrail_limit.alpha == pytest.approx(2 * 0.05)
 
 
 @pytest.mark.slow
 def test_a_final_analysis_needs_little_more_than_a_fixed_horizon_test() -> None:
-    assert 1.2 < units_for_power(0.6, 0.05, experiments=400, has_final=True) < 1.5
+    assert 1 < units_for_power(0.6, 0.05, experiments=400, has_final=True) < 1.25
 
 
 def test_a_wrong_split_has_a_low_p_value() -> None:

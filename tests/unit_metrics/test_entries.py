@@ -12,6 +12,7 @@ import pytest
 from contracts.durations import HOUR
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import to_microseconds
+from contracts.windows import MetricWindow
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.releases import MODELS, Play, metric
 from unit_metrics.population import entry_query
@@ -159,9 +160,12 @@ def rows_of(entries, contract, scope):
         plans = group.attribute("plan")
         names = ("entered_at", "calls", "unanswered", "fallbacks", "crossover", "active_seconds", "answered")
         columns = {name: group[name] for name in (*names, "variation_mismatch")}
-        columns["ran"] = group.route_percentages("candidate", contract.window_us)
+        columns["ran"] = group.route_percentages("candidate", contract.window)
         columns["lacking"] = group.metric_column("sum", "_lacking")
-        columns |= {"events": group.metric_column("sum", "_events"), "answers": group.answers(HOURS["sum"] * HOUR)}
+        columns |= {
+            "events": group.metric_column("sum", "_events"),
+            "answers": group.answers(MetricWindow.fixed(HOURS["sum"] * HOUR)),
+        }
         columns |= {each.name: values_of(group, each, np.ones(len(group), bool)).means for each in contract.all_metrics}
         singles = group.metric_column("each", "_calls").to_pylist()
         for row, unit in enumerate(group["unit_id"].to_pylist()):

@@ -6,6 +6,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans
 from unit_metrics.query.metrics import MAX_COUNT
 from unit_metrics.unit_values.first_exposures import ENTRY_COLUMN_PATTERN, FirstExposures
@@ -37,16 +38,19 @@ class _AttemptRoles:
 
 
 def describe_calls(
-    entering: FirstExposures, windows: Sequence[int], routes: Iterable[tuple[int, int]]
+    entering: FirstExposures,
+    windows: Sequence[MetricWindow],
+    routes: Iterable[tuple[int, MetricWindow]],
+    grows_until: int,
 ) -> dict[str, Any]:
     """Return the columns of entries that their exposures determine. `calls` counts requests.
 
-    `windows` are the lengths of the metric windows in µs. `routes` has the number of a compared variation and a window
-    for each column `ran_…`.
+    `routes` has the number of a compared variation and a window for each column `ran_…`.
     """
     calls = entering.calls
     roles = _AttemptRoles(calls)
-    pairs = entering.pair_with(calls, range(max(windows)))
+    longest = MetricWindow(max(window.minimum for window in windows), max(window.maximum for window in windows))
+    pairs = entering.pair_with(calls, range(longest.maximum)).within(longest, calls, grows_until)
     requests = pairs.having(roles.is_last)
 
     has_crossed = calls["variation"].take(pairs.event) != entering.variation.take(pairs.entry)
@@ -61,6 +65,7 @@ def describe_calls(
         "attempts": pairs.having(roles.is_attempt).counts,
         "retries": pairs.having(roles.is_retried).counts,
         "cache_hits": pairs.having(calls["is_cache_hit"] & roles.is_answered).counts,
+        "all_answers": _count_all_answers(entering, roles),
         "calls": requests.counts,
         "unanswered": requests.having(~roles.is_answered).counts,
         "fallbacks": fallbacks,
@@ -73,7 +78,7 @@ def describe_calls(
         "active_seconds": (-min_by_group(-pairs.age, pairs.entry, pairs.entry_count) // 1_000_000).astype(np.int32),
     }
 
-    within = {window: pairs.where(pairs.age < window) for window in windows}
+    within = {window: pairs.within(window, calls, grows_until) for window in windows}
     for window, pairs_in_window in within.items():
         steps = pairs_in_window.having(roles.is_answered)
         columns[f"steps_{window}"] = _small_counts(steps)
@@ -83,6 +88,14 @@ def describe_calls(
         ran = served.having(calls["routes"] & (1 << route) > 0).counts
         columns[f"ran_{route}_{window}"] = np.rint(100.0 * ran / served.counts).astype(np.uint8)
     return columns
+
+
+def _count_all_answers(entering: FirstExposures, roles: _AttemptRoles) -> npt.NDArray[np.uint8]:
+    """Return the answered requests of each entry's unit in the first scope, inside and outside of metric windows."""
+    calls = entering.calls
+    is_counted = roles.is_answered & roles.is_last & (calls["scopes"] & 1 > 0)
+    counts = np.bincount(calls.unit[is_counted], minlength=calls.unit_count)
+    return np.minimum(counts.take(entering.unit), MAX_COUNT).astype(np.uint8)
 
 
 def _small_counts(pairs: EntryEventPairs) -> npt.NDArray[np.uint8]:

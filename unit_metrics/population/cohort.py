@@ -107,6 +107,7 @@ class Cohort:
     def measure(self, metric: Metric | RatioMetric, *, so_far: bool = False) -> CohortMeasurement:
         """Return the values of the units whose window has ended, was not interrupted, and is covered by its source.
 
+        Of a window that grows, only the minimum must have ended.
         With `so_far`, windows need not have ended, and may be interrupted. That serves to look for harm.
         """
         if isinstance(metric, RatioMetric):
@@ -151,7 +152,7 @@ class Cohort:
 
     def _find_interrupted(self, metric: Metric) -> list[TimeSpan]:
         """Return the entry times of windows that a traffic stop cuts short. Both variations drop these units."""
-        active_time = min(metric.window_us, self._active_duration)
+        active_time = min(metric.window.minimum, self._active_duration)
         times = [self.history.span.until, *(stop.since for stops in self.stops for stop in stops)]
         return [TimeSpan(time - active_time, time) for time in times]
 
@@ -239,5 +240,5 @@ def is_conversion_rate(metric: Metric) -> bool:
 def time_until_due(metric: Metric, *, so_far: bool) -> int:
     """Return how long after its entry a unit's value can be compared, in µs. See `Cohort.measure` for `so_far`."""
     if not so_far:
-        return metric.window_us
-    return min(metric.window_us, metric.after_us + (DAY if is_conversion_rate(metric) else HOUR))
+        return metric.window.minimum
+    return min(metric.window.minimum, metric.after_us + (DAY if is_conversion_rate(metric) else HOUR))

@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from unit_metrics.population.entry_query import EntryQuery, EntryReader
 from unit_metrics.population.history import ExperimentHistory
@@ -113,12 +114,12 @@ class UnitGroup:
         column = self.entries.metric_columns[metric] + part
         return self[column] if column in self.entries.columns else None
 
-    def answers(self, window: int, *, per_step: bool = False) -> npt.NDArray[np.uint8]:
+    def answers(self, window: MetricWindow, *, per_step: bool = False) -> npt.NDArray[np.uint8]:
         """Return how many of each unit's requests or steps in a metric window were answered, up to `MAX_COUNT`."""
         counts: npt.NDArray[np.uint8] = self[f"steps_{window}" if per_step else f"answers_{window}"]
         return counts
 
-    def route_percentages(self, variation: str, window: int) -> Percentages:
+    def route_percentages(self, variation: str, window: MetricWindow) -> Percentages:
         """Return the percentage of each unit's calls in a metric window that ran a variation's route."""
         percentages: Percentages = self[f"ran_{self.entries.query.variations.index(variation)}_{window}"]
         return percentages

@@ -13,12 +13,13 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.flags import Metric, unit_kind
+from contracts.windows import MetricWindow
 from unit_metrics.population.call_counts import describe_calls
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.progress import Progress, RowProgress, no_progress
 from unit_metrics.population.routes import reported_routes
 from unit_metrics.population.slices import CALLS_PER_SLICE, SliceReader, drop_duplicates, slice_by_unit
-from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan
 from unit_metrics.query.metrics import EventName, MetricColumn, MetricGroup, group_by_source
 from unit_metrics.query.parallel_queries import run_queries_in_parallel
 from unit_metrics.query.session import with_threads
@@ -55,6 +56,8 @@ class EntryQuery:
     """Whether entries have the ID of their unit, and the single values of all metrics that compare calls."""
     only: str | None = None
     """If set, only the unit with this ID is read."""
+    grows_until: int = ALL_TIME.until
+    """From this time on, only events within a metric's `minimumWindow` count."""
 
     @property
     def scope_bits(self) -> Iterator[tuple[int, int]]:
@@ -106,7 +109,8 @@ class EntryReader:
 
     def _reduce(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
         """Return the entries of some units, given all their rows."""
-        window = max(self._windows)
+        window = max(window.maximum for window in self._windows)
+        grows_until = self.query.grows_until
         calls, readings = number_units(
             drop_duplicates(all_calls, ["time", "variation"], window),
             drop_duplicates(all_readings, ["arrival", "checksum"], window),
@@ -116,8 +120,10 @@ class EntryReader:
         readings = readings.without(aftermaths.contain(readings.unit, readings["time"]))
 
         entering = FirstExposures.among(calls)
-        columns = describe_calls(entering, self._windows, self._routes_and_windows)
-        columns |= measure(entering, readings, self._sources, window, with_calls=self.query.with_ids)
+        columns = describe_calls(entering, self._windows, self._routes_and_windows, grows_until)
+        columns |= measure(
+            entering, readings, self._sources, window, grows_until=grows_until, with_calls=self.query.with_ids
+        )
         if self.query.unit:
             columns["members"] = count_members(entering)
         if self.query.only:
@@ -160,13 +166,13 @@ class EntryReader:
         return [events, *(source for source in unit_sources if source.table)]
 
     @cached_property
-    def _windows(self) -> list[int]:
-        return sorted({self.history.contract.window_us, *(column.metric.window_us for column in self.columns)})
+    def _windows(self) -> list[MetricWindow]:
+        return sorted({self.history.contract.window, *(column.metric.window for column in self.columns)})
 
     @cached_property
-    def _routes_and_windows(self) -> list[tuple[int, int]]:
+    def _routes_and_windows(self) -> list[tuple[int, MetricWindow]]:
         """The route and window of each `ran_…` column. Control needs only the window of the flag."""
-        return [(0, self.history.contract.window_us), *product(range(1, len(self.query.variations)), self._windows)]
+        return [(0, self.history.contract.window), *product(range(1, len(self.query.variations)), self._windows)]
 
     @cached_property
     def _template_variables(self) -> dict[str, object]:

@@ -17,7 +17,7 @@ from unit_metrics.population.entry_query import EntryQuery
 from unit_metrics.population.history import ExperimentHistory, Phase
 from unit_metrics.population.horizon import DataHorizon
 from unit_metrics.population.progress import Progress, no_progress
-from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan
 
 PHASE_SCOPE: Final = "phase"
 """The scope of the units that decide who wins."""
@@ -65,6 +65,17 @@ class ExperimentPopulation:
         """The variations that are compared with control, and when each comparison began."""
         return {name: self.history.comparison_start(name) for name in self.history.candidates()}
 
+    @cached_property
+    def grows_until(self) -> int:
+        """Until when later visits count for metrics with a `minimumWindow`.
+
+        They stop at the decision date, because a final analysis is a single look. They also stop with the phase, and
+        when control or all candidates stop running, because later visits would dilute the result.
+        """
+        phase_ends = [span.until for span in self.history.spans_of_states([self.phase])[-1:]]
+        decision_time = self.history.contract.decision_time or ALL_TIME.until
+        return min(decision_time, self._ran_until([self.control]), self._ran_until(self.candidates), *phase_ends)
+
     def cohort(self, candidate: str, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
         """Return a candidate beside control. `unit` is the attribute that names another unit than the assigned one."""
         names = ControlAndCandidate(self.control, candidate)
@@ -91,6 +102,7 @@ class ExperimentPopulation:
                 flagless_events=self.horizon.flagless_events,
                 with_ids=self.with_ids,
                 only=only,
+                grows_until=self.grows_until,
             )
             self._entries[since, unit, only] = EntryTable.read(self.connection, self.history, query, self.progress)
         return self._entries[since, unit, only]

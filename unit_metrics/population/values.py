@@ -74,7 +74,7 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
         is_read,
         total,
         share_without_field=group.metric_column(metric.name, "_lacking"),
-        reports=None if events is None else ReportingCounts(events, group.answers(metric.window_us, per_step=per_step)),
+        reports=None if events is None else ReportingCounts(events, group.answers(metric.window, per_step=per_step)),
         failures=RequestFailures(group["unanswered"], group["calls"]),
     )
     values = _excuse_fields(values, group, "retries")
@@ -99,8 +99,8 @@ def reports_each_step(group: UnitGroup, metric: Metric) -> bool:
     events = group.metric_column(metric.name, "_events")
     if events is None:
         return False
-    requests = int(group.answers(metric.window_us).sum())
-    steps = int(group.answers(metric.window_us, per_step=True).sum())
+    requests = int(group.answers(metric.window).sum())
+    steps = int(group.answers(metric.window, per_step=True).sum())
     return steps > requests and int(events.sum()) > (steps + requests) / 2
 
 

@@ -21,12 +21,13 @@ ONLY_UNREADABLE: Final = -np.inf
 _UNNAMED: Final = -1  # the variation of a reading without a flag
 
 
-def measure(
+def measure(  # noqa: PLR0913 - options of the query
     entering: FirstExposures,
     readings: NumberedEvents,
     sources: Sequence[MetricGroup],
     longest_window: int,
     *,
+    grows_until: int,
     with_calls: bool,
 ) -> dict[str, Any]:
     """Return the columns of entries that their readings determine, given each reading once.
@@ -44,7 +45,8 @@ def measure(
 
     matched = pairs.where(~is_mismatched)
     for column in (column for source in sources for column in source.columns):
-        for part, values in _summarise(column, matched, readings, with_calls=with_calls):
+        in_window = matched.within(column.metric.window, readings, grows_until)
+        for part, values in _summarise(column, in_window, readings, with_calls=with_calls):
             measured[column.name + part] = values
     return measured
 
@@ -76,7 +78,7 @@ def _summarise(
     """
     metric = column.metric
     values = readings[column.name]
-    within = pairs.where((pairs.age >= metric.min_event_age) & (pairs.age < metric.window_us))
+    within = pairs.where(pairs.age >= metric.min_event_age)
     read = within.having(readings.table[column.name].is_valid().to_numpy())
     known = read.having(~np.isnan(values))
 
@@ -84,6 +86,11 @@ def _summarise(
         call_values = as_counted(metric, values).take(known.event)
         yield "", np.where(known.counts > 0, np.bincount(known.entry, call_values, known.entry_count), np.nan)
         yield "_size", known.counts
+        if metric.window.grows:
+            yield (
+                "_last_age",
+                np.where(known.counts > 0, -min_by_group(-known.age, known.entry, known.entry_count), np.nan),
+            )
         if with_calls or metric.quantile:
             yield "_calls", _as_lists(call_values, known)
     else:

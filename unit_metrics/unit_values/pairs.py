@@ -12,6 +12,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.unit_values.observations import NEVER
 
@@ -82,6 +83,13 @@ class EntryEventPairs:
 
     def where(self, is_kept: Booleans) -> "EntryEventPairs":
         return self if is_kept.all() else self.at(np.flatnonzero(is_kept))
+
+    def within(self, window: MetricWindow, events: NumberedEvents, grows_until: int) -> "EntryEventPairs":
+        """Return the pairs whose event is before the end of the entry's window."""
+        is_within = self.age < window.minimum
+        if window.grows:
+            is_within |= (self.age < window.maximum) & (events["time"].take(self.event) < grows_until)
+        return self.where(is_within)
 
     def having(self, is_marked: Booleans) -> "EntryEventPairs":
         """Return the pairs whose events have a mark. Most marks are on all events or on none."""

@@ -1,0 +1,48 @@
+"""Says what would give an undecided metric its verdict sooner. `evidence plan` and the readout use the same words."""
+
+from typing import Final
+
+from contracts.durations import DAY, format_duration
+from contracts.flags import Metric, RatioMetric
+from readout.observed import UnitUsage
+from unit_metrics.population.values import is_expense
+
+_MAX_COUNTED_SHARE: Final = 0.5
+"""Later visits are suggested if they would at least double the requests that count."""
+
+_MIN_UNEVENNESS: Final = 2.0
+"""A mean per unit is suggested if uneven use at least halves the effective number of units."""
+
+_SUGGESTED_WINDOW: Final = 28 * DAY
+
+
+def suggest_remedy(metric: Metric | RatioMetric, usage: UnitUsage) -> str | None:
+    """Return sentences that name the edits of a metric with which it needs fewer units; None if there are none."""
+    sentences = []
+    if isinstance(metric, Metric):
+        sentences += [_mean_per_unit(metric, usage), _later_visits(metric, usage)]
+    if metric.role == "guardrail":
+        sentences.append("Twice its margin would need about a quarter of the units.")
+    return " ".join(filter(None, sentences)) or None
+
+
+def _mean_per_unit(metric: Metric, usage: UnitUsage) -> str | None:
+    if usage.unevenness < _MIN_UNEVENNESS or not is_expense(metric) or metric.missing is not None:
+        return None
+    advice = "Heavy users dominate it: aggregate: mean gives each unit the same weight"
+    if metric.aggregate == "sum":
+        return f"{advice}, and a worseBy rule can still watch the sum."
+    return f"{advice}." if metric.per_call else None
+
+
+def _later_visits(metric: Metric, usage: UnitUsage) -> str | None:
+    is_average = metric.aggregate in {"mean", "last"} and not metric.quantile
+    if not is_average or metric.minimum_window_us or metric.window_us >= _SUGGESTED_WINDOW:
+        return None
+    if usage.counted_share > _MAX_COUNTED_SHARE:
+        return None
+
+    fields = f"window: {format_duration(_SUGGESTED_WINDOW)}, minimumWindow: {format_duration(metric.window_us)}"
+    if metric.aggregate == "last":
+        fields = f"aggregate: each, {fields}"
+    return f"Its window covers only {usage.counted_share:.0%} of the requests. To count later visits, write {fields}."
