@@ -134,7 +134,7 @@ def test_rare_events_get_a_verdict_with_enough_units(control: int, treatment: in
 
 def test_the_primary_metric_gets_most_of_the_error_budget() -> None:
     budget = ErrorBudget(candidates=2, metrics=5, tuned_to=5_000)
-    assert 2 * (budget.metric("primary").alpha + budget.final.alpha) == pytest.approx(0.04)
+    assert (2 * budget.metric("primary").alpha, 2 * budget.final.alpha) == pytest.approx((0.025, 0.035))
     assert 2 * 4 * budget.metric("guardrail").alpha == pytest.approx(0.02)
     assert 2 * 30 * budget.segments(30).alpha == pytest.approx(0.01)
 
@@ -241,11 +241,12 @@ def test_the_limits_of_a_quantile_cover_the_true_one() -> None:
 @pytest.mark.parametrize("split", SPLITS.values())
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
 def test_healthy_experiments_raise_few_false_alarms(kind, split: float) -> None:  # type: ignore[no-untyped-def]
-    """For the full table with 1,000 experiments each, see docs/statistics.md."""
-    assert false_verdicts(kind, split, experiments=60, units=4_000, looks=20) <= 0.05
+    """For the full table, see docs/statistics.md."""
+    experiments = 300 if split == 0.5 and kind in (KINDS["mean, heavy tail"], KINDS["p95"]) else 60
+    assert false_verdicts(kind, split, experiments=experiments, units=4_000, looks=20) <= 0.05
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["proportion, 50%", "mean, heavy tail", "p95"])
-def test_a_guardrail_that_is_worse_by_its_margin_seldom_passes(name: str) -> None:
-    assert 0 < false_passes(KINDS[name], 0.5, experiments=300, units=4_000, looks=5) <= 0.05
+@pytest.mark.parametrize(("name", "experiments"), [("proportion, 50%", 2_000), ("mean, heavy tail", 300), ("p95", 300)])
+def test_a_guardrail_that_is_worse_by_its_margin_seldom_passes(name: str, experiments: int) -> None:
+    assert 0 < false_passes(KINDS[name], 0.5, experiments=experiments, units=4_000, looks=5) <= 0.05
