@@ -1,6 +1,6 @@
 """Describes arriving records: each new kind of event with its metrics, and each refusal with its fix."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -32,6 +32,7 @@ class EventLog:
         self.book = book
         self._decoder = BatchDecoder(book, settings.max_value_bytes, settings.max_future)
         self._described: set[str] = set()
+        self._fields = defaultdict[str, set[str | None]](lambda: {None})  # by event; None for metrics without a field
         self._refusals = Counter[tuple[str, str]]()
 
     def describe(self, kind: Kind, records: Sequence[Record], now: int) -> Iterator[str]:
@@ -72,7 +73,8 @@ class EventLog:
             expected = dict.fromkeys(metric.event for metric in metrics)
             return f"{subject}, read by no metric." + (f" Metrics read {join_names(expected)}." if expected else "")
 
-        fields = {None, *dict(event["values"] or ())}
+        fields = self._fields[subject]  # including those of earlier events, since a failed request has no cost
+        fields.update(dict(event["values"] or ()))
         served = [metric.name for metric in readers if metric.field in fields]
         lacking = [
             f"the field {metric.field} of the metric {metric.name}" for metric in readers if metric.field not in fields

@@ -159,7 +159,7 @@ class DevSession:
 
     def _forward_output(self, command: str, lines: Iterable[str]) -> None:
         for line in lines:
-            if not self.stop.is_set():
+            if not self.stop.wait(WAIT_S):  # Ctrl-C also reaches the commands, which then complain about the broker
                 self.show(f"{command}: {line.rstrip()}")
 
     def _describe_events(self, settings: Settings) -> None:

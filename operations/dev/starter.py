@@ -43,9 +43,12 @@ run.outcome("task_done", {"solved": True})
 """,
     "typescript": """\
 import { Evidence, kafkaPublisher } from "evidence-client";
-import { Kafka } from "kafkajs";
+import kafkajs from "kafkajs";
 
-const evidence = new Evidence(kafkaPublisher(new Kafka({ brokers: [$broker] }).producer()));
+const kafka = new kafkajs.Kafka({ brokers: [$broker] });
+const producer = kafka.producer({ createPartitioner: kafkajs.Partitioners.DefaultPartitioner });
+await producer.connect();
+const evidence = new Evidence(kafkaPublisher(producer));
 const models = { control: $control, candidate: $candidate };
 
 // For each request. Your feature flag gives the variation: "control" or "candidate".
