@@ -22,7 +22,7 @@ A row's ID applies across units, because deletions often name no unit.
 """
 
 TABLE_MARKER: Final = "evidence.table"
-"""A hash of a row's database and table. Rows of different tables do not replace each other. Version 0.4.0 wrote none."""
+"""A hash of a row's database and table. Each table has its own IDs. Version 0.4.0 wrote none."""
 
 INSERTED_MARKER: Final = "evidence.inserted"
 """Marks a row's first version. Such a row does not continue another unit's row that has no table marker."""
