@@ -13,8 +13,8 @@ from signals.responses import ResponderMode, RollbackRecord, RollbackStatus
 ACTIVITY_COLUMNS: Final = ("requests", "unanswered", "fallbacks", "median latency", "mean cost")
 
 RESTART: Final = (
-    "Fix the cause, then give the variation traffic again in your flag service. To leave the incident out of the "
-    "results, mark its time as offline in the flag file's states."
+    "Fix the cause, and wait for the signal to end. Then give the variation traffic again in your flag service. To "
+    "leave the incident out of the results, mark its time as offline in the flag file's states."
 )
 
 _ROLLBACK_HEADLINES: Final[Mapping[RollbackStatus, str]] = {

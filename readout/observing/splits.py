@@ -6,7 +6,6 @@ from typing import Final
 
 import numpy as np
 
-from contracts.durations import MINUTE
 from contracts.times import to_datetime
 from readout.observed import CovariateImbalance
 from readout.observing.samples import share_of
@@ -16,6 +15,7 @@ from sinks.formats.arrays import Integers
 from unit_metrics.population.cohort import Cohort, ControlAndCandidate
 from unit_metrics.population.history import DeclaredSplit
 from unit_metrics.population.periods import Period
+from unit_metrics.population.silences import find_silences
 from unit_metrics.population.traffic import TimeSpan
 
 _PRIOR_VARIANCE: Final = 0.2
@@ -37,9 +37,9 @@ def period_rows(
         # A period without weight is a rollback or a full rollout. It is checked only if no period has weight.
         is_declared = None
         if allocations and (period.weight or not total):
-            units = _units_while_both_ran(period, entry_times)
-            p_values = (split_p_value(units, shares) for shares in _declared_splits(period, names, allocations))
-            is_declared = max(p_values, default=0) >= SPLIT_LEVEL / len(periods)
+            splits = [*_declared_splits(period, names, allocations)]
+            p_values = (split_p_value(units, split) for units in _unit_counts(period, entry_times) for split in splits)
+            is_declared = any(p_value >= SPLIT_LEVEL / len(periods) for p_value in p_values)
         yield PeriodRow(
             variation=names.candidate,
             from_=to_datetime(period.since),
@@ -67,20 +67,22 @@ def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> CovariateImbala
     return CovariateImbalance(attribute, value, ControlAndCandidate(*map(share_of, members, cohort.weights)), p_value)
 
 
-def _units_while_both_ran(period: Period, entry_times: Sequence[Integers]) -> list[int]:
-    """Return each variation's units in a period, without the seconds at its edges in which only one variation ran.
+def _unit_counts(period: Period, entry_times: Sequence[Integers]) -> Iterator[list[int]]:
+    """Yield each variation's units in a period: first all, then without the seconds in which a variation was off.
 
     Periods consist of whole minutes. After a rollback at 10:01:30, control's units of the next 30 seconds would
     otherwise look like units that the candidate has lost.
     """
-    in_period = [times[slice(*np.searchsorted(times, [period.since, period.until]))] for times in entry_times]
-    if not all(map(len, in_period)):
-        return [period.control, period.candidate]
+    yield [period.control, period.candidate]
 
-    since = min(max(times[0] for times in in_period), period.since + MINUTE)
-    until = max(min(times[-1] for times in in_period) + 1, period.until - MINUTE)
-    units = [int(np.searchsorted(times, until) - np.searchsorted(times, since)) for times in in_period]
-    return units if min(units) > 0 else [period.control, period.candidate]
+    entry_seconds = [times[TimeSpan(period.since, period.until).contains(times)] // 1_000_000 for times in entry_times]
+    seconds = np.unique(np.concatenate(entry_seconds))
+    counts = np.array([np.diff(np.searchsorted(times, seconds), append=len(times)) for times in entry_seconds])
+    interruptions = [run for units in counts for run in find_silences(counts.sum(axis=0), units)]
+    for run in interruptions:
+        counts[:, run] = 0
+    if counts.sum(axis=1).all():
+        yield counts.sum(axis=1).tolist()
 
 
 def _declared_splits(

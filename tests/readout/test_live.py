@@ -4,6 +4,7 @@ import re
 from datetime import timedelta
 
 import msgspec
+import numpy as np
 import pytest
 
 from contracts.times import to_microseconds
@@ -12,12 +13,17 @@ from readout.live.activity import ActivityReader
 from readout.live.protection import protection_of
 from readout.live.rows import RequestSummary
 from readout.live.words import describe_protection, source_hints
+from readout.observing.splits import period_rows
 from readout.web.overview import FlagRow, by_urgency, summarize
 from readout.web.page import page
 from signals.responses import ResponderPresence, RollbackRecord
 from signals.store import SignalStore
-from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, status
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, split, status
 from tests.support.signals.example import SIGNAL
+from unit_metrics.population.cohort import ControlAndCandidate
+from unit_metrics.population.history import DeclaredSplit
+from unit_metrics.population.periods import find_periods
+from unit_metrics.population.traffic import ALL_TIME
 
 RULES = {"unanswered": {"failed": True, "above": 0.05, "window": "15m", "minimumUnits": 50}}
 
@@ -123,3 +129,12 @@ def test_the_readout_says_what_is_watched(tmp_path, rules, presences, sentence):
     now = at(0.5)
     seen = [ResponderPresence(now - timedelta(minutes=minutes), *fields) for minutes, *fields in presences]
     assert sentence in describe_protection(protection_of(Play(tmp_path, rollbackWhen=rules).contract(), seen, now), now)
+
+
+@pytest.mark.parametrize(("lost_seconds", "is_declared"), [(range(50, 75), True), (range(0, 120, 3), False)])
+def test_a_rollback_of_seconds_is_no_sample_ratio_mismatch_but_scattered_losses_are(lost_seconds, is_declared):
+    control = np.arange(0, 120_000_000, 100_000)
+    times = [control, control[~np.isin(control // 1_000_000, lost_seconds)]]
+    names = ControlAndCandidate("control", "candidate")
+    periods = period_rows(find_periods(*times), names, times, [DeclaredSplit(split(0.5), ALL_TIME)])
+    assert {period.is_declared for period in periods} == {is_declared}
