@@ -149,6 +149,7 @@ class RuleScheduler:
     def _evaluate_windows(self) -> None:
         started_at = self._clock.mono()
         cpu_at_start = time.thread_time_ns()
+        urgent_window = self._urgent_window
         awaited = self._awaited_window()
         self._run_and_log_errors(lambda: self._publisher.publish(self._evaluator.evaluate(self._contracts, awaited)))
         has_open_signals = any(signal.ended is None for signal in self._store.known())
@@ -157,7 +158,7 @@ class RuleScheduler:
             self._run_and_log_errors(self._record_progress)
 
         pause = _pause_since(cpu_at_start, _WINDOW_CPU_SHARE) if self._has_evaluated else 0
-        is_waiting = max(awaited, self._awaited_window()) > (self._evaluator.read_through or 0)
+        is_waiting = awaited > (self._evaluator.read_through or 0) or urgent_window != self._urgent_window
         interval = _POLL_INTERVAL if is_waiting else min(max(INTERVAL, pause), _MAX_INTERVAL)
         self._window_rules.due_at = started_at + interval
         self._has_evaluated = True

@@ -1,7 +1,7 @@
 """Evaluates window rules on the events that all workers have written to the lake: raises signals, and ends them.
 
 The owner of partition 0 does it, but several workers may: the result depends only on the events, and a signal is
-created once. So a crash changes nothing.
+created once. So a crash changes nothing. Only a suspected outage is evaluated before all events are in the lake.
 """
 
 import logging
@@ -21,6 +21,7 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.rules.metric_threshold import MAX_OUTCOME_DELAY, MetricThresholdDetector
 from signals.rules.missing_telemetry import MissingTelemetryDetector
+from signals.rules.requests import RequestThresholdDetector
 from signals.signal import Signal
 from signals.statistics.windows import SLOW_STEP, STEP
 from signals.store import SignalStore
@@ -33,6 +34,9 @@ log = logging.getLogger(__name__)
 
 _GRACE_PERIOD: Final = 3_000_000
 """How long windows wait for late events before they are evaluated, in µs."""
+
+_OUTAGE_PATIENCE: Final = 8_000_000
+"""How long after its end an awaited window waits for all partitions, in µs."""
 
 _INITIAL_LOOKBACK: Final = HOUR
 """How far back windows are evaluated on a lake that is older than its rules, in µs."""
@@ -92,7 +96,8 @@ class WindowEvaluator:
     def evaluate(self, contracts: Sequence[Contract], awaited_window: int = 0) -> Iterator[Signal]:
         """Evaluate the rules of these flags; yield the signals that this call raises or ends.
 
-        No window is evaluated unless all partitions are read up to `awaited_window`, in µs.
+        `awaited_window` is the end of a window with a suspected outage, in µs. Until all partitions are read that far,
+        this only looks for that outage.
 
         Raises KafkaUnavailable, StorageUnavailable, or FileNotFoundError if a close has deleted what it was reading;
         call it again later.
@@ -110,12 +115,15 @@ class WindowEvaluator:
                     yield signal
 
         until = self._last_complete_window(manifests)
+        evaluated_through = self._signals.evaluated_through()
+        since = (until or now) - _INITIAL_LOOKBACK if evaluated_through is None else evaluated_through
+        since = max(since, now - _MAX_AGE)
         if until is None or until < awaited_window:
+            if awaited_window and now >= awaited_window + _OUTAGE_PATIENCE:
+                yield from self._raise_outages(detectors, awaited_window, since)
             return
         yield from self._end_abandoned(detectors, until)
 
-        evaluated_through = self._signals.evaluated_through()
-        since = max(until - _INITIAL_LOOKBACK if evaluated_through is None else evaluated_through, now - _MAX_AGE)
         failed_flags = yield from self._evaluate_windows(detectors, since, until)
         self.read_through = until
         self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed_flags}
@@ -123,6 +131,20 @@ class WindowEvaluator:
             evaluated_through is None or until >= evaluated_through + SLOW_STEP
         ):  # later windows are evaluated again, with late events
             self._signals.mark_evaluated(until // SLOW_STEP * SLOW_STEP)
+
+    def _raise_outages(self, detectors: Sequence[Detector[Any]], window: int, since: int) -> Iterator[Signal]:
+        """Evaluate the rules on requests in a window that some partitions have not reached.
+
+        The other partitions are a random sample of the units, so they can show harm. They end no signal.
+        """
+        for detector, observations in self._read_recent(detectors, since).items():
+            if isinstance(detector, RequestThresholdDetector):
+                changes = self._find_changes(detector, observations, window - STEP, window)
+                yield from (signal for signal in changes if signal.ended is None and self._signals.record(signal))
+
+    def _read_recent(self, detectors: Sequence[Detector[Any]], since: int) -> Mapping[Detector[Any], EventArrays]:
+        window_rules = [detector for detector in detectors if not isinstance(detector, ControlComparisonDetector)]
+        return self._recent.read(self._manifests, window_rules, since - MAX_OUTCOME_DELAY)
 
     def _last_complete_window(self, manifests: Mapping[int, Manifest]) -> int | None:
         through = self._progress.read_through(manifests)
@@ -139,10 +161,7 @@ class WindowEvaluator:
         if since >= until:
             return failed_flags
 
-        window_rules = [detector for detector in detectors if not isinstance(detector, ControlComparisonDetector)]
-        for detector, observations in self._recent.read(
-            self._manifests, window_rules, since - MAX_OUTCOME_DELAY
-        ).items():
+        for detector, observations in self._read_recent(detectors, since).items():
             delay = detector.lateness(observations, until) if isinstance(detector, MetricThresholdDetector) else 0
             try:
                 yield from filter(

@@ -67,11 +67,14 @@ class RequestThresholdDetector(ThresholdDetector[_Rule]):
     def find_suspects(self, sample: EventArrays, now: int, restarts: Mapping[SignalScope, int]) -> list[SignalScope]:
         """Return the scopes for which a sample of the units suggests that the rule is about to fire."""
         requests = self.units(sample, 0).events
-        if not requests.value.any():
-            return []
+        lengths = np.append(OUTAGE_SPANS, self.rule.window)
+        age = now - attempts.arrival_times(requests)
+        excess = requests.value - self.allowed_share
+        if not any((np.bincount(requests.variation, excess * (age <= length)) > 0).any() for length in lengths):
+            return []  # healthy traffic is spared the cost of grouping by unit
 
         arrived = self._by_arrival(requests, restarts)
-        spans = self._shares(arrived, np.array([now]), np.append(OUTAGE_SPANS, self.rule.window))
+        spans = self._shares(arrived, np.array([now]), lengths)
         surprises = spans.surprise(self.allowed_share, is_above=True).max(axis=(0, 2))
         names = sorted(self.contract.variations)
         return [self.scope(names[variation]) for variation in np.flatnonzero(surprises >= _SUSPICIOUS_SURPRISE)]

@@ -15,6 +15,7 @@ from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import SignalStore
+from tests.support.signals import outages
 from tests.support.signals.lakes import PARTITIONS, Lake
 from tests.support.signals.rules import HARM, RULES, harmful
 from tests.support.signals.traffic import MINUTE, START, contract_with, events, published_late, traffic
@@ -169,3 +170,22 @@ def test_missing_telemetry_names_a_relay_that_is_behind() -> None:
     [signal] = evaluator.evaluate([contract])
     assert signal.evidence.numbers["relay_unread"] == 1_200
     assert signal.summary.endswith("; the relay is behind by 1,200 records, see: evidence status")
+
+
+def test_a_suspected_outage_waits_only_briefly_for_a_partition_that_is_behind():
+    lake = Lake(outages.requests(1))
+    window = START + (outages.ONSET + 20) * outages.SECOND
+    now = window + 5 * outages.SECOND
+    for number in range(PARTITIONS):
+        lake.checkpoint(number, now if number else now - MINUTE)
+    evaluator = WindowEvaluator(
+        lake.storage, SignalStore(lake.storage), topics=lambda: lake.topics(now), clock=lambda: now, out_of_orderness=0
+    )
+    assert [*evaluator.evaluate([outages.CONTRACT], window)] == []
+
+    now += 5 * outages.SECOND
+    [signal] = evaluator.evaluate([outages.CONTRACT], window)
+    assert (signal.time, signal.variation) == (window, "candidate")
+
+    lake.checkpoint(0, now)
+    assert [*evaluator.evaluate([outages.CONTRACT])] == []
