@@ -91,7 +91,7 @@ class Storage(Protocol):
         """
 
     def replace(self, name: str, data: bytes) -> None:
-        """Overwrite a small file atomically. Only for erasing forgotten IDs from files that no manifest names."""
+        """Overwrite a small file atomically. Only for files that no manifest names."""
 
     def write(self, name: str) -> AbstractContextManager[ChecksummedWriter]:
         """Open a file for writing under a name that was never used. It is complete when the block ends.
