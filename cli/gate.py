@@ -1,7 +1,7 @@
 """The command `evidence gate`."""
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
@@ -16,8 +16,11 @@ from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import Contract
 from operations.gate.answers import EvaluationColumns
 from operations.gate.evaluation import read_evaluation
+from operations.gate.labels import VariationLabels
+from operations.importing.choices import ImportChoices, parse_condition
 from pipeline.flag_directory import load_contracts, read_flag_files
 from pipeline.runtime.settings import load
+from readout.format import shortlist
 from readout.gate.results import judge, record_result
 from readout.result import GateResult
 from readout.terminal import render_gate
@@ -33,13 +36,26 @@ def gate(  # noqa: PLR0913 - the options of the command
         typer.Argument(metavar="FILE...", help="Tables, or logs of Inspect. VARIATION=FILE names a file's variation."),
     ],
     *,
-    case: Annotated[str, typer.Option(metavar="COLUMN", help="The column that names the case.")] = "case",
+    case: Annotated[
+        list[str] | None,
+        typer.Option(metavar="COLUMN", help="The column that names the case. Can be repeated. Default: case."),
+    ] = None,
     variation: Annotated[
         str | None, typer.Option(metavar="COLUMN", help="The column with the variation or model. Default: variation.")
     ] = None,
     error: Annotated[str | None, typer.Option(metavar="COLUMN", help="The column of errors. Default: error.")] = None,
     score: Annotated[
         list[str] | None, typer.Option(metavar="NAME=COLUMN", help="Where a score is, if not under its own name.")
+    ] = None,
+    label: Annotated[
+        list[str] | None, typer.Option(metavar="VARIATION=LABEL", help="What the results call a variation.")
+    ] = None,
+    where: Annotated[
+        list[str] | None,
+        typer.Option(metavar="COLUMN=VALUE", help="Only rows with this value; != negates. Can be repeated."),
+    ] = None,
+    repeat: Annotated[
+        list[str] | None, typer.Option(metavar="COLUMN", help="A column in which the rows of one case may differ.")
     ] = None,
     record: Annotated[bool, typer.Option("--record", help="Keep the result in the lake, for the readout.")] = False,
     as_json: JsonOption = False,
@@ -55,14 +71,23 @@ def gate(  # noqa: PLR0913 - the options of the command
         example = "experiment.offlineGate: {correct: {goal: increase, margin: 0.05}}"
         raise SettingsError(f"{contract.file} needs a control and an offline gate; add one, such as {example}")
 
-    columns = EvaluationColumns(_score_columns(contract, score or ()), case, variation, error)
+    scores = {name: name for name in contract.offline_gate}
+    scores.update(_parse_pairs("--score", "NAME=COLUMN", score or (), scores))
+    conditions = ImportChoices(where=tuple(map(parse_condition, where or ()))).conditions()
+    columns = EvaluationColumns(scores, case or ["case"], variation, error, conditions, repeat or ())
+    labels = VariationLabels(contract, _parse_pairs("--label", "VARIATION=LABEL", label or (), contract.variations))
     try:
-        evaluation = read_evaluation(contract, files, columns)
+        evaluation, inputs, skipped = read_evaluation(labels, files, columns)
     except UnreadableTable as problem:
         fix = "; name another with --case or --score NAME=COLUMN" if " has no column " in str(problem) else ""
         raise SettingsError(f"{problem}{fix}") from None  # the exit code 1 is a verdict
+    if skipped:
+        typer.echo(f"Left out {skipped.total():,} rows that are of no variation: {shortlist([*skipped])}.", err=True)
+
     now = datetime.now(UTC)
-    results = [judge(contract, evaluation, control, name, now) for name in sorted(evaluation.keys() - {control})]
+    results = [
+        judge(contract, evaluation, control, name, now, inputs=inputs) for name in sorted(evaluation.keys() - {control})
+    ]
     has_passed = all(result.status == "passed" for result in results)
 
     if as_json:
@@ -87,14 +112,14 @@ def _find_contract(directory: Path, flag: str) -> Contract:
     return flags[flag]
 
 
-def _score_columns(contract: Contract, options: Iterable[str]) -> dict[str, str]:
-    columns = {name: name for name in contract.offline_gate}
-    for option in options:
-        name, _, column = option.partition("=")
-        if name not in columns or not column:
-            raise SettingsError(f"--score {option}: write NAME=COLUMN, where NAME is one of: {', '.join(columns)}")
-        columns[name] = column
-    return columns
+def _parse_pairs(option: str, form: str, texts: Iterable[str], names: Collection[str]) -> list[tuple[str, str]]:
+    pairs = []
+    for text in texts:
+        name, _, value = text.partition("=")
+        if name not in names or not value:
+            raise SettingsError(f"{option} {text}: write {form}, beginning with one of: {', '.join(names)}")
+        pairs.append((name, value))
+    return pairs
 
 
 def _record(lake: str, contract: Contract, results: Iterable[GateResult]) -> None:

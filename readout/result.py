@@ -353,7 +353,20 @@ class ScoreRow(MarginRow, frozen=True, kw_only=True):
     incomplete_cases: int
     """The cases with an error, or without a result for one variation."""
     cases_needed: int | None
-    """For an open score: about how many cases would settle it."""
+    """For an open score: about how many cases would settle it; null if more cases are unlikely to pass."""
+    margin_shown: str | None = None
+    """The smallest margin with which these cases pass; null if they show a gain, or nothing."""
+
+
+class GateInput(Struct, frozen=True):
+    """The rows of one variation that the offline gate has used."""
+
+    cases: int
+    rows: int
+    errors: int
+    """Rows that report an error. Their scores count."""
+    unscored: int
+    """Rows that lack a score."""
 
 
 class CaseRow(Struct, frozen=True):
@@ -378,6 +391,8 @@ class GateResult(Struct, frozen=True):
     """The routes of both variations. The result holds only for these routes."""
     scores: Sequence[ScoreRow]
     worst_cases: Sequence[CaseRow] = ()
+    inputs: Mapping[str, GateInput] = {}
+    """By variation."""
 
     @property
     def cases(self) -> int:

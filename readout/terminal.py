@@ -79,7 +79,8 @@ def render_gate(result: GateResult, width: int) -> RenderableType:
     title = Text.assemble((result.flag_key, "bold"), f"  {result.cases:,} cases\n")
     verdict = Text(gate_words.headline(result), "bold underline"), Text(safe_text(gate_words.summary(result)))
     tables = [Padding(table, (1, 0, 0, 0)) for table in (*_scores(result, width), *_worst_cases(result))]
-    return Group(title, *verdict, *tables, Text())
+    inputs = [Text(safe_text(line), "dim") for line in gate_words.describe_inputs(result)]
+    return Group(title, *verdict, *inputs, *tables, Text())
 
 
 def make_table(*columns: str) -> Table:

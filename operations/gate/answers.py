@@ -1,7 +1,9 @@
 """The input and output types of the readers of evaluation results."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
+
+from contracts.conditions import Condition
 
 
 class EvaluationColumns(NamedTuple):
@@ -9,10 +11,19 @@ class EvaluationColumns(NamedTuple):
 
     scores: Mapping[str, str]
     """The column of each score, by the score's name in the flag file."""
-    case: str = "case"
+    case: Sequence[str] = ("case",)
+    """The columns that together identify a case."""
     variation: str | None = None
     error: str | None = None
     """If `variation` or `error` is None, a column with that name is used if it exists."""
+    where: Sequence[Condition] = ()
+    repeats: Sequence[str] = ()
+    """Columns in which the rows of one case may differ."""
+
+    @property
+    def identifying(self) -> list[str]:
+        """The columns that say what a row is a result of."""
+        return [*self.case, self.variation or "variation", *(condition.field for condition in self.where)]
 
 
 class EvaluationAnswer(NamedTuple):
@@ -22,4 +33,10 @@ class EvaluationAnswer(NamedTuple):
     label: str | None
     """The name or the model of its variation."""
     scores: Mapping[str, float | None]
-    """Empty after an error."""
+    has_error: bool
+    details: Mapping[str, int | None]
+    """A hash of each other cell, by column. These show whether two rows are of the same case."""
+
+    @property
+    def is_scored(self) -> bool:
+        return None not in self.scores.values()

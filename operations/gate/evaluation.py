@@ -1,79 +1,91 @@
 """Combines the files of an evaluation, and groups their results by the variations of a flag file."""
 
-import math
-import re
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
-from pathlib import PurePath
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from contracts.errors import UnreadableTable
-from contracts.flags import Contract
 from operations.gate.answers import EvaluationAnswer, EvaluationColumns
+from operations.gate.cases import AnswersByCase, check_cases, merge_runs
 from operations.gate.inspect_logs import is_inspect_log, read_log
+from operations.gate.labels import VariationLabels
 from operations.gate.tables import read_table
+from readout.format import shortlist
 from readout.gate.results import Evaluation
-from unit_metrics.files.listing import DataFile, find_files
+from readout.gate.scores import ResultsByCase
+from readout.result import GateInput
+from unit_metrics.files.listing import find_files
 from unit_metrics.files.text import cite
 
 
-def read_evaluation(contract: Contract, arguments: Iterable[str], columns: EvaluationColumns) -> Evaluation:
+class LoadedEvaluation(NamedTuple):
+    """The results in some files, and an account of their rows."""
+
+    results: Evaluation
+    inputs: Mapping[str, GateInput]
+    skipped: Counter[str]
+    """The number of rows of each label that is no variation."""
+
+
+def read_evaluation(labels: VariationLabels, arguments: Iterable[str], columns: EvaluationColumns) -> LoadedEvaluation:
     """Read paths or patterns, each of which may begin with `VARIATION=`. Raises UnreadableTable."""
-    evaluation: dict[str, dict[str, dict[str, list[float | None]]]] = {}
-    for variation, answer in _read_answers(contract, arguments, columns):
-        scores = evaluation.setdefault(variation, {name: defaultdict(list) for name in columns.scores})
-        for name, results in scores.items():
-            value = answer.scores.get(name)
-            results[answer.case].append(value if value is not None and math.isfinite(value) else None)
+    runs = defaultdict(list)
+    skipped = Counter[str]()
+    for variation, answers in _read_runs(labels, arguments, columns):
+        if variation:
+            runs[variation].append(answers)
+        else:
+            skipped[cite(answers[0].label)] += len(answers)
 
-    if contract.control not in evaluation or len(evaluation) == 1:
-        present = " and ".join(evaluation) or "no variation"
-        raise UnreadableTable(
-            f"the results are of {present}; add files, so that {contract.control} and a candidate have some"
-        )
-    return evaluation
+    control = labels.contract.control or ""
+    if control not in runs or len(runs) == 1:
+        problem = f"the results are of {' and '.join(runs) or 'no variation'}"
+        if skipped:
+            fix = "add --label VARIATION=LABEL, or write VARIATION=FILE"
+            raise UnreadableTable(f"{problem}, and a label does not name one variation: {shortlist([*skipped])}; {fix}")
+        fix = "change --where" if columns.where else "add files"
+        raise UnreadableTable(f"{problem}; {fix}, so that {control} and a candidate have results")
+
+    variations = {name: merge_runs(files) for name, files in runs.items()}
+    for name in sorted(variations.keys() - {control}):
+        check_cases({control: variations[control], name: variations[name]}, columns.repeats)
+
+    results = {name: {score: _results(cases, score) for score in columns.scores} for name, cases in variations.items()}
+    return LoadedEvaluation(results, {name: _count_rows(cases) for name, cases in variations.items()}, skipped)
 
 
-def _read_answers(
-    contract: Contract, arguments: Iterable[str], columns: EvaluationColumns
-) -> Iterator[tuple[str, EvaluationAnswer]]:
+def _read_runs(
+    labels: VariationLabels, arguments: Iterable[str], columns: EvaluationColumns
+) -> Iterator[tuple[str | None, list[EvaluationAnswer]]]:
+    """Yield the rows of each file and label, with their variation."""
     for argument in arguments:
         stated_variation, _, path = argument.partition("=")
-        if not (path and stated_variation in contract.variations):
+        if not (path and stated_variation in labels.contract.variations):
             stated_variation = ""
             path = argument
 
         for file in find_files(path):
-            answers = (read_log if is_inspect_log(file) else read_table)(file, columns)
-            labels = {answer.label for answer in answers}
-            if len(labels) > 1:
-                variations = {label: _variation_of_row(contract, file, label) for label in labels}
+            if is_inspect_log(file):
+                answers = read_log(file, columns)
             else:
-                variations = {label: stated_variation or _variation_of_file(contract, file, label) for label in labels}
-            yield from ((variations[answer.label], answer) for answer in answers)
+                has_variation = bool(stated_variation) or len(labels.in_file_name(file.name)) == 1
+                answers = read_table(file, columns, labels, has_variation=has_variation)
+
+            by_label = defaultdict(list)
+            for answer in answers:
+                by_label[answer.label].append(answer)
+            for label, rows in by_label.items():
+                if len(by_label) > 1:
+                    yield labels.of_row(file.name, label), rows
+                else:
+                    yield labels.of_file(file.name, label, stated_variation), rows
 
 
-def _variation_of_row(contract: Contract, file: DataFile, label: str | None) -> str:
-    matching = _matching_variations(contract, label or "")
-    if len(matching) != 1:
-        known = ", ".join(contract.variations)
-        raise UnreadableTable(f"{file.name}: {cite(label or '')} does not name one variation; write one of: {known}")
-    return matching[0]
+def _results(cases: AnswersByCase, score: str) -> ResultsByCase:
+    return {case: [answer.scores[score] for answer in answers] for case, answers in cases.items()}
 
 
-def _variation_of_file(contract: Contract, file: DataFile, label: str | None) -> str:
-    """Return the variation that the file's only label names, or else the variation in the file's name."""
-    stem = PurePath(file.name).name
-    named = [name for name in contract.variations if re.search(rf"(?i)(?<![^\W_]){re.escape(name)}(?![^\W_])", stem)]
-    for matching in (_matching_variations(contract, label or ""), named):
-        if len(matching) == 1:
-            return matching[0]
-    fix = f"write it as {contract.control}={file.name}, or name a column with --variation"
-    raise UnreadableTable(f"{file.name} does not say which variation it has; {fix}")
-
-
-def _matching_variations(contract: Contract, label: str) -> list[str]:
-    """Return the variations that have the label as their name, or else the tested variations with it as their model."""
-    if named := [name for name in contract.variations if name.lower() == label.lower()]:
-        return named
-    tested = {name: contract.variations[name] for name in (contract.control, *contract.candidates) if name}
-    return [name for name, route in tested.items() if route.model_route and route.accepts_model(label)]
+def _count_rows(cases: AnswersByCase) -> GateInput:
+    rows = [answer for answers in cases.values() for answer in answers]
+    errors = sum(row.has_error for row in rows)
+    return GateInput(len(cases), len(rows), errors, unscored=sum(not row.is_scored for row in rows))

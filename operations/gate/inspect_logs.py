@@ -5,16 +5,18 @@ import re
 import struct
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
-from itertools import islice
-from typing import Any, BinaryIO, Final
+from itertools import islice, takewhile
+from typing import Any, BinaryIO, Final, NamedTuple
 from zipfile import BadZipFile, ZipFile, ZipInfo
 
 import cramjam
 
 from contracts.errors import UnreadableTable
 from operations.gate.answers import EvaluationAnswer, EvaluationColumns
-from unit_metrics.files.json_rows import is_json
+from readout.format import finite_or_none
+from unit_metrics.files.json_rows import flatten, is_json
 from unit_metrics.files.listing import DataFile
+from unit_metrics.files.sheets import find_column
 from unit_metrics.files.text import cite, read_pieces
 
 Json = Mapping[str, Any]
@@ -22,9 +24,17 @@ Json = Mapping[str, Any]
 _LOG_START: Final = re.compile(r'\s*\{\s*("\w+":\s*[^{,]+,\s*)*"eval":\s*\{[^\x00]*?"task":')
 _GRADES: Final = {"c": 1.0, "p": 0.5, "i": 0.0, "n": 0.0, "yes": 1.0, "true": 1.0, "no": 0.0, "false": 0.0}
 _USAGE: Final = {"cost": "total_cost", **{name: name for name in ("input_tokens", "output_tokens", "total_tokens")}}
-_SAMPLE_FIELDS: Final = ("id", "epoch", "scores", "error", "model_usage", "total_time", "working_time")
+_JUDGE_ROLE: Final = re.compile("grad|judg|scor", re.IGNORECASE)
 _ZSTANDARD: Final = 93  # a compression method of ZIP, which Python reads from 3.14 on
 _ENTRY_HEADER: Final = struct.Struct("<26xHH")  # ends with the lengths of two fields that precede the data
+
+
+class _Sample(NamedTuple):
+    """One epoch of one sample, without its transcript."""
+
+    cells: Mapping[str, str | None]
+    values: Json
+    has_error: bool = False
 
 
 def is_inspect_log(file: DataFile) -> bool:
@@ -39,39 +49,82 @@ def is_inspect_log(file: DataFile) -> bool:
 def read_log(file: DataFile, columns: EvaluationColumns) -> list[EvaluationAnswer]:
     """Return an answer for each planned sample and epoch. Raises UnreadableTable."""
     try:
-        log = _read_archive(file) if file.name.endswith(".eval") else json.loads("".join(read_pieces(file)))
-        return [*_answers(file.name, log, columns)]
-    except (BadZipFile, cramjam.DecompressionError, LookupError, TypeError, ValueError) as error:
+        if file.name.endswith(".eval"):
+            task, samples = _read_archive(file)
+        else:
+            log = json.loads("".join(read_pieces(file)))
+            task = log["eval"]
+            samples = [_read_sample(task, sample) for sample in log["samples"]]
+        return [*_answers(file.name, task, samples, columns)]
+    except (BadZipFile, cramjam.DecompressionError, AttributeError, LookupError, TypeError, ValueError) as error:
         problem = f"{file.name} is not a complete log of Inspect ({type(error).__name__})"
         raise UnreadableTable(f"{problem}; let the evaluation finish, and log its samples") from None
 
 
-def _answers(file: str, log: Json, columns: EvaluationColumns) -> Iterator[EvaluationAnswer]:
-    task = log["eval"]
+def _answers(file: str, task: Json, logged: list[_Sample], columns: EvaluationColumns) -> Iterator[EvaluationAnswer]:
     epochs = range(1, (task.get("config", {}).get("epochs") or 1) + 1)
     planned = task.get("dataset", {}).get("sample_ids") or ()
-    values: dict[tuple[str, int], Json] = {(str(case), epoch): {} for case in planned for epoch in epochs}
-    for sample in log["samples"]:
-        values[str(sample["id"]), sample["epoch"]] = {} if sample.get("error") else _values(sample)
+    empty = [_read_sample(task, {"id": case, "epoch": epoch}) for case in planned for epoch in epochs]
+    samples = {(sample.cells["id"], sample.cells["epoch"]): sample for sample in (*empty, *logged)}.values()
 
-    known = sorted({name for sample in values.values() for name in sample})
+    known = sorted({name for sample in samples for name in sample.values})
     for name, source in columns.scores.items():
         if known and source not in known:
             fix = f"add --score {name}=NAME with one of: {', '.join(known)}"
             raise UnreadableTable(f"{file} has no score {cite(source)}; {fix}")
 
-    for (case, _), sample in values.items():
-        scores = {name: _parse_score(file, source, sample.get(source)) for name, source in columns.scores.items()}
-        yield EvaluationAnswer(f"{task['task']}/{case}", task["model"], scores)
+    titles = sorted({title for sample in samples for title in sample.cells})
+    case_titles = columns.case if {*columns.case} <= {*titles} else ("task", "id")
+    label_title = columns.variation if columns.variation in titles else "model"
+    conditions = [(titles[find_column(file, condition.field, titles)], condition) for condition in columns.where]
+    for cells, values, has_error in samples:
+        if all(condition.matches(cells.get(title)) for title, condition in conditions):
+            case = "/".join(str(cells.get(title, cells["id"])) for title in case_titles)
+            scores = {name: _parse_score(file, source, values.get(source)) for name, source in columns.scores.items()}
+            details = {title: hash(cells[title]) for title in ("task", "input") if title in cells}
+            yield EvaluationAnswer(case, cells.get(str(label_title)), scores, has_error, details)
 
 
-def _values(sample: Json) -> dict[str, object]:
+def _read_sample(task: Json, sample: Json) -> _Sample:
+    fields = {name: sample.get(name) for name in ("id", "epoch", "input", "metadata")}
+    if isinstance(fields["input"], list):  # messages have random IDs
+        fields["input"] = [message.get("content") for message in fields["input"]]
+    cells = flatten(fields | {"task": task["task"], "model": task["model"]})
+
+    has_error = bool(sample.get("error"))
+    was_aborted = has_error and not sample.get("scores")  # its time and cost are not those of an answer
+    return _Sample(cells, {} if was_aborted else _values(task, sample), has_error)
+
+
+def _usage(task: Json, sample: Json, field: str) -> float | None:
+    """Return the usage of the calls before scoring. Without a transcript, return that of the evaluated model."""
+    events = sample.get("events") or []
+    solving = [*takewhile(lambda event: event.get("type") not in {"scorers", "scorer"}, events)]
+    calls = [event.get("output", {}).get("usage") for event in solving if event.get("event") == "model"]
+    amounts = [usage.get(field) for usage in calls if usage]
+    if len(solving) < len(events) and amounts and None not in amounts:
+        return float(sum(amounts))
+
+    amount = (sample.get("model_usage") or {}).get(task["model"], {}).get(field)
+    if amount is None:
+        return None
+    for role, usage in (sample.get("role_usage") or {}).items():
+        model = (task.get("model_roles") or {}).get(role, {}).get("model")
+        is_included = model == task["model"] or len(sample["model_usage"]) == 1
+        is_judge = _JUDGE_ROLE.search(role)
+        if is_judge and is_included:
+            amount -= usage.get(field) or 0
+        elif not is_judge and not is_included:
+            amount += usage.get(field) or 0
+    return float(amount)
+
+
+def _values(task: Json, sample: Json) -> dict[str, object]:
     """Return a sample's times, usage and scores. If a scorer has several values, they are named `scorer.key`."""
     values = {name: sample[name] for name in ("total_time", "working_time") if name in sample}
     for name, field in _USAGE.items():
-        amounts = [usage.get(field) for usage in (sample.get("model_usage") or {}).values()]
-        if amounts and None not in amounts:
-            values[name] = sum(amounts)
+        if (amount := _usage(task, sample, field)) is not None:
+            values[name] = amount
     for scorer, score in (sample.get("scores") or {}).items():
         if isinstance(score["value"], dict):
             values |= {f"{scorer}.{key}": value for key, value in score["value"].items()}
@@ -85,19 +138,15 @@ def _parse_score(file: str, score: str, value: object) -> float | None:
         return None
     text = str(value).lower()
     with suppress(ValueError):
-        return float(_GRADES.get(text, text))
+        return finite_or_none(float(_GRADES.get(text, text)))
     raise UnreadableTable(f"{file}: the score {cite(score)} has the value {cite(value)}; use a number, or C, P, I or N")
 
 
-def _read_archive(file: DataFile) -> Json:
+def _read_archive(file: DataFile) -> tuple[Json, list[_Sample]]:
     with file.open() as stream, ZipFile(stream) as archive:
-        header = _read_entry(stream, archive, archive.getinfo("header.json"))
+        task = _read_entry(stream, archive, archive.getinfo("header.json"))["eval"]
         entries = [entry for entry in archive.infolist() if re.fullmatch(r"samples/.+\.json", entry.filename)]
-        samples = (_read_entry(stream, archive, entry) for entry in entries)
-        return {
-            **header,
-            "samples": [{name: sample[name] for name in _SAMPLE_FIELDS if name in sample} for sample in samples],
-        }
+        return task, [_read_sample(task, _read_entry(stream, archive, entry)) for entry in entries]
 
 
 def _read_entry(stream: BinaryIO, archive: ZipFile, entry: ZipInfo) -> Json:

@@ -1,42 +1,122 @@
-"""Reads evaluation results from a table with a row for each case, variation and repeat."""
+"""Reads evaluation results from a table that has a row, or else a column, for each variation."""
 
-from collections.abc import Iterator
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import Final
 
 from contracts.errors import UnreadableTable
 from operations.gate.answers import EvaluationAnswer, EvaluationColumns
-from operations.importing.columns import read_number
+from operations.gate.documents import Cells, read_rows
+from operations.gate.labels import VariationLabels
+from operations.importing.columns import filter_rows, frequent_values, read_number
+from readout.format import finite_or_none
 from unit_metrics.files.cells import ID
+from unit_metrics.files.delimited import normalise_title
+from unit_metrics.files.json_rows import is_json
 from unit_metrics.files.listing import DataFile
-from unit_metrics.files.sheets import DataSheet, SheetColumn, read_sheets, scratch_database
+from unit_metrics.files.sheets import DataSheet, SheetColumn, load_rows, read_sheets, scratch_database
 from unit_metrics.files.text import cite
 
 _NO_ERROR: Final = "('', 'false', '0', '0.0', 'no', 'ok', '[]')"
+_ERROR_WORDS: Final = r"(?i)^\W?(err|error|errored|exception|timed?[ _]?out|skip|skipped)\b"
+_MAX_OTHER_COLUMNS: Final = 200  # objects with arbitrary keys can give each row its own columns
 
 
-def read_table(file: DataFile, columns: EvaluationColumns) -> list[EvaluationAnswer]:
-    """Return the rows of a file in any format that `evidence import` reads. Raises UnreadableTable."""
+def read_table(
+    file: DataFile, columns: EvaluationColumns, labels: VariationLabels, *, has_variation: bool
+) -> list[EvaluationAnswer]:
+    """Return the rows of a file. `has_variation` says that its name or argument gives one. Raises UnreadableTable."""
     with scratch_database() as connection:
-        sheets = read_sheets(connection, [file], [columns.case], keep_others=True)
-        return [answer for sheet in sheets for answer in _answers(sheet, columns)]
+        if is_json(file):
+            rows = _without_rare_columns(read_rows(file, columns, labels), columns)
+            sheets = [*load_rows(connection, "results", file, enumerate(rows, 1))]
+        else:
+            sheets = read_sheets(connection, [file], columns.case, keep_others=True)
+
+        answers: list[EvaluationAnswer] = []
+        for sheet in sheets:
+            selected = filter_rows(sheet, columns.where)
+            by_label = _columns_by_label(sheet, columns, labels)
+            for label, own_columns in by_label.items():
+                answers += [answer._replace(label=label) for answer in _answers(selected, own_columns, "NULL")]
+            if not by_label:
+                answers += _answers(selected, columns, _label_sql(selected, columns, has_variation=has_variation))
+        return answers
 
 
-def _answers(sheet: DataSheet, columns: EvaluationColumns) -> Iterator[EvaluationAnswer]:
-    case = sheet.read(columns.case, ID).value
-    label = next((column.text for column in _find_columns(sheet, columns.variation, "variation")), "NULL")
-    errors = [
-        f"lower({column.cell}::VARCHAR) NOT IN {_NO_ERROR}" for column in _find_columns(sheet, columns.error, "error")
-    ]
-    scores = [read_number(sheet, title).value for title in columns.scores.values()]
+def _without_rare_columns(rows: list[Cells], columns: EvaluationColumns) -> Iterator[Cells]:
+    counts = Counter(title for row in rows for title in row)
+    named = {*map(normalise_title, (*columns.identifying, *columns.scores.values(), columns.error or "error"))}
+    kept = {title for title, _ in counts.most_common(_MAX_OTHER_COLUMNS)}
+    kept.update(title for title in counts if normalise_title(title) in named)
+    for row in rows:
+        yield {title: text for title, text in row.items() if title in kept and text is not None}
 
-    cells = ["line", case, label, " OR ".join(errors) or "false", *scores]
-    for line, name, variation, has_failed, *values in sheet.select(", ".join(cells)):
-        if name is None and variation is not None:
-            raise UnreadableTable(f"{sheet.name}:{line}: the column {cite(columns.case)} is empty; name the case")
-        if name is not None:  # otherwise it is a row of totals
-            yield EvaluationAnswer(
-                name, variation, {} if has_failed else dict(zip(columns.scores, values, strict=True))
-            )
+
+def _columns_by_label(
+    sheet: DataSheet, columns: EvaluationColumns, labels: VariationLabels
+) -> Mapping[str, EvaluationColumns]:
+    """Return each variation's own columns; nothing if the table has a row for each variation."""
+    titles = [column.title for column in sheet.columns]
+    if {*map(normalise_title, columns.scores.values())} & {*map(normalise_title, titles)}:
+        return {}
+
+    scores: dict[str, dict[str, str]] = defaultdict(dict)
+    errors = {}
+    for title in sorted(titles, key=len):  # `control_correct` replaces `control`, which may hold the answer
+        for name, source in columns.scores.items():
+            label = labels.in_title(title, source)
+            if label and (label != title or len(columns.scores) == 1):
+                scores[label][name] = title
+        if (label := labels.in_title(title, columns.error or "error")) != title:
+            errors[label] = title
+    return {
+        label: columns._replace(scores={**columns.scores, **own}, error=errors.get(label, columns.error))
+        for label, own in scores.items()
+    }
+
+
+def _label_sql(sheet: DataSheet, columns: EvaluationColumns, *, has_variation: bool) -> str:
+    """Return the column of variations, or else of models. Several models in one variation's file are its fallbacks."""
+    for column in _find_columns(sheet, columns.variation, "variation"):
+        return column.text
+    for column in sheet.columns:
+        if normalise_title(column.title) == "model":
+            models = frequent_values(sheet, column, 2)
+            if len(models) == 1:
+                return f"max({column.text}) OVER ()"
+            return "NULL" if has_variation else column.text
+    return "NULL"
+
+
+def _answers(sheet: DataSheet, columns: EvaluationColumns, label: str) -> Iterator[EvaluationAnswer]:
+    case = ", ".join(sheet.read(title, ID).value for title in columns.case)
+    error_columns = _find_columns(sheet, columns.error, "error")
+    score_columns = {*map(sheet.column, columns.scores.values())}
+    others = [column for column in sheet.columns if column not in {*error_columns, *score_columns}][:_MAX_OTHER_COLUMNS]
+
+    sheet = _with_errors(sheet, error_columns, score_columns)
+    scores = ", ".join(read_number(sheet, title).value for title in columns.scores.values())
+    hashes = ", ".join(f"nullif(hash({column.text}), hash(NULL))" for column in others)
+    titles = [column.title for column in others]
+
+    cells = f"line, concat_ws('/', {case}), {label}, has_error, [{scores}], [{hashes}]"
+    for line, name, variation, has_error, values, details in sheet.select(cells):
+        if not name and variation is not None:
+            raise UnreadableTable(f"{sheet.name}:{line}: the column {cite(columns.case[0])} is empty; name the case")
+        if name:  # otherwise it is a row of totals
+            measured = dict(zip(columns.scores, map(finite_or_none, values), strict=True))
+            yield EvaluationAnswer(name, variation, measured, bool(has_error), dict(zip(titles, details, strict=True)))
+
+
+def _with_errors(sheet: DataSheet, errors: list[SheetColumn], scores: set[SheetColumn]) -> DataSheet:
+    """Add the column `has_error`, and clear the scores that are words such as `ERROR`."""
+    is_word = {column.cell: f"regexp_matches({column.cell}::VARCHAR, '{_ERROR_WORDS}')" for column in scores}
+    reported = [f"lower({column.cell}::VARCHAR) NOT IN {_NO_ERROR}" for column in errors if column not in scores]
+    cleared = ", ".join(f"if({condition}, NULL, {cell}) AS {cell}" for cell, condition in is_word.items())
+    has_error = " OR ".join([*reported, *is_word.values()])
+    return replace(sheet, rows=f"(FROM {sheet.rows} SELECT * REPLACE ({cleared}), {has_error} AS has_error)")
 
 
 def _find_columns(sheet: DataSheet, title: str | None, default: str) -> list[SheetColumn]:

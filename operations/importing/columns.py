@@ -72,7 +72,7 @@ def find_layout(
     sheet: DataSheet, choices: ImportChoices, fields: Collection[str], variations: Collection[str]
 ) -> TableLayout:
     """Interpret a table. An existing flag file gives `fields`, which must be numbers, and `variations`."""
-    sheet = _filter_rows(sheet, choices.conditions())
+    sheet = filter_rows(sheet, choices.conditions())
     ignored = {column for column in sheet.columns if snake_case(column.title) in map(snake_case, choices.ignored)}
     ignored.update(sheet.column(condition.field) for condition in choices.conditions())
     reserved = ignored | {sheet.column(metric.column) for metric in choices.metrics}
@@ -125,7 +125,7 @@ def _time_question(candidates: Sequence[SheetColumn]) -> Iterator[ImportQuestion
         yield ImportQuestion("Which column says when a row happened in the test?", answers)
 
 
-def _filter_rows(sheet: DataSheet, conditions: Sequence[Condition]) -> DataSheet:
+def filter_rows(sheet: DataSheet, conditions: Sequence[Condition]) -> DataSheet:
     if not conditions:
         return sheet
     is_wanted = " AND ".join(

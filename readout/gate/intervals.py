@@ -10,11 +10,11 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-TAIL_PROBABILITY: Final = 0.025
+TAIL_PROBABILITY: Final = 0.05
 """The probability that the true difference is beyond one end of the interval."""
 
 _DRAWS: Final = 4_000
-_CASES_PER_BATCH: Final = 200
+_EXACT_PAIRS: Final = 200  # the most unusual pairs; the weighted sum of the other pairs is close to normal
 
 CasePairs = npt.NDArray[np.float64]
 """A row for each case: the value of control, and that of the candidate."""
@@ -34,24 +34,28 @@ def mean_difference(pairs: CasePairs) -> MeanDifference:
         return MeanDifference(float(candidate - control), float((candidate - control) / abs(control)))
 
 
-def confidence_limit(pairs: CasePairs, extreme: tuple[float, float], *, copies: float = 1) -> MeanDifference:
-    """Return the end of the interval on the side of the `extreme` pair.
+def confidence_limit(
+    pairs: CasePairs, extreme: tuple[float, float], quantile: float, *, copies: float = 1
+) -> MeanDifference:
+    """Return a quantile of the difference, with the `extreme` pair as a further case.
 
     For planning, each case can count as several `copies`.
     """
     rng = np.random.default_rng(0)  # the same results always get the same verdict
     distinct, counts = np.unique(pairs, axis=0, return_counts=True)
 
-    total = rng.standard_exponential(_DRAWS)
-    sums = np.outer(total, extreme)
-    for first in range(0, len(distinct), _CASES_PER_BATCH):
-        batch = slice(first, first + _CASES_PER_BATCH)
-        weights = rng.standard_gamma(copies * counts[batch], (_DRAWS, len(counts[batch])))
-        sums += weights @ distinct[batch]
-        total += weights.sum(axis=1)
+    order = np.argsort(-np.abs(distinct - pairs.mean(axis=0)).sum(axis=1), kind="stable")
+    exact, others = np.split(order, [_EXACT_PAIRS])
+    terms = np.column_stack([distinct, np.ones(len(distinct))])  # the third column sums the weights
+    weights = copies * counts
 
-    control, candidate = sums.T / total
+    sums = np.outer(rng.standard_exponential(_DRAWS), [*extreme, 1])
+    sums += rng.standard_gamma(weights[exact], (_DRAWS, len(exact))) @ terms[exact]
+    if len(others):
+        weighted = terms[others].T * weights[others]
+        sums += rng.multivariate_normal(weighted.sum(axis=1), weighted @ terms[others], _DRAWS, check_valid="ignore")
+
+    control, candidate = sums.T[:2] / sums.T[2]
     with np.errstate(divide="ignore", invalid="ignore"):
         changes = [candidate - control, (candidate - control) / np.abs(control)]
-    share = TAIL_PROBABILITY if extreme[1] < extreme[0] else 1 - TAIL_PROBABILITY
-    return MeanDifference(*np.quantile(changes, share, axis=1, method="nearest").tolist())
+    return MeanDifference(*np.quantile(changes, quantile, axis=1, method="nearest").tolist())

@@ -8,11 +8,11 @@ from uuid import uuid4
 import msgspec
 from msgspec.structs import replace
 
-from contracts.errors import DamagedFile
+from contracts.errors import DamagedFile, SettingsError
 from contracts.flags import Contract
 from contracts.times import to_microseconds
 from readout.gate.scores import PairedScore, ResultsByCase
-from readout.result import GOOD_VERDICTS, GateResult, GateStatus
+from readout.result import GOOD_VERDICTS, GateInput, GateResult, GateStatus
 from sinks.formats.file_index import flag_tag
 from sinks.storage import Storage
 
@@ -22,16 +22,32 @@ Evaluation = Mapping[str, Mapping[str, ResultsByCase]]
 """The results of an evaluation run, by variation and score."""
 
 
-def judge(contract: Contract, evaluation: Evaluation, control: str, candidate: str, now: datetime) -> GateResult:
-    """Judge a candidate.
+def judge(  # noqa: PLR0913 - all are parts of the result
+    contract: Contract,
+    evaluation: Evaluation,
+    control: str,
+    candidate: str,
+    now: datetime,
+    *,
+    inputs: Mapping[str, GateInput] | None = None,
+) -> GateResult:
+    """Judge a candidate. Raises SettingsError for a margin that would pass any candidate.
 
     All scores must pass (an intersection-union test), so no multiple-testing correction is needed.
     """
+    inputs = {name: inputs[name] for name in (control, candidate)} if inputs else {}
+    has_only_errors = any(counts.errors == counts.rows for counts in inputs.values())
+
     rows = []
     worst_cases = []
     for name, gate in contract.offline_gate.items():
         score = PairedScore(gate, evaluation[control][name], evaluation[candidate][name])
-        rows.append(score.row(name, candidate))
+        if score.is_share and (problem := gate.margin.problem_for_share(gate.goal)):
+            raise SettingsError(f"{contract.file}: offlineGate.{name}: {problem}")
+        row = score.row(name, candidate)
+        if has_only_errors and row.verdict != "worse":  # failed calls are free, and score 0 in both variations
+            row = replace(row, verdict="open", cases_needed=row.units, margin_shown=None)
+        rows.append(row)
         worst_cases += score.worst_cases(name)
 
     status: GateStatus = "open"
@@ -40,7 +56,7 @@ def judge(contract: Contract, evaluation: Evaluation, control: str, candidate: s
     elif any(row.verdict == "worse" for row in rows):
         status = "worse"
     routes = {name: contract.variations[name].parts for name in (control, candidate)}
-    return GateResult(contract.flag_key, candidate, control, status, now, routes, rows, worst_cases)
+    return GateResult(contract.flag_key, candidate, control, status, now, routes, rows, worst_cases, inputs)
 
 
 def record_result(storage: Storage, result: GateResult) -> None:
@@ -74,6 +90,9 @@ def current_results(storage: Storage, contract: Contract) -> list[GateResult]:
 
 def _is_current(result: GateResult, contract: Contract) -> bool:
     """Return whether the routes, the scores and their margins are unchanged since the result."""
+    shares = [row for row in result.scores if row.kind == "proportion" and (row.control_value or row.value)]
+    if any(row.allowed.problem_for_share(row.goal) for row in shares):  # version 0.4.0 accepted such margins
+        return False
     routes = {name: contract.variations[name].parts for name in (contract.control, result.variation) if name}
     gate = {name: (score.goal, str(score.margin)) for name, score in contract.offline_gate.items()}
     return result.routes == routes and gate == {row.name: (row.goal, row.margin) for row in result.scores}

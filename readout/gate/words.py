@@ -1,7 +1,7 @@
 """What the result of a gate says, the same for the command, the readout and its page."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from readout.format import change, join_names, plain
@@ -31,19 +31,40 @@ def summary(result: GateResult) -> str:
             sentences = [f"It is worse than {result.control} on {join_names(worse)}."]
         case "open":
             undecided = [plain(row.name) for row in result.scores if row.verdict == "open"]
-            sentences = [f"It could still be worse than allowed on {join_names(undecided)}.", _what_is_needed(result)]
+            sentences = [f"It could still be worse than allowed on {join_names(undecided)}."]
+            shown = [
+                f"{row.margin_shown} for {plain(row.name)}"
+                for row in result.scores
+                if row.verdict == "open" and row.margin_shown
+            ]
+            if shown:
+                sentences.append(f"These cases show a margin of {join_names(shown)}.")
+            sentences.append(_what_is_needed(result))
 
     if incomplete := max(row.incomplete_cases for row in result.scores):
-        sentences.append(f"Errors or missing results in {incomplete:,} of the cases count against it.")
+        sentences.append(
+            f"Results are missing in {incomplete:,} of the cases; changes compare the cases that both variations have."
+        )
     return " ".join(sentences)
+
+
+def describe_inputs(result: GateResult) -> Iterator[str]:
+    """Say for each variation how many rows made a case, and how many rows have errors."""
+    for name, counts in result.inputs.items():
+        per_case = f"{counts.rows / counts.cases:.3g} per case" + (", averaged" if counts.rows > counts.cases else "")
+        faults = f"{counts.errors:,} with an error, {counts.unscored:,} with a missing score"
+        yield f"{name}: {counts.rows:,} rows for {counts.cases:,} cases ({per_case}); {faults}."
 
 
 def _what_is_needed(result: GateResult) -> str:
     rows = [row for row in result.scores if row.verdict == "open"]
     needed = max(row.cases_needed or math.inf for row in rows)
-    if needed <= result.cases or any(row.incomplete_cases == row.units for row in rows):
-        return "Run the cases without a result again."
+    if needed <= result.cases:
+        return "Rerun the cases with an error or without a result."
     if needed == math.inf:
-        return "Even a thousand times the cases would not settle that; check the margin."
+        return "If the difference stays as it is, more cases will not give a pass."
     step = 10 ** max(len(str(needed)) - 2, 0)
-    return f"More cases are needed: about {math.ceil(needed / step) * step:,} instead of {result.cases:,}."
+    return (
+        f"About {math.ceil(needed / step) * step:,} cases instead of {result.cases:,} would give an even chance "
+        "to pass, if any loss so far is real and any gain is chance."
+    )

@@ -25,14 +25,14 @@ def row(control, candidate, gate=QUALITY):
 
 @pytest.mark.parametrize(("lost", "cases"), [(0, 20), (3, 100), (81, 263)])
 def test_if_cases_only_fail_the_bound_is_that_of_clopper_and_pearson(lost, cases):
-    exact = stats.binomtest(lost, cases).proportion_ci(0.95, "exact")
+    exact = stats.binomtest(lost, cases).proportion_ci(0.9, "exact")
     assert row([1] * cases, [0] * lost + [1] * (cases - lost)).low == pytest.approx(-exact.high, rel=0.04)
 
 
 def test_with_many_cases_the_interval_is_the_paired_t_interval():
     pairs = np.random.default_rng(1).random((2_000, 2))
-    expected = stats.ttest_rel(pairs[:, 1], pairs[:, 0]).confidence_interval(0.95)
-    assert [confidence_limit(pairs, extreme).absolute for extreme in ((1, 0), (0, 1))] == pytest.approx(
+    expected = stats.ttest_rel(pairs[:, 1], pairs[:, 0]).confidence_interval(0.9)
+    assert [confidence_limit(pairs, *end).absolute for end in (((1, 0), 0.05), ((0, 1), 0.95))] == pytest.approx(
         [*expected], abs=0.0015
     )
 
@@ -70,6 +70,27 @@ def test_a_lower_cost_is_better():
         "as_good",
         "worse",
     ]
+
+
+def test_a_candidate_that_is_cheaper_in_every_case_passes():
+    costs = np.random.default_rng(1).lognormal(0, 2, 10)
+    assert row(costs, costs * 0.9, COST).verdict == "better"
+    assert row(costs[:2], costs[:2] * 0.9, COST).verdict == "open"
+
+
+def test_errors_in_both_variations_change_no_figure():
+    scores = [1, 1, 1, 1, 0] * 76
+    result = row([None] * 20 + scores, scores + [None] * 20)
+    assert (result.control_value, result.value, result.effect, result.verdict) == (0.8, 0.8, 0, "as_good")
+
+
+def test_the_margin_that_is_shown_passes_and_a_loss_beyond_the_margin_gets_no_forecast():
+    scores = [0] * 6 + [1] * 94, [1] * 88 + [0] * 12
+    result = row(*scores)
+    assert (result.verdict, result.cases_needed) == ("open", None)
+    for slack, verdict in ((0, "as_good"), (0.01, "open")):
+        gate = QUALITY.model_validate({"goal": "increase", "margin": float(result.margin_shown) - slack})
+        assert row(*scores, gate).verdict == verdict
 
 
 def record(play, right):

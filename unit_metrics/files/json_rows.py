@@ -46,7 +46,7 @@ def read_objects(file: DataFile, reject: BadRowHandler) -> Generator[JsonRow, No
         return
     for number, line in enumerate(read_lines(file), 1):
         if text := line.strip():
-            fields = _parse(text)
+            fields = parse_json(text)
             if isinstance(fields, dict):
                 yield JsonRow(number, fields, text)
             else:
@@ -69,7 +69,8 @@ def _read_start(file: DataFile) -> str:
         return "".join(islice(pieces, 2))
 
 
-def _parse(text: str) -> object:
+def parse_json(text: str) -> object:
+    """Return the value of a JSON text; None if it is invalid."""
     try:
         return from_json(text)
     except ValueError:
@@ -98,7 +99,7 @@ def _read_elements(file: DataFile, reject: BadRowHandler) -> Iterator[JsonRow]:
             problem = f"element {number:,} is not valid JSON, or has over {MAX_LINE_LENGTH:,} characters"
             raise UnreadableTable(f"{file.name}: {problem}; export an array of objects, or one per line") from None
 
-        fields = _parse(text[start:end])
+        fields = parse_json(text[start:end])
         if isinstance(fields, dict):
             yield JsonRow(number, fields, text[start:end])
         else:

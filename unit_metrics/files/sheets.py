@@ -174,7 +174,8 @@ def read_sheets(
     sheets = [*_open_parquet(connection, parquet)]
     for number, file in enumerate(texts):
         if is_json(file):
-            sheets += _load_json(connection, f"sheet_{number}", file, reject)
+            rows = ((row.line, flatten(row.fields)) for row in read_objects(file, reject))
+            sheets += load_rows(connection, f"sheet_{number}", file, rows)
             continue
         with closing(read_lines(file)) as lines, _translate_errors(file.name):
             text = CsvFile(file.name, lines, titles)
@@ -185,6 +186,36 @@ def read_sheets(
                 indexes.update(range(len(text.header)))
             sheets.append(_load_csv(connection, f"sheet_{number}", text, sorted(indexes), reject))
     return sheets
+
+
+def load_rows(
+    connection: duckdb.DuckDBPyConnection,
+    table: str,
+    file: DataFile,
+    rows: Iterator[tuple[int, Mapping[str, str | None]]],
+) -> Iterator[DataSheet]:
+    """Yield a sheet of numbered rows, unless they have no cells."""
+    _create_table(connection, table, file.name, [])
+    columns: dict[str, SheetColumn] = {}
+    while batch := [*islice(rows, _BATCH_ROWS // 10)]:
+        new_titles = {title: None for _, cells in batch for title in cells if title not in columns}
+        if len(columns) + len(new_titles) > MAX_TABLE_COLUMNS:
+            problem = f"{file.name} has over {MAX_TABLE_COLUMNS:,} different fields"
+            raise UnreadableTable(f"{problem}; export fewer, with one object for each row")
+        for title in new_titles:
+            columns[title] = SheetColumn(title, f"c{len(columns)}", "VARCHAR")
+        if new_titles:  # adding columns one by one takes quadratic time
+            names = [column.cell + suffix for column in columns.values() for suffix in _SUFFIXES]
+            _create_table(connection, "widened", file.name, names)
+            connection.execute(f"INSERT INTO widened BY NAME SELECT * EXCLUDE (file) FROM {table}")
+            connection.execute(f"DROP TABLE {table}; ALTER TABLE widened RENAME TO {table}")
+
+        arrays = {"line": pa.array([line for line, _ in batch], pa.int64())}
+        for title, column in columns.items():
+            arrays |= _to_arrays(column.cell, [cells.get(title) for _, cells in batch], has_nulls=True)
+        connection.from_arrow(pa.table(arrays)).insert_into(table)
+    if columns:
+        yield DataSheet(connection, file.name, table, [*columns.values()])
 
 
 def find_column(file: str, title: str, header: Sequence[str]) -> int:
@@ -211,31 +242,6 @@ def _load_csv(
         connection.from_arrow(batch).insert_into(table)
 
     return DataSheet(connection, csv_file.file, table, columns, csv_file.may_group_with_dots)
-
-
-def _load_json(
-    connection: duckdb.DuckDBPyConnection, table: str, file: DataFile, reject: BadRowHandler
-) -> Iterator[DataSheet]:
-    """Yield the sheet of a file that has fields. Each path of a nested field is a column."""
-    _create_table(connection, table, file.name, [])
-    columns: dict[str, SheetColumn] = {}
-    rows = ((row.line, flatten(row.fields)) for row in read_objects(file, reject))
-    while batch := [*islice(rows, _BATCH_ROWS // 10)]:
-        titles = {title: None for _, cells in batch for title in cells}
-        if len(columns.keys() | titles) > MAX_TABLE_COLUMNS:
-            raise UnreadableTable(f"{file.name} has over {MAX_TABLE_COLUMNS:,} different fields; export fewer")
-        for title in titles:
-            if title not in columns:
-                columns[title] = SheetColumn(title, f"c{len(columns)}", "VARCHAR")
-                for suffix in _SUFFIXES:
-                    connection.execute(f"ALTER TABLE {table} ADD COLUMN {columns[title].cell}{suffix} VARCHAR")
-
-        arrays = {"line": pa.array([line for line, _ in batch], pa.int64())}
-        for title, column in columns.items():
-            arrays |= _to_arrays(column.cell, [cells.get(title) for _, cells in batch], has_nulls=True)
-        connection.from_arrow(pa.table(arrays)).insert_into(table)
-    if columns:
-        yield DataSheet(connection, file.name, table, [*columns.values()])
 
 
 def _create_table(connection: duckdb.DuckDBPyConnection, table: str, file: str, cells: Sequence[str]) -> None:

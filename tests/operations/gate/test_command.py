@@ -3,6 +3,7 @@
 import json
 import re
 import sys
+from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZipFile
 
 import pyarrow as pa
@@ -20,13 +21,18 @@ ROWS = [
 ]
 
 
+def save(document, name="saved.json"):
+    Path(name).write_text(json.dumps(document))
+    return name
+
+
 @pytest.fixture
 def gate(tmp_path, monkeypatch, capsys):
     """Give a function that returns the exit code, and the result or the error."""
     monkeypatch.chdir(tmp_path)
 
-    def run(*arguments):
-        monkeypatch.setattr(sys, "argv", ["evidence", "gate", FLAG, "--json", *arguments])
+    def run(*arguments, flag=FLAG):
+        monkeypatch.setattr(sys, "argv", ["evidence", "gate", flag, "--json", *arguments])
         with pytest.raises(SystemExit) as ended:
             main()
         out, err = capsys.readouterr()
@@ -53,12 +59,15 @@ def test_all_formats_give_the_same_result(gate, tmp_path):
     assert [(code, result["scores"]) for code, result in outcomes] == [(0, outcomes[0][1]["scores"])] * 3
 
 
-def test_an_error_counts_against_the_candidate_whatever_its_score(gate, tmp_path):
-    failing = [row | {"error": {"message": "timeout"}} for row in ROWS[1:40:2]]
+def test_an_error_without_a_score_counts_against_the_candidate_until_a_rerun(gate, tmp_path):
+    failing = [row | {"correct": None, "error": {"message": "timeout"}} for row in ROWS[1:40:2]]
     (tmp_path / "a.jsonl").write_text("\n".join(map(json.dumps, [*failing, *ROWS[0:40:2], *ROWS[40:]])))
     code, result = gate("a.jsonl")
     assert (code, result["status"], result["scores"][0]["incomplete_cases"]) == (1, "open", 20)
     assert result["worst_cases"][0] == {"name": "correct", "case": "1", "control_value": 1, "value": None}
+
+    code, result = gate("a.jsonl", save(ROWS[1:40:2]))
+    assert (code, result["inputs"]["candidate"]) == (0, {"cases": 100, "rows": 100, "errors": 0, "unscored": 0})
 
 
 @pytest.mark.parametrize(
@@ -89,7 +98,7 @@ def inspect_log(model, grades):
 
 
 @pytest.mark.parametrize("grades", [["C", "C", "I", None], "CCI"], ids=["an error", "a sample that never ran"])
-def test_two_passes_of_four_in_inspect_logs_score_one_half(gate, tmp_path, grades):
+def test_inspect_logs_show_the_accuracy_that_inspect_reports(gate, tmp_path, grades):
     (tmp_path / "a.json").write_text(json.dumps(inspect_log("openai/gpt-4.1", "CIIC"), indent=2))
     log = inspect_log("mockllm/model", grades)
     with ZipFile("b.eval", "w", ZIP_DEFLATED) as archive:
@@ -99,4 +108,84 @@ def test_two_passes_of_four_in_inspect_logs_score_one_half(gate, tmp_path, grade
 
     assert "add --score correct=NAME with one of: cost, match" in gate("a.json", "candidate=b.eval")[1]
     code, result = gate("a.json", "candidate=b.eval", "--score", "correct=match")
-    assert (code, result["scores"][0]["control_value"], result["scores"][0]["value"]) == (1, 0.5, 0.5)
+    assert (code, result["scores"][0]["control_value"], result["scores"][0]["value"]) == (1, 0.5, pytest.approx(2 / 3))
+
+
+NAMES = ("control", "candidate")
+BY_CASE = {f"q{case}": {"correct": case % 5 > 0, "cost": 0.25} for case in range(100)}
+FILTERED = [row | {"filter": "loose"} for row in ROWS] + [row | {"filter": "strict", "correct": 0} for row in ROWS]
+SUBJECTS = [row | {"case": row["case"] % 50, "topic": row["case"] // 50} for row in ROWS]
+SHAPES = {
+    "inside an object": ({"run": {"totals": [{"cost": 50}], "rows": ROWS}}, ""),
+    "by variation and case": (dict.fromkeys([*NAMES, "o3"], BY_CASE), ""),
+    "by case and variation": ({case: dict.fromkeys(NAMES, row) for case, row in BY_CASE.items()}, ""),
+    "runs with totals": (
+        [
+            {"variation": name, "cost": 25, "rows": [{"case": case, **row} for case, row in BY_CASE.items()]}
+            for name in NAMES
+        ],
+        "",
+    ),
+    "other labels": ({"old": BY_CASE, "new": BY_CASE}, "--label control=old --label candidate=new"),
+    "failed assertions": ([row | {"error": None if row["correct"] else "wrong"} for row in ROWS], ""),
+    "a rerun after ERROR": ([ROWS[0] | {"correct": "ERROR"}, *ROWS], ""),
+    "repeats": ([row | {"n": number} for row in ROWS for number in (1, 2)], "--repeat n"),
+    "two filters": (FILTERED, "--where filter=loose"),
+    "two subjects": (SUBJECTS, "--case topic --case case"),
+}
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_common_shapes_give_the_measured_values(gate, shape):
+    document, options = SHAPES[shape]
+    code, result = gate(save(document), *options.split())
+    assert code == 0, result
+    assert [result["scores"][0][name] for name in ("control_value", "value", "units")] == [0.8, 0.8, 100]
+
+
+@pytest.mark.parametrize(
+    ("rows", "problem"),
+    [
+        (FILTERED, "differ in the column 'filter'"),
+        (SUBJECTS, "differ in the column 'topic'"),
+        ([row | {"question": number} for number, row in enumerate(ROWS)], "a different 'question'"),
+        ([row | {"case": number} for number, row in enumerate(ROWS)], "no case in common"),
+    ],
+)
+def test_rows_of_different_cases_are_not_compared(gate, rows, problem):
+    code, error = gate(save(rows))
+    assert code == 2
+    assert problem in error
+
+
+@pytest.mark.parametrize("score", [0, "ERROR"])
+def test_a_candidate_that_answers_nothing_does_not_pass(gate, score):
+    assert gate(save([row | {"correct": score, "error": "timeout"} for row in ROWS]))[0] == 1
+
+
+def test_a_margin_of_five_for_a_share_is_refused(gate):
+    Path("flag.yaml").write_text(Path(FLAG).read_text().replace("margin: 0.05", "margin: 5"))
+    assert "write 0.05" in gate(save(ROWS), flag="flag.yaml")[1]
+
+
+def test_swapped_logs_are_refused(gate):
+    log = save(inspect_log("openai/gpt-5-mini", "CCCC"))
+    assert "swap the files" in gate(f"control={log}", "--score", "correct=match")[1]
+
+
+CALL = {"event": "model", "output": {"usage": {"total_cost": 0.5}}}
+
+
+@pytest.mark.parametrize(
+    "usage",
+    [
+        {"model_usage": {"gpt-5-mini": {"total_cost": 0.5}, "o3": {"total_cost": 9}}},
+        {"model_usage": {"gpt-5-mini": {"total_cost": 9.5}}, "role_usage": {"grader": {"total_cost": 9}}},
+        {"model_usage": {"gpt-5-mini": {"total_cost": 1}}, "events": [CALL, {"type": "scorers"}, CALL]},
+    ],
+)
+def test_the_judge_is_not_part_of_the_cost(gate, usage):
+    log = inspect_log("gpt-5-mini", "CCCC")
+    log["samples"] = [sample | usage for sample in log["samples"]]
+    _, result = gate(save(log), save(inspect_log("gpt-4.1", "CCCC"), "a.json"), "--score", "correct=match")
+    assert result["scores"][1]["value"] == 0.5

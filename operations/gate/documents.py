@@ -1,0 +1,105 @@
+"""Finds the rows of evaluation results in JSON: the members of the lists or objects in which members have a score."""
+
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Any, NamedTuple
+
+from operations.gate.answers import EvaluationColumns
+from operations.gate.labels import VariationLabels
+from unit_metrics.files.delimited import normalise_title, refuse
+from unit_metrics.files.json_rows import flatten, parse_json, read_objects
+from unit_metrics.files.listing import DataFile
+from unit_metrics.files.text import read_pieces
+
+Cells = dict[str, str | None]
+
+
+class _Row(NamedTuple):
+    cells: Cells
+    key: str | None
+    """Its key in an object; None in a list."""
+
+
+def read_rows(file: DataFile, columns: EvaluationColumns, labels: VariationLabels) -> list[Cells]:
+    """Return the rows of a JSON document or of JSON Lines. Where no row names its case, the keys are the cases."""
+    document = parse_json("".join(read_pieces(file)))
+    if document is None:
+        document = [row.fields for row in read_objects(file, refuse)]
+
+    case = columns.case[0]
+    rows = _RowFinder(columns, labels).find(document, {}, "")
+    if not rows and isinstance(document, dict) and _has_column(flatten(document), case):  # a single line
+        return [flatten(document)]
+    rows = rows or _largest_collection(document, next(iter(columns.scores.values())))
+
+    if sections := {row.cells.get("$path") for row in rows if _has_column(row.cells, case)}:
+        return [row.cells | {"$key": row.key} for row in rows if row.cells.get("$path") in sections]
+    if sum(row.key is None for row in rows) * 2 > len(rows):  # a list, whose column of cases the user must name
+        return [row.cells for row in rows if row.key is None]
+    return [row.cells | {case: row.key} for row in rows if row.key is not None]
+
+
+class _RowFinder:
+    def __init__(self, columns: EvaluationColumns, labels: VariationLabels) -> None:
+        scores = {*map(normalise_title, columns.scores.values())}
+        self._is_label = cache(labels.matching)
+        self._is_score = cache(
+            lambda title: normalise_title(title) in scores or any(labels.in_title(title, score) for score in scores)
+        )
+        self._variation = columns.variation or "variation"
+        self._case = columns.case[0]
+        self._inheritable = {*map(normalise_title, ("model", "task", *columns.identifying))}
+
+    def find(self, node: object, inherited: Cells, path: str) -> list[_Row]:
+        """Return the rows below a node. They inherit identifying values around them, such as a model's name."""
+        members = _members(node)
+        context = {key: value for key, value in members if key and not isinstance(value, dict | list)}
+        inherited = inherited | flatten(
+            {key: value for key, value in context.items() if normalise_title(key) in self._inheritable}
+        )
+        containers = [(key, value) for key, value in members if isinstance(value, dict | list)]
+        is_by_variation = any(key and self._is_label(key) for key, _ in containers)
+
+        rows = []
+        nested = []
+        scored = 0
+        for key, value in containers:
+            outer = inherited | {self._variation: key} if is_by_variation else inherited
+            cells = flatten(value) if isinstance(value, dict) else {}
+            is_scored = any(map(self._is_score, cells))
+            scored += is_scored
+            if isinstance(value, dict):
+                rows.append(_Row(outer | cells | {"$path": path}, key))
+            if not (is_scored and _has_column(cells, self._case)):
+                below = self.find(value, outer, f"{path}.{key}".lstrip(".") if key else path)
+                if not is_scored or any(_has_column(row.cells, self._case) for row in below):  # a summary with its rows
+                    nested += below
+
+        is_table = scored > len(nested) and (isinstance(node, list) or scored > 1)  # one scored object is a summary
+        return rows if is_table else nested
+
+
+def _largest_collection(document: object, score: str) -> list[_Row]:
+    """Return an object of single values as scores. Otherwise return the likely rows, so that an error lists columns."""
+    members = _members(document)
+    if all(isinstance(value, str | int | float | None) for _, value in members):
+        return [_Row(flatten({score: value}), key) for key, value in members]
+    return [_Row(flatten(value), key) for key, value in max(_collections(document), key=len)]
+
+
+def _collections(node: object) -> Iterator[list[tuple[str | None, Any]]]:
+    members = _members(node)
+    yield [(key, value) for key, value in members if isinstance(value, dict)]
+    for key, value in members:
+        if key is not None:
+            yield from _collections(value)
+
+
+def _members(node: object) -> list[tuple[str | None, Any]]:
+    if isinstance(node, Mapping):
+        return [*node.items()]
+    return [(None, value) for value in node] if isinstance(node, list) else []
+
+
+def _has_column(cells: Cells, title: str) -> bool:
+    return title in cells or normalise_title(title) in map(normalise_title, cells)

@@ -1,0 +1,74 @@
+"""Finds the variation that a label, a column title or a file name stands for. Pure."""
+
+import re
+from collections.abc import Collection
+from dataclasses import dataclass
+from pathlib import PurePath
+
+from contracts.errors import UnreadableTable
+from contracts.flags import Contract
+from unit_metrics.files.text import cite
+
+
+@dataclass(frozen=True)
+class VariationLabels:
+    """The names under which results may refer to the variations of a flag."""
+
+    contract: Contract
+    stated: Collection[tuple[str, str]] = ()
+    """Pairs of a variation and its label, from `--label`."""
+
+    def matching(self, label: str) -> list[str]:
+        """Return the variations with this stated label, or else this name, or else this model or other route part."""
+        contract = self.contract
+        if stated := [name for name, text in self.stated if text.lower() == label.lower()]:
+            return stated
+        if named := [name for name in contract.variations if name.lower() == label.lower()]:
+            return named
+        tested = {name: contract.variations[name] for name in (contract.control, *contract.candidates) if name}
+        return [
+            name
+            for name, route in tested.items()
+            if label in {route.prompt_version, route.retrieval_profile}
+            or (route.model_route and route.accepts_model(label))
+        ]
+
+    def of_row(self, file: str, label: str | None) -> str | None:
+        """Return the variation of one of a file's several labels; None for a third model."""
+        matching = self.matching(label or "")
+        if label is None or len(matching) > 1:
+            fix = "name another column with --variation, or add --label VARIATION=LABEL"
+            raise UnreadableTable(f"{file}: {cite(label or '')} does not name one variation; {fix}")
+        return matching[0] if matching else None
+
+    def of_file(self, file: str, label: str | None, stated: str | None) -> str | None:
+        """Return the variation of a file with at most one label; None for a third model."""
+        matching = self.matching(label or "")
+        if stated and matching and stated not in matching:
+            problem = f"{file} is given as {stated}, but has the results of {cite(label)}, which is {matching[0]}"
+            raise UnreadableTable(f"{problem}; swap the files, or add --label {stated}=LABEL")
+        if stated:
+            return stated
+
+        for names in (matching, self.in_file_name(file)):
+            if len(names) == 1:
+                return names[0]
+        if label and not matching:
+            return None
+        fix = f"write it as {self.contract.control}={file}, or name a column with --variation"
+        raise UnreadableTable(f"{file} does not say which variation it has; {fix}")
+
+    def in_file_name(self, file: str) -> list[str]:
+        path = PurePath(file)
+        named = [
+            name
+            for name in self.contract.variations
+            if re.search(rf"(?i)(?<![^\W_]){re.escape(name)}(?![^\W_])", path.name)
+        ]
+        return named or self.matching(path.stem)
+
+    def in_title(self, title: str, score: str) -> str | None:
+        """Return the label in a title such as `control_cost`, `cost (gpt-4.1)` or `control`."""
+        name = re.escape(score)
+        label = re.sub(rf"(?i)^{name}[\W_]+|[\W_]+{name}$", "", title).strip("[]()")
+        return label if len(self.matching(label)) == 1 else None
