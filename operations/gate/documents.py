@@ -42,10 +42,12 @@ def read_rows(file: DataFile, columns: EvaluationColumns, labels: VariationLabel
 class _RowFinder:
     def __init__(self, columns: EvaluationColumns, labels: VariationLabels) -> None:
         scores = {*map(normalise_title, columns.scores.values())}
+
+        def is_score(title: str) -> bool:
+            return normalise_title(title) in scores or any(labels.in_title(title, score) for score in scores)
+
         self._is_label = cache(labels.matching)
-        self._is_score = cache(
-            lambda title: normalise_title(title) in scores or any(labels.in_title(title, score) for score in scores)
-        )
+        self._is_score = cache(is_score)
         self._variation = columns.variation or "variation"
         self._case = columns.case[0]
         self._inheritable = {*map(normalise_title, ("model", "task", *columns.identifying))}

@@ -46,12 +46,14 @@ def read_table(
 
 
 def _without_rare_columns(rows: list[Cells], columns: EvaluationColumns) -> Iterator[Cells]:
+    """Drop the unused columns that under 1% of the rows have. Top-level columns come first, for error messages."""
     counts = Counter(title for row in rows for title in row)
     named = {*map(normalise_title, (*columns.identifying, *columns.scores.values(), columns.error or "error"))}
-    kept = {title for title, _ in counts.most_common(_MAX_OTHER_COLUMNS)}
-    kept.update(title for title in counts if normalise_title(title) in named)
+    kept = {title for title, count in counts.most_common(_MAX_OTHER_COLUMNS) if count * 100 >= len(rows)}
+    kept.update(title for title in counts if normalise_title(title) in named or title.lower().startswith("error."))
+    titles = sorted(kept, key=lambda title: (title.count("."), title))
     for row in rows:
-        yield {title: text for title, text in row.items() if title in kept and text is not None}
+        yield {title: row[title] for title in titles if row.get(title) is not None}
 
 
 def _columns_by_label(
