@@ -53,7 +53,7 @@ class DecidedRows:
 
 
 @dataclass(slots=True, eq=False)
-class MetricWindow:
+class AuditedWindow:
     """A metric window `[start, end)` of one variation."""
 
     variation: str
@@ -150,7 +150,7 @@ class UnitJoin:
         self._contracts = contracts
         self._partition = partition
         # The windows of each variation in order of time. They do not overlap, so the closed windows come first.
-        self._windows: dict[str, list[MetricWindow]] = {}
+        self._windows: dict[str, list[AuditedWindow]] = {}
         self._closed_until = _LONG_AGO  # the end of the last closed window
         self._is_current = True  # whether the open windows reflect all waiting exposures
 
@@ -175,7 +175,7 @@ class UnitJoin:
         """Decide the windows that have ended, and the events that no window can take any more."""
         self.waiting.sort(key=_sort_key)
         self._open_windows()
-        events_by_window: dict[MetricWindow, list[AuditedEvent]] = {}
+        events_by_window: dict[AuditedWindow, list[AuditedEvent]] = {}
         waiting = []
         for event in self.waiting:
             window = self._window_of(event, close)
@@ -225,10 +225,10 @@ class UnitJoin:
         for event in sorted(self.waiting, key=_sort_key):
             windows = self._windows.setdefault(event.variation, [])
             if event.kind == "exposure" and (not windows or event.event_time >= windows[-1].end):
-                windows.append(MetricWindow(event.variation, event.event_time, self._end_of(event)))
+                windows.append(AuditedWindow(event.variation, event.event_time, self._end_of(event)))
         self._is_current = True
 
-    def _overlapping_windows(self, start: int, end: int) -> Iterator[MetricWindow]:
+    def _overlapping_windows(self, start: int, end: int) -> Iterator[AuditedWindow]:
         """Yield the windows that share an instant with `[start, end)`, in order for each variation."""
         for windows in self._windows.values():
             index = bisect_right(windows, start, key=attrgetter("end"))
@@ -236,7 +236,7 @@ class UnitJoin:
                 yield windows[index]
                 index += 1
 
-    def _window_of(self, event: AuditedEvent, close: FlagClose) -> MetricWindow | None:
+    def _window_of(self, event: AuditedEvent, close: FlagClose) -> AuditedWindow | None:
         """Return the window that an event belongs to.
 
         An exposure belongs to the window of its own variation that contains its time. An outcome or guardrail may also
@@ -259,7 +259,7 @@ class UnitJoin:
             default=None,
         )
 
-    def _publish(self, window: MetricWindow, events: Sequence[AuditedEvent], close: FlagClose) -> None:
+    def _publish(self, window: AuditedWindow, events: Sequence[AuditedEvent], close: FlagClose) -> None:
         """Make the fact of a window.
 
         Only the first of several duplicates counts. Duplicates have the same ID or, without IDs, equal bytes and times.
