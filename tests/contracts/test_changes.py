@@ -71,7 +71,7 @@ def test_the_short_form_of_a_route_is_that_route() -> None:
         (("candidate: 0.5", "candidate: 0.4"), "epoch", 41, "experiment.allocation.candidate"),
         (("  allocation:", "  control: candidate\n  allocation:"), "additive", 41, "experiment.control"),
         (("minimumUnits: 2000", "minimumUnits: 9"), "additive", 42, "experiment.minimumUnits"),
-        (("above: 4000", "above: 5"), "additive", 60, "experiment.rollbackWhen.latency_guardrail.above"),
+        (("above: 4000", "above: 5"), "additive", 61, "experiment.rollbackWhen.latency_guardrail.above"),
         (("[locale, plan]", "[locale, plan, region]"), "additive", 43, "experiment.attributes"),
         (("[locale, plan]", "[plan]"), "breaking", 43, "experiment.attributes"),
         (("route_2026_06", "route_2026_07"), "breaking", 31, "experiment.key"),

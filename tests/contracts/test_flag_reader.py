@@ -127,7 +127,7 @@ def test_the_example_has_no_error() -> None:
         (
             "{event: support_conversation_outcome, field: latencyMs",
             "{table: latency.csv, columns: {unit: id, time: at, value: ms}",
-            "60: experiment.rollbackWhen.latency_guardrail.metric: 'latency' reads a table, so it cannot have a",
+            "61: experiment.rollbackWhen.latency_guardrail.metric: 'latency' reads a table, so it cannot have a",
         ),
         (
             "kind: mean, aggregate: sum",
@@ -153,18 +153,18 @@ def test_the_example_has_no_error() -> None:
         (
             "above: 4000, window: 15m, minimumUnits: 200",
             "worseBy: a lot",
-            "60: experiment.rollbackWhen.latency_guardrail.worseBy: must be a share of control such as 10%",
+            "61: experiment.rollbackWhen.latency_guardrail.worseBy: must be a share of control such as 10%",
         ),
         (
             "above: 4000, window: 15m, minimumUnits: 200",
             "worseBy: 10%, window: 15m",
-            "60: experiment.rollbackWhen.latency_guardrail.window: is not a field here; remove it",
+            "61: experiment.rollbackWhen.latency_guardrail.window: is not a field here; remove it",
         ),
-        ("worseBy: 0.05", "worseBy: 0", "62: experiment.rollbackWhen.segment_harm.worseBy: must be more than 0"),
+        ("worseBy: 0.05", "worseBy: 0", "63: experiment.rollbackWhen.segment_harm.worseBy: must be more than 0"),
         (
             "attribute: plan",
             "attribute: region",
-            "62: experiment.rollbackWhen.segment_harm.attribute: 'region' is not in experiment.attributes",
+            "63: experiment.rollbackWhen.segment_harm.attribute: 'region' is not in experiment.attributes",
         ),
         (
             "field: estimatedCost",
@@ -174,12 +174,12 @@ def test_the_example_has_no_error() -> None:
         (
             "field: latencyMs",
             "field: latencyMs, unit: plan",
-            "60: experiment.rollbackWhen.latency_guardrail.metric: 'latency' counts by plan, so it cannot have a",
+            "61: experiment.rollbackWhen.latency_guardrail.metric: 'latency' counts by plan, so it cannot have a",
         ),
         (
             "above: 4000",
             "above: 4000, below: 1",
-            "60: experiment.rollbackWhen.latency_guardrail: must have either above or below",
+            "61: experiment.rollbackWhen.latency_guardrail: must have either above or below",
         ),
         (
             "confirmed: true",
@@ -219,7 +219,7 @@ def test_the_example_has_no_error() -> None:
         (
             "segments: [enterprise]",
             "segments: []",
-            "62: experiment.rollbackWhen.segment_harm.segments: is empty; add at least one entry",
+            "63: experiment.rollbackWhen.segment_harm.segments: is empty; add at least one entry",
         ),
         (
             "from: 2026-06-05T00:00:00Z",

@@ -79,6 +79,7 @@ def test_the_example_names_owner_decision_date_and_rollback_rules() -> None:
     assert {name: type(rule).__name__ for name, rule in experiment.rollback_when.items()} == {
         "severe_quality_issue": "GuardrailRule",
         "telemetry_missing": "TelemetryRule",
+        "unanswered_requests": "FailureRule",
         "latency_guardrail": "MetricRule",
         "fallback_guardrail": "FallbackRule",
         "segment_harm": "SegmentRule",
