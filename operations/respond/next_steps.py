@@ -170,6 +170,8 @@ class NextStepWatcher:
         if missing := readout.get("missing"):  # a readout without comparisons has its reason here
             reasons.append(missing)
         headline = _HEADLINES.get(step, step.replace("_", " ").capitalize())
+        if step == "keep_control" and any(row["rule"] == "open_guardrail" for row in rows):
+            headline = "Your choice, a win with an open guardrail"
         subject = " of ".join(filter(None, (" and ".join(variations), flag_key)))
         link = f"{self._pages_url}/{quote(flag_key, safe='')}"
         self._show(StepChange(flag_key, step, " ".join([f"{headline}: {subject}.", *reasons]), link))

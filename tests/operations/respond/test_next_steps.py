@@ -149,3 +149,9 @@ def test_a_readout_notification_has_the_reason_and_a_link(release, monkeypatch):
         "The flag is unchanged; ai_platform decides.",
         "https://pages/route",
     ]
+
+
+def test_a_win_with_an_open_guardrail_is_announced_as_a_choice(release):
+    release.readout["reasons"] = [{"variation": "candidate", "rule": "open_guardrail", "text": "Cost is open."}]
+    assert release.goes("keep_control") == ["keep_control"]
+    assert release.told[0].detail.startswith("Your choice")
