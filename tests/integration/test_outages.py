@@ -1,6 +1,7 @@
 """Workers wait while a broker or topic is unavailable; no checkpoint passes an unacknowledged dead letter."""
 
 import signal
+import time
 import urllib.request
 from collections.abc import Callable
 
@@ -21,8 +22,9 @@ def test_a_worker_outlives_an_outage_of_the_broker(own_apache: ApacheKafka, depl
         worker.until(lambda: deployment.passed() == 2, "checkpoints")
         deployment.publish([exposure("u2", 0, eventId=[7])])
         own_apache.kill()
-        # logged ten times a second: 3 s, with a session timeout of 2 s
-        worker.until(lambda: worker.output().count("Group Coordinator Request failed") >= 30, "a long outage")
+        worker.wait_for("Group Coordinator Request failed")
+        noticed_at = time.monotonic()
+        worker.until(lambda: time.monotonic() - noticed_at > 3, "an outage beyond the session timeout of 2 s")
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/livez", timeout=10) as alive:  # our own
             assert alive.status == 200, "restarting the worker would not fix an outage"
         own_apache.start()

@@ -101,7 +101,7 @@ def test_a_failing_registry_pauses_only_its_sources(relayed):
         server.status = 503
         with relayed.relaying(schema_registry_url=server.url) as relay:
             until(lambda: relayed.units() == {"u0"})
-            until(lambda: "HTTP status 503" in relayed.progress().sources[1].pause_reason)
+            until(lambda: "HTTP status 503" in relayed.progress().sources[1].trouble)
             assert relayed.progress().sources[1].waiting == 9
 
             server.status = None

@@ -70,7 +70,7 @@ class Product:
 
     def rolled_back(self):
         flags = json.loads(self.flagd.read_text())["flags"]
-        return {key for key, flag in flags.items() if "targeting" not in flag}
+        return {key for key, flag in flags.items() if "candidate" not in json.dumps(flag.get("targeting"))}
 
     def serve(self, requests, since, until):
         """Publish requests, evenly between two times in seconds."""
