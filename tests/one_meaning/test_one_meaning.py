@@ -9,6 +9,7 @@ from contextlib import closing
 from statistics import fmean
 
 import pytest
+from pydantic.alias_generators import to_snake
 
 from contracts.aggregates import AGGREGATES
 from contracts.flag_files import MetricDefinition, RatioDefinition
@@ -55,7 +56,7 @@ def test_the_model_and_generators_cover_every_metric_option(drawn):
     without_effect_on_values = {"goal", "margin", "measured_in"}
     assert {*MetricDefinition.model_fields, *RatioDefinition.model_fields} - without_effect_on_values == model.FIELDS
     metrics = [metric for seed in range(5) for metric in draw_metrics(random.Random(seed)).values()]  # noqa: S311
-    assert set().union(*metrics) >= model.FIELDS
+    assert {*map(to_snake, set().union(*metrics))} >= model.FIELDS
     assert {*model.AGGREGATES} == {*AGGREGATES}
     assert {type(detector) for detector in drawn.detectors.values()} == {*KINDS.values()}
 

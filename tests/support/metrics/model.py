@@ -9,7 +9,7 @@ from tests.support import ROOT
 from tests.support.metrics.strategies import END, HOUR, STATES
 
 FIELDS = {"event", "guardrail", "table", "columns", "field", "where", "kind", "quantile", "aggregate", "missing"}
-FIELDS |= {"after", "window", "unit", "numerator", "denominator"}
+FIELDS |= {"after", "window", "minimum_window", "unit", "numerator", "denominator"}
 """The fields of metrics that the model knows."""
 
 AGGREGATES = {

@@ -82,6 +82,8 @@ def draw_metric(rng, aggregate, source):
         metric["where"] = rng.choice(CONDITIONS + [{"severity": "severe"}] * 3 * ("guardrail" in source))
     if rng.random() < 0.2:
         metric["after"] = "10m"
+    if aggregate == "each" and source == {"event": "done"} and metric["window"] == "3h":
+        metric["minimumWindow"] = "1h"  # once the whole window has ended, it changes no value
     return metric
 
 
