@@ -22,7 +22,7 @@ class SourceStatus(Struct, frozen=True):
     name: str
     field: str | None
     last_seen: datetime | None
-    other_events: Sequence[str] = ()
+    other_events: Sequence[str] = []
     """If the event has never come: the names of the events that did."""
     other_fields: Sequence[str] | None = None
     """If the event has come, but never with the metric's field: the fields that it had."""
@@ -69,7 +69,7 @@ class RecentActivity(Struct, frozen=True):
 
     step: float = 60
     """Seconds per step: a minute, or ten seconds if the traffic is less than five minutes old."""
-    steps: Sequence[ActivityStep] = ()
+    steps: Sequence[ActivityStep] = []
     variations: Mapping[str, RequestSummary] = {}
     """The whole hour."""
     last_request: datetime | None = None

@@ -148,6 +148,15 @@ class Model:
         ]
         return own[-1] if own else None
 
+    def window_of(self, entry):
+        """In a comparison, a window grows beyond its minimum only while both variations have requests."""
+        window = SECONDS[self.metric["window"]]
+        if "minimumWindow" not in self.metric or self.reader.states != "the compared one":
+            return window
+        last_requests = {exposure.variation: exposure.time for exposure in self.exposures}
+        both_run_for = min(last_requests.values()) + 1e-6 - entry.time
+        return min(max(both_run_for, SECONDS[self.metric["minimumWindow"]]), window)
+
     def readings_of(self, entry):
         variations = {None, entry.variation}
         if self.reader.has_other_variations:
@@ -159,7 +168,7 @@ class Model:
 
         earliest = SECONDS.get(self.metric.get("after"), -EARLINESS)
         own = [event for event in self.readings() if event.unit == self.owner(entry) and event.variation in variations]
-        own = [event for event in own if earliest <= event.time - entry.time < SECONDS[self.metric["window"]]]
+        own = [event for event in own if earliest <= event.time - entry.time < self.window_of(entry)]
         if self.reader.has_offline:
             return own
         return [

@@ -60,6 +60,7 @@ def draw_metrics(rng):
         if of["kind"] != "quantile" and of["aggregate"] != "each" and "unit" not in of
     ]
     metrics["ratio"] = {"kind": "ratio", "numerator": rng.choice(parts), "denominator": "events", "goal": "decrease"}
+    metrics["growing"] = metrics["events"] | {"field": "v", "aggregate": "mean", "minimumWindow": "1h"}
     return metrics
 
 
@@ -82,8 +83,6 @@ def draw_metric(rng, aggregate, source):
         metric["where"] = rng.choice(CONDITIONS + [{"severity": "severe"}] * 3 * ("guardrail" in source))
     if rng.random() < 0.2:
         metric["after"] = "10m"
-    if aggregate == "each" and source == {"event": "done"} and metric["window"] == "3h":
-        metric["minimumWindow"] = "1h"  # once the whole window has ended, it changes no value
     return metric
 
 
