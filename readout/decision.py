@@ -173,9 +173,9 @@ class _Adviser:
     def _offer_choice(self, blockers: Sequence[ReasonRow]) -> list[ReasonRow]:
         """Return reasons that leave the choice to the owner, if only inconclusive guardrails prevent a win."""
         judgements = self.assessment.judgements
-        names = [blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric]
-        if not self._has_gain or len(names) < len(blockers):
+        if not self._has_gain or any(blocker.rule not in {"open", "dominant"} for blocker in blockers):
             return []
+        names = [blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric]
         if not all(judgements[name].is_inconclusive for name in names):
             return []
         return [*self._gains(), *reasons_of(self.assessment, [self.assessment.objection("open_guardrail", names)])]

@@ -43,7 +43,7 @@ def metric_row(
         value=_value(candidate),
         margin=str(metric.margin or comparison.margin),
         margin_is_default=metric.margin is None,
-        could_lose=finite_or_none(comparison.loss),
+        could_lose=finite_or_none(judgement.possible_loss),
         control_units=control.units,
         units=candidate.units,
         control_known=round_significant(control.known),

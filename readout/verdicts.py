@@ -72,12 +72,24 @@ class MetricJudgement(NamedTuple):
     ruling: ExplainedVerdict
     comparison: MetricComparison
     is_final: bool = False
-    """Whether that is the final analysis."""
+    """Whether the comparison is the final analysis."""
+    without_dominant: MetricComparison | None = None
+    """The comparison without the ruling's dominant unit, if that comparison caused the verdict."""
+
+    @property
+    def possible_loss(self) -> float | None:
+        """How much worse the candidate could still be, in the unit of the margin."""
+        return self._deciding_comparison.loss
 
     @property
     def is_inconclusive(self) -> bool:
-        """Whether the verdict is open only because the interval is too wide."""
-        return (self.ruling.verdict, self.ruling.cause) == ("open", "interval")
+        """Whether the verdict is open only because an interval is too wide."""
+        return self.ruling.cause in {"interval", "dominant"} and self._deciding_comparison.finding == "open"
+
+    @property
+    def _deciding_comparison(self) -> MetricComparison:
+        others = self.without_dominant
+        return others if others and others.margin == self.comparison.margin else self.comparison
 
 
 def judge(
@@ -127,6 +139,9 @@ class _Analysis:
         ruling = next(
             filter(None, (guard() for guard in guards)), ExplainedVerdict(self._comparison.finding, "interval")
         )
+        if ruling.cause == "dominant" and ruling.dominant:
+            others = compare(ruling.dominant.others, self.metric, self.criteria)
+            return MetricJudgement(ruling, self._comparison, without_dominant=others)
         return MetricJudgement(ruling, self._comparison)
 
     def _unusable(self) -> ExplainedVerdict | None:

@@ -129,7 +129,9 @@ def _missing_records(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
 
 def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: PLR0911 - one per cause
     """Return the objection for the cause of a metric's verdict, if that is a fault of its values."""
-    ruling, comparison, _ = assessment.judgements[metric.name]
+    judgement = assessment.judgements[metric.name]
+    ruling = judgement.ruling
+    comparison = judgement.comparison
     coverage = assessment.trial.metrics[metric.name].coverage
     match ruling.cause:
         case "unusable_source":

@@ -6,7 +6,7 @@ import pytest
 
 from benchmarks.decisions import segment_holds
 from readout import words
-from readout.observed import SegmentSamples
+from readout.observed import InfluentialUnit, SegmentSamples
 from readout.readout import readout
 from tests.support.readout.observations import BETTER, EQUAL, in_state, observation, with_metric
 from tests.support.readout.releases import row
@@ -55,6 +55,17 @@ def test_an_open_guardrail_at_the_end_is_a_choice(margin, loss):
         f"Your choice: candidate wins on solved (+10.0 points), but reopened could be {loss} worse"
     )
     assert "If you accept that risk, make candidate the default." in words.summary(result)
+
+
+@pytest.mark.parametrize(("others", "is_choice"), [(0.108, True), (0.2, False)], ids=["open", "worse"])
+def test_a_guardrail_that_passes_only_with_one_customer_is_a_choice_unless_the_others_are_harmed(others, is_choice):
+    observed = in_state("decision", BETTER, units=10_000, margins=NARROW | {"reopened": 0.01})
+    customer = InfluentialUnit("customer", "acme", 0.2, "units", reopened(0.1, others, 8_000))
+    result = readout(with_metric(with_final_analysis(observed), "reopened", dominants=[customer]))
+
+    assert words.headline(result).startswith("Your choice") == is_choice
+    assert row(result, "reopened").could_lose > max(others - 0.1, 0.01)
+    assert "'acme'" in words.summary(result)
 
 
 def test_there_is_no_choice_without_a_gain_or_with_another_objection():

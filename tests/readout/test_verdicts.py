@@ -40,7 +40,7 @@ def judged(control: MetricSample, treatment: MetricSample, *, may_win=True, cont
     """Compare proportions of which more is better, unless `of_metric` says something else."""
     standard = ComparisonCriteria(ConfidenceLevel(0.01, 5_000), contrast=contrast)
     seen = MetricStats(ControlAndCandidate(control, treatment))
-    ruling, comparison, _ = judge(metric(**of_metric), seen, standard, VerdictContext(has_minimum_units=may_win))
+    ruling, comparison, *_ = judge(metric(**of_metric), seen, standard, VerdictContext(has_minimum_units=may_win))
     return SimpleNamespace(**ruling._asdict(), effect=comparison.effect, loss=comparison.loss)
 
 
