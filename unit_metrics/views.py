@@ -4,7 +4,7 @@ A connection reads the files that the manifests named when it was made; connect 
 meanwhile. When a compaction replaces files that a query reads, the query fails and never returns a wrong result: run it
 again on a new connection, as `read_with_retries` does.
 """
-# ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quoted` or `literal` escaped
+# ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quote_identifier` or `literal` escaped
 
 import glob
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -104,7 +104,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
 
 
 def count_unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
-    """Return how many records of all flags have no fate, by the manifests alone; the view `account` reads every row."""
+    """Return how many records of all flags have no fate. Unlike the view `account`, this reads only manifests."""
     return int(connection.sql("SELECT getvariable('unaccounted')").fetchall()[0][0])
 
 
@@ -228,7 +228,7 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     connection.execute("CREATE SCHEMA source")
     open_events = _create_segments(connection, location, storage, snapshot)
     # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
-    # takes 20 s. So these views read no files until all others exist.
+    # takes 20 s. So these views read no files until all other views exist.
     for table, view in views.items():
         connection.execute(f"CREATE VIEW {view} AS {_no_rows_of(table)}")
     connection.execute(_VIEWS)
@@ -250,7 +250,7 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
 
 
 def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot, facts: str) -> None:
-    """Insert what manifests and contracts say. `facts` is the query that reads the facts."""
+    """Fill the tables that describe manifests and contracts. `facts` is the query that reads the facts."""
     contracts = snapshot.contracts
     numbers = epochs(contracts, _first_used(connection, facts, versions_of_multi_epoch_flags(contracts)))
     for name, rows in (manifest_tables(storage, snapshot) | contract_tables(contracts, numbers)).items():

@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 from sinks.sql_text import literal
 
 Notations = Mapping[str, str]
-"""Expressions by name; the first one is the standard notation."""
+"""SQL expressions by the name of their notation. The standard notation comes first."""
 
 DateOrder = Literal["day-first", "month-first"]
 
@@ -73,7 +73,7 @@ def trim_sql(column: str) -> str:
 
 
 def values_and_words(cells: pa.Array, *, has_nulls: bool) -> tuple[pa.Array, pa.Array]:
-    """Return two arrays: the cells with null for "no value", as in `as_value`, and the nulled texts that may be words.
+    """Return the cells with null for "no value", as `as_value` does, and the nulled cells that may be real words.
 
     In CSV, only texts such as `NA` may be words. In a format with real nulls, any non-empty text may be a word.
     """
@@ -108,7 +108,7 @@ def is_midnight(cell: str, time: str) -> str:
 
 
 def _id_notations(cell: str, sql_type: str) -> Notations:
-    """Read 1001.0 as 1001 and Excel's ="007" as 007. An ID that was rounded, as in 1.23457E+15, does not fit."""
+    """Read 1001.0 as 1001 and Excel's ="007" as 007. An ID that was rounded, as in 1.23457E+15, becomes NULL."""
     if sql_type in {"FLOAT", "DOUBLE"}:
         exact_below = 2**24 if sql_type == "FLOAT" else 2**53
         is_exact = f"abs({cell}) < {exact_below}"
@@ -144,7 +144,7 @@ def _iso_time(cell: str) -> str:
 
 
 def _standard_time(cell: str) -> str:
-    """Read the times that have only one meaning."""
+    """Return SQL that parses the unambiguous time formats."""
     local = rf"try_cast(regexp_extract({cell}, '^{_DATE}{_CLOCK}') AS TIMESTAMP)"
     zone = f"regexp_extract({cell}, '[A-Z][A-Za-z_/]*$')"
     with_seconds = rf"regexp_replace({cell}, '([T ]\d+:\d\d)( ?[+-])', '\1:00\2')"
@@ -163,7 +163,10 @@ def _standard_time(cell: str) -> str:
 
 
 def _digits_time(cell: str) -> str:
-    """Read 20260607101530, or Unix time in seconds to nanoseconds from 2001 to 2096. 2026060710 could be either."""
+    """Parse a time such as 20260607101530, or a Unix time from 2001 to 2096 in seconds to nanoseconds.
+
+    A value such as 2026060710 could be either, so it becomes NULL.
+    """
     digits = f"split_part({cell}, '.', 1)"
     microseconds = f"rpad(replace({cell}, '.', ''), 16, '0')::BIGINT"
     return rf"""CASE

@@ -1,4 +1,7 @@
-"""Splits CSV into cells. Only the header line and the separator are detected: `"` quotes, and nothing is a comment."""
+"""Splits CSV into cells.
+
+The header line and the separator are detected. The quote character is always `"`, and there are no comments.
+"""
 
 import csv
 import re
@@ -43,7 +46,10 @@ def normalise_title(name: str) -> str:
 
 
 class _Layout(NamedTuple):
-    """A possible header line and separator. More known names, and then more regular lines, make it more likely."""
+    """A possible header line and separator.
+
+    The layout with the most known column names wins. The number of lines with the usual width breaks ties.
+    """
 
     known_names: int
     regular_lines: int
@@ -70,7 +76,7 @@ class CsvFile:
 
         line, self.header = next(self._records, (1, []))
         if len(self.header) > MAX_TABLE_COLUMNS:
-            refuse(BadRow(file, line, f"the header has over {MAX_TABLE_COLUMNS:,} columns; export fewer"))
+            refuse(BadRow(file, line, f"the header has over {MAX_TABLE_COLUMNS:,} columns; export fewer columns"))
         if any("\0" in name for name in self.header):
             raise UnreadableTable(f"{file} is not text; save it as CSV or Parquet")
 
@@ -93,8 +99,11 @@ class CsvFile:
             yield line, cells
 
     def _read_records(self) -> Iterator[tuple[int, list[str]]]:
-        """Yield records with their first line. A wrong quote refuses the file, as the rows after it are uncertain."""
-        fix = 'close it, and write a quote inside a cell as ""'
+        """Yield each record with the number of its first line.
+
+        A misplaced quote makes all later rows uncertain, so the whole file is refused.
+        """
+        fix = 'close the quote, and write a quote inside a cell as ""'
         line = self._skipped + 1
         try:
             for cells in self._reader:

@@ -1,4 +1,4 @@
-"""Reads IDs from a list with one per line, or from a column of a table."""
+"""Reads IDs from a list with one ID per line, or from a column of a table."""
 
 import re
 from collections.abc import Iterator
@@ -34,7 +34,7 @@ def _read_list(file: DataFile) -> Iterator[str]:
             unit = match[1].replace('""', '"')
         if len(unit) > MAX_UNIT_ID_LENGTH:
             raise UnreadableTable(
-                f"{file.name}:{number}: an ID has at most {MAX_UNIT_ID_LENGTH:,} characters; write one per line"
+                f"{file.name}:{number}: an ID has at most {MAX_UNIT_ID_LENGTH:,} characters; write one ID per line"
             )
         if unit:
             yield unit
@@ -44,7 +44,7 @@ def _read_column(file: DataFile, title: str | None) -> Iterator[str]:
     with open_sheets([file], [] if title is None else [title]) as sheets:
         for sheet in sheets:
             if title is None and len(sheet.columns) > 1:
-                raise UnreadableTable(f"{file.name} has several columns; name the one with the IDs")
+                raise UnreadableTable(f"{file.name} has several columns; name the column with the IDs")
             ids = sheet.read(title or sheet.columns[0].title, ID)
             for batch in sheet.batches(ids.value):
                 yield from batch[0].drop_null().to_pylist()

@@ -35,7 +35,7 @@ def is_json(file: DataFile) -> bool:
     """Return whether a text file is JSON, by its name or its first characters."""
     if _SUFFIX.fullmatch(file.name):
         return True
-    is_pipe = file.bucket is None and not Path(file.name).is_file()  # which can be read only once
+    is_pipe = file.bucket is None and not Path(file.name).is_file()  # a pipe can be read only once
     return not is_pipe and not file.is_parquet() and bool(_OBJECT_OR_ARRAY.match(_read_start(file)))
 
 
@@ -54,7 +54,7 @@ def read_objects(file: DataFile, reject: BadRowHandler) -> Generator[JsonRow, No
 
 
 def flatten(fields: Mapping[str, Any], prefix: str = "") -> dict[str, str | None]:
-    """Return the values as text, by their paths. A list is one value."""
+    """Return the values as text, keyed by their dotted paths. A list counts as one value."""
     cells: dict[str, str | None] = {}
     for name, value in fields.items():
         if isinstance(value, dict):

@@ -98,7 +98,7 @@ def _contains(folder: str, pattern: str, bucket: "BucketFiles | None") -> bool:
         return False
     try:
         return bool(_match(f"{folder}/{pattern}", bucket))
-    except (StorageUnavailable, UnreadableTable):  # permissions may end at the table's own folder
+    except (StorageUnavailable, UnreadableTable):  # the user may only have access to the table's folder
         return False
 
 
@@ -115,7 +115,9 @@ def _drop_replaced_files(names: Sequence[str], bucket: "BucketFiles | None") -> 
     for folder in sorted({folder for path in paths.values() for folder in _table_roots(path)}):
         for kind, log in _UNSUPPORTED_TABLE_LOGS.items():
             if _contains(folder, log, bucket):
-                raise UnreadableTable(f"{folder} is {kind}, with files that may not count; export it as plain Parquet")
+                raise UnreadableTable(
+                    f"{folder} is {kind}, whose folder may hold outdated files; export it as plain Parquet"
+                )
         if _contains(folder, "_delta_log/*", bucket):
             inside = {path for path in paths.values() if path.startswith(f"{folder}/")}
             replaced = inside - _delta_files(folder, bucket, inside)
@@ -124,7 +126,10 @@ def _drop_replaced_files(names: Sequence[str], bucket: "BucketFiles | None") -> 
 
 
 def _table_roots(name: str) -> Iterator[str]:
-    """Yield where the log of a file's table could be: above its partitions, and above a `data` or hash folder."""
+    """Yield the folders that could hold the log of a file's table.
+
+    These are the folders above the partition folders, and above a `data` or hash folder.
+    """
     folder = re.sub(r"(/[^/]*=[^/]*)*/[^/]*$", "", name)
     yield folder
     while step := re.search(r"(?<!/)/(data|\d+|\w\w)$", folder):

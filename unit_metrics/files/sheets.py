@@ -1,5 +1,5 @@
 """Reads CSV, JSON and Parquet files as tables whose columns can be interpreted as IDs, times and numbers."""
-# ruff: noqa: S608 - SQL is composed of names and texts that `quoted` or `literal` escaped
+# ruff: noqa: S608 - SQL is composed of names and texts that `quote_identifier` or `literal` escaped
 
 import glob
 import re
@@ -91,7 +91,10 @@ class DataSheet:
                 yield dict(zip(names, values, strict=True))
 
     def interpret(self, column: SheetColumn, meaning: CellType) -> ParsedColumn:
-        """Choose the notation that fits most cells. Raises UnreadableTable if two fit equally well but disagree."""
+        """Choose the notation that fits most cells.
+
+        Raises UnreadableTable if two notations fit equally well but disagree.
+        """
         notations = self.notations(column, meaning)
         if not notations:
             type_name = shorten(column.sql_type, MAX_MESSAGE_LENGTH)
@@ -121,7 +124,7 @@ class DataSheet:
         return meaning.notations(cell, column.sql_type)
 
     def read(self, title: str, meaning: CellType) -> ParsedColumn:
-        """Interpret a column of which every cell must fit."""
+        """Interpret a column, and refuse the file if any cell cannot be parsed."""
         reading = self.interpret(self.column(title), meaning)
         if reading.misfits:
             cell = reading.column.cell
@@ -194,14 +197,14 @@ def load_rows(
     file: DataFile,
     rows: Iterator[tuple[int, Mapping[str, str | None]]],
 ) -> Iterator[DataSheet]:
-    """Yield a sheet of numbered rows, unless they have no cells."""
+    """Load numbered rows into a table, and yield it as a sheet. Yields nothing if the rows have no cells."""
     _create_table(connection, table, file.name, [])
     columns: dict[str, SheetColumn] = {}
     while batch := [*islice(rows, _BATCH_ROWS // 10)]:
         new_titles = {title: None for _, cells in batch for title in cells if title not in columns}
         if len(columns) + len(new_titles) > MAX_TABLE_COLUMNS:
             problem = f"{file.name} has over {MAX_TABLE_COLUMNS:,} different fields"
-            raise UnreadableTable(f"{problem}; export fewer, with one object for each row")
+            raise UnreadableTable(f"{problem}; export fewer fields, with one object for each row")
         for title in new_titles:
             columns[title] = SheetColumn(title, f"c{len(columns)}", "VARCHAR")
         if new_titles:  # adding columns one by one takes quadratic time
@@ -219,7 +222,7 @@ def load_rows(
 
 
 def find_column(file: str, title: str, header: Sequence[str]) -> int:
-    """Return the index of a column; capitals and surrounding spaces matter only if two columns differ in them."""
+    """Return the index of a column. Case and surrounding spaces are ignored if there is no exact match."""
     exact = [index for index, name in enumerate(header) if name == title]
     indexes = exact or [index for index, name in enumerate(header) if normalise_title(name) == normalise_title(title)]
     if len(indexes) > 1:
@@ -322,7 +325,7 @@ def _parquet_cell(column: str, sql_type: str) -> tuple[str, str]:
 
 
 def _file_list_sql(names: Sequence[str]) -> str:
-    """Return file names as a list in SQL, escaped so that none is a pattern."""
+    """Return file names as a list in SQL, escaped so that DuckDB does not read them as glob patterns."""
     escaped = (name if "://" in name else glob.escape(name) for name in names)
     return f"[{', '.join(map(literal, escaped))}]"
 

@@ -67,7 +67,7 @@ def _decode(name: str, stream: Any) -> io.TextIOWrapper:  # noqa: ANN401 - a fil
 
 
 def _read_as_cp1252(error: UnicodeError) -> tuple[str, int]:
-    """Decode bytes that are not UTF-8 as Excel on Windows writes them, however late in the file they occur."""
+    """Decode invalid UTF-8 bytes as Windows-1252, which Excel on Windows writes, anywhere in the file."""
     if not isinstance(error, UnicodeDecodeError):
         raise error
     return error.object[error.start : error.end].decode("cp1252", "replace"), error.end

@@ -43,9 +43,9 @@ def describe_calls(
     routes: Iterable[tuple[int, MetricWindow]],
     grows_until: int,
 ) -> dict[str, Any]:
-    """Return the columns of entries that their exposures determine. `calls` counts requests.
+    """Return the entries' columns that are computed from exposures. The column `calls` counts requests.
 
-    `routes` has the number of a compared variation and a window for each column `ran_…`.
+    `routes` has one pair for each column `ran_…`: the number of a compared variation, and a metric window.
     """
     calls = entering.calls
     roles = _AttemptRoles(calls)

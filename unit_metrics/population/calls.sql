@@ -19,7 +19,7 @@ WITH exposures AS (
         {{ "AND assignment_unit IS NOT NULL" if has_old_events }}
     {% if has_old_events %}
     UNION ALL
-    -- Formats 1 and 2 kept attributes and exclusions in facts alone.
+    -- Formats 1 and 2 kept attributes and exclusions only in facts.
     SELECT
         unit_id, variation, event_time, copy, records.partition, map_entries(facts.attributes), NULL, records.model_route,
         records.prompt_version, records.retrieval_profile, fallback_used, failed, false, {{ fact_is_excluded }}, event, trace_id, NULL

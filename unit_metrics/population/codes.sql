@@ -5,7 +5,7 @@
 CASE {% for name in names %}WHEN {{ text }} = {{ name | literal }} THEN {{ loop.index0 }} {% endfor %}WHEN {{ text }} IS NOT NULL THEN {{ names | length }} ELSE -1 END::SMALLINT
 {%- endmacro %}
 
-{# Whether `time` is in one of some spans. #}
+{# Whether `time` is in any of the given spans. #}
 {% macro is_during(spans) -%}
 (false{% for span in spans %} OR time BETWEEN {{ span.since }} AND {{ span.until - 1 }}{% endfor %})
 {%- endmacro %}
@@ -15,7 +15,7 @@ CASE {% for name in names %}WHEN {{ text }} = {{ name | literal }} THEN {{ loop.
 (0{% for name in names %} + if(list_contains({{ list }}, {{ name | literal }}), {{ 2 ** loop.index0 }}, 0){% endfor %})::UTINYINT
 {%- endmacro %}
 
-{# An exposure's `settings` with only these names. Others may differ for each request, as a seed does. #}
+{# An exposure's `settings` with only these names. Other settings may differ for each request, as a seed does. #}
 {% macro settings_among(names) -%}
 if(settings IS NULL, NULL, json_object(
     {%- for name in names %}{{ name | literal }}, settings ->> {{ ("/" ~ name | replace("~", "~0") | replace("/", "~1")) | literal }}{{ ", " if not loop.last }}{% endfor -%}

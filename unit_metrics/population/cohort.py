@@ -35,12 +35,12 @@ class CohortMeasurement:
 
     values: ControlAndCandidate[GroupValues]
     uncovered: Sequence[TimeSpan] = ()
-    """The entry times of units for which the source delivered nothing that joins; their values are unknown."""
+    """The entry times of units for which the source delivered no matching rows. Their values are unknown."""
     uncovered_units: int = 0
     pending_units: int = 0
     """Units whose window has not ended yet."""
     stopped_since: ControlAndCandidate[int | None] = ControlAndCandidate(None, None)  # noqa: RUF009 - immutable
-    """From which entry time on a variation has had no rows, while the other has."""
+    """For each variation, the entry time since which it has had no rows while the other variation has had rows."""
     interrupted: Sequence[TimeSpan] = ()
     """The entry times of units whose window was cut short; their values are left out."""
 
@@ -62,12 +62,12 @@ class Cohort:
 
     @property
     def is_concurrent(self) -> bool:
-        """Whether both variations ever got units at the same time. If not, their values can only be described."""
+        """Whether both variations ever got units at the same time. If not, their values are shown but not compared."""
         return any(period.weight for period in self.periods)
 
     @cached_property
     def weights(self) -> ControlAndCandidate[Floats]:
-        """The weight of each unit: in each period, the weights of each variation add up to that of the period."""
+        """The weight of each unit. Within a period, each variation's weights add up to the period's weight."""
         if not self.is_concurrent:
             return ControlAndCandidate(*(np.ones(len(group)) for group in self.groups))
         weights = np.array([period.weight for period in self.periods])
@@ -85,7 +85,7 @@ class Cohort:
 
     @cached_property
     def stops(self) -> ControlAndCandidate[list[TimeSpan]]:
-        """The times in which each variation got no traffic while others did, as after a rollback or a full rollout."""
+        """The times in which each variation got no traffic while other variations did, as after a rollback or a full rollout."""
         traffic = self.history.traffic
         times = self.history.traffic.slot_times
         all_calls = traffic.by_slot(np.ones(len(traffic.calls), bool))
@@ -107,8 +107,8 @@ class Cohort:
     def measure(self, metric: Metric | RatioMetric, *, so_far: bool = False) -> CohortMeasurement:
         """Return the values of the units whose window has ended, was not interrupted, and is covered by its source.
 
-        Of a window that grows, only the minimum must have ended.
-        With `so_far`, windows need not have ended, and may be interrupted. That serves to look for harm.
+        For a metric with a `minimumWindow`, only that minimum must have ended. With `so_far`, unfinished and
+        interrupted windows count too, so that harm is found early.
         """
         if isinstance(metric, RatioMetric):
             numerator, denominator = (self.measure(part, so_far=so_far) for part in metric.parts)
@@ -158,7 +158,7 @@ class Cohort:
 
     @cached_property
     def _active_duration(self) -> int:
-        """How long after their entry 99% of units have made their last call: minutes for conversations, in µs."""
+        """The time after entry by which 99% of units have made their last call, in µs."""
         seconds = np.concatenate([group["active_seconds"] for group in self.groups])
         active = seconds[seconds > 0]
         rank = len(active) - len(seconds) // 100 - 1
@@ -171,7 +171,7 @@ class Cohort:
     def _find_uncovered(
         self, metric: Metric, values: ControlAndCandidate[GroupValues]
     ) -> tuple[list[TimeSpan], ControlAndCandidate[int | None]]:
-        """Return the entry times for which a source lacks rows, and since when it has none for one variation."""
+        """Return the entry times for which a source lacks rows, and the value of `stopped_since`."""
         units, rows = np.zeros((2, 2, len(self._minutes.starts)), np.int64)
         for side, (group, group_values) in enumerate(zip(self.groups, values, strict=True)):
             units[side] = self._minutes.count(group.entered_at, group_values.is_due)
@@ -193,7 +193,7 @@ class Cohort:
                 stopped_since[side] = int(starts[own_runs[-1].start])
         spans = [TimeSpan(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
 
-        # A long window spans missing days. Its value is unknown if those days are over a quarter of the window.
+        # A long window may overlap missing days. Its value is unknown if they make up over a quarter of it.
         quarter = metric.window_us // 4
         for days in self.horizon.missing_days.get(metric.name, ()) if len(starts) else ():
             span = TimeSpan(days.since - 3 * quarter, days.until - quarter).intersection(
@@ -216,7 +216,7 @@ def silence_counts_as_gap(metric: Metric, *, has_cleared: bool) -> ControlAndCan
         return ControlAndCandidate(control=False, candidate=False)
     return ControlAndCandidate(
         metric.goal == "increase", metric.goal == "decrease"
-    )  # the silence that would flatter the candidate
+    )  # only a silence that would favour the candidate is a gap
 
 
 def _merge_overlapping(spans: Sequence[TimeSpan]) -> list[TimeSpan]:

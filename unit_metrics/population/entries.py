@@ -1,7 +1,7 @@
 """Reads entries: units at their first exposure in a scope, with their calls and metrics, as arrays.
 
-A unit enters at its first exposure, whichever metric window of the join that belongs to. It stays in that variation
-(intention to treat), and keeps the events of every variation it was exposed to.
+A unit enters at its first exposure, regardless of the metric windows that the join has formed. It stays in that
+variation (intention to treat), and keeps the events of every variation it was exposed to.
 """
 
 from collections.abc import Iterable, Mapping
@@ -100,7 +100,7 @@ class UnitGroup:
         return values
 
     def id_hashes(self, name: str) -> npt.NDArray[np.uint64]:
-        """Return the hash of an ID attribute at entry; 0 without it."""
+        """Return the hash of an ID attribute at entry; 0 for a unit without the attribute."""
         hashes: npt.NDArray[np.uint64] = self[f"id_{self.entries.query.ids.index(name)}"]
         return hashes
 
@@ -126,11 +126,11 @@ class UnitGroup:
 
 
 def _collect_columns(slices: Iterable[pa.Table]) -> dict[str, pa.ChunkedArray]:
-    """Return the columns; texts other than IDs become dictionary codes as they come, which saves most of the memory."""
+    """Return the columns of all slices. Attributes are dictionary-encoded at once, which saves most of the memory."""
     chunks: dict[str, list[pa.Array]] = {}
     for table in slices:
         for name, column in zip(table.column_names, table.columns, strict=True):
-            array = pa.concat_arrays([pa.array([], column.type), *column.chunks])  # DuckDB's buffers have spare room
+            array = pa.concat_arrays([pa.array([], column.type), *column.chunks])  # DuckDB's buffers are oversized
             chunks.setdefault(name, []).append(array.dictionary_encode() if name.startswith("attribute_") else array)
     return {name: pa.chunked_array(parts) for name, parts in chunks.items()}
 
@@ -149,7 +149,7 @@ def _find_order(variation: DictionaryColumn, entered_at: Integers) -> tuple[Inte
 
 
 def _sort_columns(unordered: dict[str, pa.ChunkedArray], order: Integers) -> dict[str, Any]:
-    """Sort the columns. Empties `unordered` on the way, so that few columns exist twice."""
+    """Sort the columns. Each column is removed from `unordered` when it is sorted, to save memory."""
 
     def sort(name: str) -> Any:  # noqa: ANN401 - the type depends on the column
         column = _as_array(unordered.pop(name))

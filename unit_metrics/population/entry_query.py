@@ -30,7 +30,7 @@ from unit_metrics.unit_values.outages import OutageIntervals
 from unit_metrics.unit_values.pairs import number_units
 
 _BATCH_ROWS: Final = 250_000
-_MAX_THREADS: Final = 4  # each holds the arrays of one slice
+_MAX_THREADS: Final = 4  # each thread holds the arrays of one slice
 
 _SPANS: Final = pa.list_(pa.list_(pa.int64()))
 
@@ -40,20 +40,24 @@ class EntryQuery:
     """Which entries to read."""
 
     scopes: Mapping[str, Sequence[TimeSpan]]
-    """The time spans of at most eight named scopes. A unit has one entry in each scope in which it was exposed."""
+    """The time spans of at most eight scopes, by name.
+
+    A scope is a part of the release, such as the A/B test or the last day. A unit has one entry in each scope in which
+    it was exposed.
+    """
     variations: Sequence[str]
     """The compared variations; control is first."""
     unit: str | None = None
     """The attribute that names the unit, such as `customer_id`; None for the assigned unit."""
     attributes: Sequence[str] = ()
     ids: Sequence[str] = ()
-    """Attributes with too many values to keep; entries have their hashes."""
+    """Attributes with too many distinct values to keep as text. Entries store only their hashes."""
     segments: Sequence[str] = ()
     """Names in the `segments` of exposures; at most eight."""
     flagless_events: Collection[EventName] = ()
     """The events that may name no flag."""
     with_ids: bool = False
-    """Whether entries have the ID of their unit, and the single values of all metrics that compare calls."""
+    """Whether entries have the ID of their unit, and the individual values of all per-call metrics."""
     only: str | None = None
     """If set, only the unit with this ID is read."""
     grows_until: int = ALL_TIME.until
@@ -78,7 +82,7 @@ class EntryReader:
 
     @cached_property
     def variations(self) -> list[str]:
-        """The names for which the numbers in the column `variation` stand."""
+        """The names of all variations. The column `variation` holds indexes into this list."""
         return sorted({*self.history.contract.variations, *filter(None, self.history.traffic.variation.values)})
 
     @property
@@ -92,8 +96,8 @@ class EntryReader:
             self.progress, "Reading events", 2 * self._call_count
         )  # there is about one outcome per call
 
-        # Each scan runs in a thread of ours, and DuckDB's own threads get only the spare cores: to hand rows from one
-        # thread to another takes a tenth more CPU time.
+        # Each scan runs in a thread of ours, and DuckDB's own threads get only the spare cores. Passing rows from one
+        # thread to another takes 10% more CPU time.
         with with_threads(self.connection, lambda cores: cores - len(scans) + 1) as cores, ExitStack() as stack:
 
             def scan(query: str, cursor: duckdb.DuckDBPyConnection) -> SliceReader:
@@ -149,7 +153,7 @@ class EntryReader:
 
     @cached_property
     def _sources(self) -> list[MetricGroup]:
-        """The sources of the unit's metrics; the first one has the lake's events."""
+        """The sources of the unit's metrics; the first source has the lake's events."""
         unit = self.query.unit
         metrics = {
             metric.name: metric

@@ -33,7 +33,7 @@ class FlagVersion(NamedTuple):
     contract: Contract
     epoch: int
     used: TimeSpan | None
-    """From the first to the last exposure that was read under it; None without any."""
+    """The span of the exposures that were read under this version; None if there were no exposures."""
 
 
 class DeclaredSplit(NamedTuple):
@@ -41,7 +41,7 @@ class DeclaredSplit(NamedTuple):
 
     shares: Mapping[str, float]
     used: TimeSpan | None
-    """None if the test never ran under it, as under the split of a canary."""
+    """None if the A/B test never ran with this split, for example because it was a canary's split."""
 
 
 @dataclass(frozen=True)
@@ -119,7 +119,7 @@ class ExperimentHistory:
         return before.until if before else self.span.since
 
     def shared_changes(self, candidate: str) -> list[int]:
-        """Return the times at which the routes of control and a candidate changed alike."""
+        """Return the times at which the routes of control and a candidate changed in the same way."""
         steps = pairwise(self._contracts_of_same_test(candidate))
         times = (self._switched_at(before, after) for before, after in steps if before.variations != after.variations)
         return [time for time in times if time is not None]
@@ -131,7 +131,7 @@ class ExperimentHistory:
         return [contract.variations[variation] for contract in (*contracts, self.contract)]
 
     def tested_routes(self) -> dict[str, Route]:
-        """Return the routes of the current flag file, except for what a cleanup has removed or replaced."""
+        """Return the routes of the current flag file, restoring tested routes that a cleanup removed or replaced."""
         routes = dict(self.contract.variations)
         tested = [
             version.contract
@@ -150,7 +150,7 @@ class ExperimentHistory:
         return routes
 
     def route_since(self, variation: str) -> int:
-        """Return when a variation first ran its present route, if it ran another before; else 0."""
+        """Return when a variation first ran its current route; 0 if it never ran another route."""
         traffic = self.traffic
         before = traffic.extent(self._ran_replaced_route & traffic.is_variation(variation))
         if before is None:
@@ -177,7 +177,7 @@ class ExperimentHistory:
 
     @cached_property
     def allocations(self) -> list[DeclaredSplit]:
-        """The splits that the experiment has declared, oldest first; none if its flag file has none today."""
+        """The splits that the experiment has declared, oldest first; empty if the current flag file has no split."""
         allocations: list[DeclaredSplit] = []
         for version in self.experiment_versions if self.contract.allocation else ():
             shares = version.contract.allocation
@@ -191,7 +191,7 @@ class ExperimentHistory:
         return allocations
 
     def candidates(self) -> Iterator[str]:
-        """Yield the variations to compare with control: those that were given traffic, by the file or in fact."""
+        """Yield the variations to compare with control, which have either an allocation or actual traffic."""
         rollback = self.contract.flag.rollback
         is_live = self.span.contains(self.traffic.last)
         for name in self.contract.variations:
@@ -213,7 +213,10 @@ class ExperimentHistory:
         return TimeSpan(self.span.since, tests[-1].until) if is_over else self.span
 
     def _contracts_of_same_test(self, candidate: str) -> list[Contract]:
-        """Return a copy of the current contract with the routes before each shared change, then the contract itself."""
+        """Return a contract for each earlier set of routes in the same test, followed by the current contract.
+
+        The test stays the same if the routes of control and the candidate change in the same way.
+        """
         today = self.contract
         contracts = []
         for version in self.experiment_versions:
@@ -225,7 +228,7 @@ class ExperimentHistory:
         return [*contracts, today]
 
     def _switched_at(self, before: Contract, after: Contract) -> int | None:
-        """Return the time that best divides the calls of old routes from those of new ones, despite stragglers."""
+        """Return the time that best separates calls on the old routes from calls on the new routes."""
         traffic = self.traffic
         ran = traffic.variation.zip_with(traffic.route)
         answers = traffic.calls * (~traffic.is_incident & self.span.contains(traffic.last))
@@ -239,7 +242,7 @@ class ExperimentHistory:
         return max(number for number, version in enumerate(self.versions) if version.contract == contract)
 
     def _start_of(self, contract: Contract) -> int:
-        """Return when an experiment took over from the one before it; 0 for a flag's first."""
+        """Return when an experiment replaced the previous experiment; 0 for a flag's first experiment."""
         earlier = [version.contract for version in self.versions[: self._position(contract)]]
         others = [previous for previous in earlier if _is_other_experiment(previous, contract)]
         used = self.traffic.extent(_read_under(self.traffic, others))
@@ -255,7 +258,10 @@ class ExperimentHistory:
         return self._ran_route_replaced_in([self.contract])
 
     def _ran_route_replaced_in(self, current: Sequence[Contract]) -> Booleans:
-        """Return which calls ran a route that only an earlier flag file planned. Correcting a name replaces nothing."""
+        """Return which calls ran a route that only an earlier flag file planned.
+
+        Correcting a misspelled name does not count as replacing a route.
+        """
         traffic = self.traffic
         ran = traffic.variation.zip_with(traffic.route)
         is_current = np.logical_or.reduce([ran.where(partial(_is_planned_route, contract)) for contract in current])
@@ -266,7 +272,7 @@ class ExperimentHistory:
             is_replaced |= was_planned & _read_under(traffic, [version.contract])
             was_ever_planned |= was_planned
 
-        # If the file was edited early, the old route goes on until the new one first runs.
+        # If the file was edited before the deployment, the old route continues until the new route first runs.
         shows_route = ~traffic.is_incident & ~traffic.is_evaluation
         for name in self.contract.variations:
             is_variation = traffic.is_variation(name)
@@ -316,7 +322,7 @@ def _is_planned_route(contract: Contract, variation: str, report: tuple[str, str
 
 
 def _was_in_test(version: FlagVersion) -> bool:
-    """Return whether a version was in force while its own states said `ab`; others may declare a canary's split."""
+    """Return whether a version was in force during its own state `ab`. If not, its split may be that of a canary."""
     contract = version.contract
     used = version.used
     if used is None or not contract.states:

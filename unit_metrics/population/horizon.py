@@ -46,7 +46,7 @@ _DAYS: Final = f"""
     SELECT event, epoch_us(event_time) // {DAY}, count(*) FROM delivered GROUP BY ALL
 """  # noqa: S608 - a number
 
-_WEEKEND: Final = {2, 3}  # of days since 1970, modulo 7
+_WEEKEND: Final = {2, 3}  # Saturday and Sunday, as days since 1970, modulo 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,11 +67,11 @@ class DataHorizon:
     flagless_events: Collection[EventName]
     """The events that have come without a flag."""
     missing_days: Mapping[str, Sequence[TimeSpan]]
-    """By metric with a window of over a day: the days on which its source has no row at all."""
+    """For each metric with a window of over a day, the days on which its source has no rows."""
 
     @classmethod
     def read(cls, connection: duckdb.DuckDBPyConnection, history: ExperimentHistory) -> Self:
-        """Read the limits, and the tables of the experiment's metrics."""
+        """Read the time limits from the lake, and load the tables of the experiment's metrics."""
         flag_key = history.contract.flag_key
         metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric) and metric.table]
         unread = read_tables(connection, metrics)
@@ -108,7 +108,7 @@ class DataHorizon:
         return self.by_table[metric.name] if metric.table else int(self.by_partition.min())
 
     def known_since(self, metric: Metric, history: ExperimentHistory) -> int:
-        """Return from when on units can have a metric: their events are still there, or their facts hold it."""
+        """Return the earliest entry time for which retention has kept a metric's events, or facts with its value."""
         if metric.table:
             return self.events_since if metric.table.traces_of else 0
         if metric.per_call or metric.unit or (metric.reads, metric.event) in self.flagless_events:
@@ -128,11 +128,11 @@ def _complete_until(connection: duckdb.DuckDBPyConnection, history: ExperimentHi
     until = np.full(partitions.max() + 2, watermarks.min())
     until[partitions] = watermarks
 
-    # A worker with --close-windows closes windows ahead of the watermark. That holds until further calls come.
+    # A worker with --close-windows closes windows ahead of the watermark. They count as complete until more calls come.
     if last_calls.max() >= history.traffic.last.max(initial=0):
         until = np.maximum(until, closed_until.max())
 
-    # An outage that has not ended leaves all later rows out.
+    # If the flag is still in the state `offline`, no rows after the start of that state count.
     outages = history.spans_of_states(["offline"])
     if outages and outages[-1].until == ALL_TIME.until:
         return np.minimum(until, outages[-1].since)
@@ -159,7 +159,7 @@ def _rows_by_day(
 
 
 def _find_missing_days(by_day: Mapping[int, int], history: ExperimentHistory) -> list[TimeSpan]:
-    """Return the days with traffic but without rows, of a source that delivers daily. Weekends may have none."""
+    """Return the days with traffic but without rows, if the source delivers daily. Empty weekends are ignored."""
     days, day_of_row = np.unique(history.traffic.first // DAY, return_inverse=True)
     calls = np.bincount(day_of_row, history.traffic.calls).astype(np.int64)
     rows = np.array([by_day.get(day, 0) for day in days.tolist()], np.int64)

@@ -17,15 +17,21 @@ from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.population.silences import find_silences
 
 _MIN_LIKELIHOOD_GAIN: Final = 12.0
-"""The log-likelihood that a cut must gain; a constant split reaches it in about one test of 10,000."""
+"""The gain in log-likelihood needed to start a new period.
+
+A constant split reaches it by chance in about 1 of 10,000 tests.
+"""
 
 _MIN_ACTIVE_SHARE: Final = 0.005
-"""Below this share of a period's units, a variation counts as switched off, if it once had ten times its share."""
+"""A variation with less than this share of a period's units counts as switched off.
+
+This applies only if its share was over ten times as large in another period.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """A time in which units were split between control and a candidate in one way."""
+    """A time span with a constant split of units between control and a candidate."""
 
     since: int
     until: int
@@ -60,7 +66,7 @@ class EntryMinutes:
 
 
 def find_periods(control: Integers, candidate: Integers, edits: Iterable[int] = ()) -> list[Period]:
-    """Return the periods, given the ascending entry times of both variations, and of edits that start a period."""
+    """Return the periods, given the ascending entry times of both variations, and the times of edits that start a period."""
     minutes = EntryMinutes.of(control, candidate)
     counts = np.array([minutes.count(control), minutes.count(candidate)])
 

@@ -1,4 +1,4 @@
-"""The cohorts of an experiment: for each candidate, the units of the current phase, and those of the last days."""
+"""Selects each candidate's cohorts: the units of the current phase, and the units of the last few days."""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -26,7 +26,7 @@ RELEASE_SCOPE: Final = "release"
 """The scope of all units, in any state."""
 
 RECENT_SCOPES: Final = {"last day": 1, "last 3 days": 3, "last 7 days": 7}
-"""The scopes of recent traffic, with their days. Units that return enter these again."""
+"""The scopes of recent traffic, with their lengths in days. A returning unit enters these scopes again."""
 
 LATEST_SCOPE: Final = "latest"
 """The scope of the last day in which a candidate had calls, even if control had none."""
@@ -53,7 +53,10 @@ class ExperimentPopulation:
 
     @property
     def is_provisional(self) -> bool:
-        """Whether values count before their windows have ended: before the test, only harm is in question."""
+        """Whether values count before their windows have ended.
+
+        They do before the A/B test, when the readout only looks for harm.
+        """
         return self.phase != "ab"
 
     @cached_property
@@ -67,17 +70,20 @@ class ExperimentPopulation:
 
     @cached_property
     def grows_until(self) -> int:
-        """Until when later visits count for metrics with a `minimumWindow`.
+        """The time until which a unit's later visits count, for metrics with a `minimumWindow`.
 
-        They stop at the decision date, because a final analysis is a single look. They also stop with the phase, and
-        when control or all candidates stop running, because later visits would dilute the result.
+        Counting stops at the decision date, because the final analysis tests the data only once. It also stops when the
+        phase ends, and when control or all candidates stop running, because later visits would dilute the result.
         """
         phase_ends = [span.until for span in self.history.spans_of_states([self.phase])[-1:]]
         decision_time = self.history.contract.decision_time or ALL_TIME.until
         return min(decision_time, self._ran_until([self.control]), self._ran_until(self.candidates), *phase_ends)
 
     def cohort(self, candidate: str, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
-        """Return a candidate beside control. `unit` is the attribute that names another unit than the assigned one."""
+        """Return the cohort of a candidate and control.
+
+        `unit` is an attribute such as `customer_id`, for metrics that do not use the assigned unit.
+        """
         names = ControlAndCandidate(self.control, candidate)
         entries = self.entries(self.candidates[candidate], unit)
         return Cohort(
@@ -90,7 +96,7 @@ class ExperimentPopulation:
         return {name: self.entries(time, unit, only).group(name, PHASE_SCOPE) for name, time in since.items()}
 
     def entries(self, since: int, unit: str | None = None, only: str | None = None) -> EntryTable:
-        """Return the entries of the comparisons that began at a time. With the ID of a unit, no others are read."""
+        """Return the entries of the comparisons that began at `since`. `only` limits them to one unit ID."""
         if (since, unit, only) not in self._entries:
             query = EntryQuery(
                 scopes=self._scopes(since),

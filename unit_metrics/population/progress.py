@@ -14,7 +14,7 @@ def no_progress(step: str, share: float | None) -> None:
 
 
 class RowProgress:
-    """Reports the progress of a step by the rows that it has read, of one query or of several at the same time."""
+    """Reports a step's progress from the number of rows read, by one query or by several concurrent queries."""
 
     def __init__(self, progress: Progress, step: str, expected_rows: int) -> None:
         self._report = partial(progress, step)

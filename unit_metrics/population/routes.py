@@ -16,7 +16,7 @@ from contracts.model_names import is_snapshot_of
 from unit_metrics.population.history import ExperimentHistory
 
 RouteReport = tuple[str | None, str | None, str | None, str | None]
-"""The model, prompt version, retrieval profile and settings of a call; None for what it does not say."""
+"""The model, prompt version, retrieval profile and settings of a call; None for each part that it does not report."""
 
 _CACHE: Final = re.compile(r"(.*[\W_])?cache", re.IGNORECASE)
 
@@ -26,11 +26,11 @@ _SCHEMA: Final = pa.schema(
         ("variation_number", pa.uint16()),
         ("has_drifted", pa.bool_()),
         ("is_cache_hit", pa.bool_()),
-        ("evaluation_names", pa.list_(pa.string())),  # the events with this report that only assign
-        # A bit for each compared variation:
-        ("answered", pa.int64()),  # whose route an answer with this report is from
-        ("tried", pa.int64()),  # whose route a call without an answer is taken to have tried
-        ("after_fallback", pa.int64()),  # whose route may still have run if a fallback was used
+        ("evaluation_names", pa.list_(pa.string())),  # the event names that are flag evaluations
+        # Bit masks, with one bit for each compared variation. A bit is set if that variation's route:
+        ("answered", pa.int64()),  # produced an answer with this report
+        ("tried", pa.int64()),  # is assumed to have been tried by an unanswered call
+        ("after_fallback", pa.int64()),  # may still have run if a fallback was used
     ]
 )
 
@@ -113,7 +113,7 @@ class _ComparedRoutes:
         return set().union(*differences) if all(differences) else set()
 
     def _is_more_specific(self, variation: str, other: str, report: RouteReport) -> bool:
-        """Return whether a variation pins the reported model, while the other has its alias at the same provider."""
+        """Return whether `variation` names the reported model snapshot, while `other` names only its alias."""
         route = self.routes[variation]
         alias = self.routes[other]
         if report[0] is None or route.model_route is None or alias.model_route is None:

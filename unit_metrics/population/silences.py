@@ -19,7 +19,10 @@ The test is repeated every few seconds for weeks, and the usual rate is only an 
 """
 
 _MAX_STRAY_SHARE: Final = 0.02
-"""The share of the expected hits that counts as none. Some services have a cached flag, or name a wrong variation."""
+"""Up to this share of the expected hits counts as no hits.
+
+Stray hits come from services that have cached the flag, or that report a wrong variation.
+"""
 
 _Counts = npt.NDArray[np.float64] | Integers | float
 
@@ -38,7 +41,7 @@ def is_negligible(observed: _Counts, expected: _Counts) -> Booleans:
 
 
 def find_silences(trials: Integers, hits: Integers) -> list[slice]:
-    """Return the runs of slots without a hit, where the rate of all other slots predicts many."""
+    """Return the runs of slots without a hit, where the rate of all other slots predicts many hits."""
     starts, ends = _runs_without(hits)
     trials_before = running_total(trials)
     share = (trials_before[ends] - trials_before[starts]) / max(trials_before[-1], 1)
@@ -50,7 +53,7 @@ def find_silences(trials: Integers, hits: Integers) -> list[slice]:
 def find_one_sided_silences(
     trials: Integers, hits: Integers, other_trials: Integers, other_hits: Integers
 ) -> list[slice]:
-    """Return the silences of one variation during which the other's rate predicts many hits too."""
+    """Return the silences of one variation during which the other variation's rate predicts many hits too."""
 
     def is_one_sided(run: slice) -> bool:
         share = trials[run].sum() / (trials[run].sum() + other_trials[run].sum())
@@ -60,13 +63,16 @@ def find_one_sided_silences(
 
 
 def find_stops(trials: Integers, hits: Integers, burst: float) -> list[slice]:
-    """Return the runs of slots without a hit, where the rate just before predicts many. Hits come `burst` at a time."""
+    """Return the runs of slots without a hit, where the rate just before predicts many hits.
+
+    Hits come `burst` at a time.
+    """
     starts, ends = _runs_without(hits)
     trials_before = running_total(trials)
     hits_before = running_total(hits)
     length = trials_before[ends] - trials_before[starts]
 
-    # The rate is that of an equally long stretch before the run, since a ramp changes it.
+    # Take the rate from an equally long span just before the run, because a ramp-up changes the rate.
     earlier = np.searchsorted(trials_before, trials_before[starts] - length, "right").clip(1) - 1
     share = length / np.maximum(trials_before[ends] - trials_before[earlier], 1)
 

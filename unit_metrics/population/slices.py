@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 from unit_metrics.unit_values.duplicates import find_duplicates
 
 CALLS_PER_SLICE: Final = 200_000
-"""Larger slices leave the processor's cache. Smaller ones save no time."""
+"""Larger slices do not fit into the CPU cache, and smaller slices are no faster."""
 
 SliceReader = Callable[[int], pa.Table]
 """Returns the rows of a slice, given its number. Threads may call it at the same time."""
@@ -25,7 +25,7 @@ SliceReader = Callable[[int], pa.Table]
 
 @contextmanager
 def slice_by_unit(rows: pa.RecordBatchReader, count: int) -> Iterator[SliceReader]:
-    """Divide rows by their column `unit`, which is a hash. Several slices are kept in a scratch file."""
+    """Divide rows by their column `unit`, which is a hash. Uses a scratch file if there are several slices."""
     if count == 1:
         only_slice = rows.read_all().combine_chunks()
         yield lambda _: only_slice
@@ -34,7 +34,7 @@ def slice_by_unit(rows: pa.RecordBatchReader, count: int) -> Iterator[SliceReade
     with TemporaryFile() as scratch:
 
         def read(number: int) -> pa.Table:
-            mapped = mmap(scratch.fileno(), 0, access=ACCESS_READ)  # until the rows are copied, or no longer used
+            mapped = mmap(scratch.fileno(), 0, access=ACCESS_READ)  # unmapped once no rows refer to it
             pieces = pa.ipc.open_file(pa.py_buffer(mapped))
             batch_numbers = range(number, pieces.num_record_batches, count)
             return pa.Table.from_batches(map(pieces.get_batch, batch_numbers), rows.schema).combine_chunks()
@@ -48,7 +48,7 @@ def slice_by_unit(rows: pa.RecordBatchReader, count: int) -> Iterator[SliceReade
 
 
 def drop_duplicates(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:
-    """Return each event once: of rows with the same `copy`, the first in the order of these columns."""
+    """Return each event once. Among rows with the same `copy`, the first row by the `order` columns is kept."""
     is_duplicate = find_duplicates(
         rows["copy"].to_numpy(),
         rows["time"].to_numpy(),

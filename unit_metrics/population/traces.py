@@ -31,7 +31,7 @@ class UnitTrace(NamedTuple):
 
 
 def worst_traces(population: ExperimentPopulation, candidate: str, metric: Metric | RatioMetric) -> Iterator[UnitTrace]:
-    """Yield traces of control and then of the candidate, the worst first. A ratio goes by its numerator."""
+    """Yield traces of control and then of the candidate, the worst first. A ratio is ranked by its numerator."""
     if not population.connection.execute(_HAS_TRACES, [population.history.contract.flag_key]).fetchall():
         return
 
@@ -54,7 +54,7 @@ def worst_traces(population: ExperimentPopulation, candidate: str, metric: Metri
 
 
 def _worst_units(cohort: Cohort, metric: Metric, sign: int, *, so_far: bool) -> Iterator[pa.Table]:
-    """Yield the worst units of each variation; of those with equal values, the newest is first."""
+    """Yield the worst units of each variation. Among units with equal values, the newest comes first."""
     measured = cohort.measure(metric, so_far=so_far).values
     for name, group, values, weights in zip(cohort.names, cohort.groups, measured, cohort.weights, strict=True):
         means = values.means

@@ -1,7 +1,7 @@
 {% import "query/metrics.sql" as metrics %}
 {% set column = source.columns[0] %}
 {% set owner = "source.value_of(attributes, " ~ source.unit | literal ~ ")" if source.unit else "unit_id" %}
--- A row is one of the `chosen` units that has a trace: that of its worst reading, or of the last record before it.
+-- A row is a `chosen` unit with the trace of its worst reading, or of the last traced record before that reading.
 WITH readings AS (
     SELECT unit, epoch_us(event_time) AS time, time - entered_at AS age, {{ column.name }} AS reading
     FROM ({{ metrics.readings(source, flag_key, "'-infinity'") }})

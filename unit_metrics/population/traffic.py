@@ -33,7 +33,7 @@ class TimeSpan(NamedTuple):
         return (times >= self.since) & (times < self.until)
 
     def intersection(self, other: "TimeSpan") -> "TimeSpan":
-        """Return the part of this span that is in the other one; it may be empty."""
+        """Return the overlap of two spans, which may be empty."""
         return TimeSpan(max(self.since, other.since), min(self.until, other.until))
 
     @property
@@ -58,12 +58,12 @@ class TrafficCounts:
     unit: DictionaryColumn
     """The assignment unit that the calls name; None in formats 1 and 2."""
     route: DictionaryColumn
-    """The model, prompt version, retrieval profile and settings that ran; None for what the calls do not say."""
+    """The model, prompt version, retrieval profile and settings that ran; None for each unreported part."""
     settings: Sequence[str]
     """The names of the settings that `route` keeps."""
     event: DictionaryColumn
     is_evaluation: Booleans
-    """Whether the exposures only assign their units."""
+    """Whether the exposures are flag evaluations, which assign a unit but run no route."""
     is_incident: Booleans
     """Whether the calls used a fallback, failed or were cancelled, so that they do not show the variation's route."""
     report: npt.NDArray[np.uint64]
@@ -112,11 +112,11 @@ class TrafficCounts:
         )
 
     def is_variation(self, variation: str) -> Booleans:
-        """Return which rows are of a variation."""
+        """Return which rows belong to a variation."""
         return self.variation.where(lambda name: name == variation)
 
     def extent(self, rows: Booleans) -> TimeSpan | None:
-        """Return the span from the first to the last call of these rows; None without any."""
+        """Return the span from the first to the last call of these rows; None if there are no rows."""
         if not rows.any():
             return None
         return TimeSpan(int(self.first[rows].min()), int(self.last[rows].max()) + 1)

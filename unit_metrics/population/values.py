@@ -24,7 +24,7 @@ class RequestFailures(NamedTuple):
 
 
 class ReportingCounts(NamedTuple):
-    """How many events each unit has in a metric's window, and how many answered requests."""
+    """The number of each unit's events and of its answered requests, within a metric's window."""
 
     events: npt.NDArray[np.uint8]
     answers: npt.NDArray[np.uint8]
@@ -43,7 +43,7 @@ class GroupValues:
     size: Floats | None = None
     """The denominator of a ratio, or the number of calls; None for 1."""
     calls: pa.ListArray | None = None
-    """The single values of a metric that compares calls, if a quantile or a view needs them."""
+    """The individual values of a per-call metric, if a quantile or a view needs them."""
     is_per_call: bool = False
     share_without_field: npt.NDArray[np.float32] | None = None
     """The share of the unit's events that lack the metric's field. None if that does not matter."""
@@ -51,13 +51,13 @@ class GroupValues:
     """None unless the events may come once per request."""
     failures: RequestFailures | None = None
     identified: tuple[int, int] = (0, 0)
-    """For a metric per customer: the assigned units that name a customer at entry, and all assigned units."""
+    """For a metric per customer: the number of assigned units that name a customer, and of all assigned units."""
     parts: Sequence["GroupValues"] = ()
     """The numerator and the denominator of a ratio."""
 
     @property
     def means(self) -> Floats:
-        """Each unit's value; for a metric that compares calls, their mean."""
+        """Each unit's value. For a per-call metric, this is the mean of the unit's calls."""
         return self.total / np.maximum(self.size, 1) if self.is_per_call and self.size is not None else self.total
 
 
@@ -105,7 +105,7 @@ def reports_each_step(group: UnitGroup, metric: Metric) -> bool:
 
 
 def ratio_of(numerator: GroupValues, denominator: GroupValues) -> GroupValues:
-    """Return the ratio of two metrics. Only a unit that has both has a value."""
+    """Return the ratio of two metrics. A unit has a value only if it has both metrics."""
     total = np.where(np.isnan(denominator.total), np.nan, numerator.total)
     return GroupValues(
         is_due=numerator.is_due & denominator.is_due,

@@ -1,6 +1,6 @@
 """The view `comparison_<flag key>`: the units that readouts compare, each with its entry, period and weight.
 
-The code of the readout computes its rows, so that both give the same figures.
+The readout's own code computes the rows, so the view and the readout give the same figures.
 """
 
 import time
@@ -35,7 +35,7 @@ _FIELDS: Final = pa.schema(
 )
 
 CALLS: Final = "calls"
-"""The column with the single values of metrics that compare calls: a struct with a list for each."""
+"""The column with the individual values of per-call metrics: a struct with one list per metric."""
 
 
 def comparison_columns(versions: Sequence[Contract]) -> dict[str, str]:
@@ -138,7 +138,7 @@ def _lists(values: GroupValues) -> pa.Array:
 
 
 def _align_to_fields(arrays: Mapping[str, pa.Array], fields: Sequence[pa.Field], count: int) -> list[pa.Array]:
-    """Return an array for each field; those that are not given are null."""
+    """Return an array for each field. A field that is missing from `arrays` is filled with nulls."""
     return [
         arrays[field.name].cast(field.type) if field.name in arrays else pa.nulls(count, field.type) for field in fields
     ]

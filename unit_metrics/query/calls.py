@@ -1,5 +1,5 @@
 """The calls of a flag: each exposure, with the model that ran and the values of its outcomes."""
-# ruff: noqa: S608 - `quoted` and `literal` escape users' text
+# ruff: noqa: S608 - `quote_identifier` and `literal` escape users' text
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable

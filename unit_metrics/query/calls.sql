@@ -9,7 +9,7 @@ SELECT unit_id, variation, event_time, event_id, copy, window_start, {{ columns 
 FROM source.records
 WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}';
 
--- Of an event's copies, the first one stays.
+-- Keep only the first copy of each event.
 DELETE FROM flag_{{ kind }}s WHERE rowid IN (
     SELECT rowid
     FROM flag_{{ kind }}s
@@ -21,7 +21,7 @@ DELETE FROM flag_{{ kind }}s WHERE rowid IN (
 );
 {% endfor %}
 
--- A row is a time from which a unit's outcomes belong to a call, the `rowid` of its exposure.
+-- A row is a call (the `rowid` of its exposure), with the time from which the unit's outcomes belong to that call.
 CREATE OR REPLACE TEMP TABLE call_starts AS
 WITH starts AS (
     -- Among simultaneous calls, `copy` makes the choice deterministic.
@@ -34,7 +34,7 @@ firsts AS (
 SELECT starts.*, if(called_at = first_at, called_at - to_microseconds({{ EARLINESS }}), called_at) AS since
 FROM starts JOIN firsts USING (unit_id, variation);
 
--- Outcomes that name only their unit count if a metric of the flag reads them, for the variation of the call before.
+-- An outcome without a flag counts if a metric of the flag reads it. It gets the variation of the preceding call.
 INSERT INTO flag_outcomes BY NAME
 WITH without_flag AS (
     SELECT unit_id, event, event_time, map_entries("values") AS "values"
@@ -49,7 +49,7 @@ ASOF JOIN call_starts ON call_starts.unit_id = without_flag.unit_id AND call_sta
 -- A row is the `rowid` of an outcome, with the `rowid` of its call.
 CREATE OR REPLACE TEMP TABLE call_of_outcome AS
 WITH named AS (
-    -- A row is an outcome that has the ID of a call. The client appends `.call` to that ID, and the relay the name.
+    -- A row is an outcome that has the ID of a call. The client appends `.call` to that ID, and the relay appends `#<event>`.
     SELECT outcome.rowid AS outcome, exposure.rowid AS call
     FROM flag_outcomes AS outcome
     JOIN flag_exposures AS exposure

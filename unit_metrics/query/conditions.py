@@ -7,7 +7,7 @@ from contracts.conditions import BOOLEAN_WORDS, GUARDRAIL_CONDITION_FIELDS, Cond
 from contracts.flags import Metric
 from sinks.sql_text import literal, quote_identifier
 
-_MAX_EXACT_INT: Final = 2**53  # doubles skip whole numbers beyond it
+_MAX_EXACT_INT: Final = 2**53  # a double cannot represent every larger integer
 
 Lookup = Callable[[str, str], str]
 """Takes a column and a key as SQL, and returns the SQL that looks the key up."""
@@ -49,7 +49,7 @@ def cell_matches_sql(cell: str, condition: Condition) -> str:
 
 
 def _apply_null_and_not(is_listed: str, condition: Condition) -> str:
-    """Apply `null` and `not`, given a test that is NULL without a value."""
+    """Apply a condition's `null` and `not` to the SQL test `is_listed`, which is NULL for a missing value."""
     if condition.needs_field:
         return is_listed
     return f"(coalesce({is_listed}, {condition.has_null}) <> {condition.is_negated})"

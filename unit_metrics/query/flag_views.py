@@ -4,7 +4,7 @@ A view's name depends only on its flag key, so a new flag never renames another 
 flag keys do not, so only a key in lower case is used unchanged.
 """
 
-# ruff: noqa: S608 - SQL is composed of names and texts that `quoted` or `literal` escaped
+# ruff: noqa: S608 - SQL is composed of names and texts that `quote_identifier` or `literal` escaped
 
 import hashlib
 import re
@@ -30,8 +30,8 @@ _SUFFIX: Final = re.compile(r"_x[0-9a-f]{8}$")
 def view_name(kind: str, flag_key: str) -> str:
     """Return the name of a flag's view: `units_checkout` of the flag `checkout`.
 
-    A key with capital letters gets a suffix, `units_Checkout_x99e71f48`, since DuckDB takes `Checkout` for `checkout`.
-    So does a key that ends like such a suffix.
+    A key with capital letters gets a hash suffix, as in `units_Checkout_x99e71f48`, because DuckDB ignores case. A key
+    that already ends in such a suffix gets another suffix.
     """
     plain = flag_key == _fold_case(flag_key) and not _SUFFIX.search(flag_key)
     return f"{kind}_{flag_key if plain else _add_hash_suffix(flag_key)}"
@@ -66,7 +66,7 @@ def metric_columns(metrics: Collection[str], taken: Collection[str] = _RESERVED_
     """Return the column of each metric of a flag: its own name, unless that is taken.
 
     A metric `clean` becomes `metric_clean`, so `metric_clean` becomes `metric_metric_clean`. Metrics that differ only
-    in capital letters all get a suffix: a query that named one of them fails, rather than reading the other.
+    in capital letters all get a suffix, so a query with the plain name fails instead of reading the wrong metric.
     """
     spellings = Counter(map(_fold_case, metrics))
     columns = {}
@@ -81,5 +81,5 @@ def _add_hash_suffix(name: str) -> str:
 
 
 def _fold_case(name: str) -> str:
-    """Return the name as DuckDB compares it: it ignores the case of ASCII letters alone."""
+    """Return the name as DuckDB compares it: only ASCII letters are case-insensitive."""
     return "".join(char.lower() if char.isascii() else char for char in name)

@@ -46,7 +46,7 @@ class MetricColumn:
 
     @property
     def unreadable_mark(self) -> str | None:
-        """The marker by which an outcome says that the metric's field was unreadable, so `missing` must not apply."""
+        """The marker on an outcome whose field was unreadable. The metric's `missing` does not apply then."""
         metric = self.metric
         if metric.reads != "outcome" or metric.table or metric.field is None or metric.missing is None:
             return None

@@ -44,9 +44,9 @@ if({{ is_read(column) }}, 1, NULL) *
 {%- endmacro %}
 
 {#
-A query in which a row is an event, or a row of a table, with its `reading` for each metric of a source that reads it.
+A query in which a row is an event, or a row of a table. It has a `reading` for each metric of the source.
 
-`named` is the variation that it names, if any. Rows of a unit with the same `copy` are one event, and the one with the
+`named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event, and the row with the
 lowest `arrival` counts. `checksum` orders events of the same time. Events before `since` were deleted.
 #}
 {% macro readings(source, flag_key, since) %}

@@ -1,7 +1,7 @@
 """Finds the events in a snapshot's segments that are still open.
 
-A segment also holds events that were decided after it was written. Those events are in the tables, where they are
-looked up once, at the latest when a query needs open events.
+A segment also holds events whose fate was decided after the segment was written. Those events are in the tables, where
+they are looked up once, at the latest when a query needs open events.
 """
 
 from collections.abc import Callable, Iterator

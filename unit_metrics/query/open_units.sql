@@ -1,9 +1,9 @@
 {# The query of metric windows that have no fact, given the relation that has their exposures. #}
 {% macro open_units(events) %}
 -- A row is a unit of a flag with an open metric window. It describes the earliest such window, in the columns of a fact.
--- The marks mean what they do in facts; variation_mismatch comes when the window closes.
+-- The marks have the same meaning as in facts. variation_mismatch is only set when the window closes.
 WITH models AS (
-    -- A row is a model name and settings that exposures report. DuckDB compiles a pattern for each row, so each is checked once.
+    -- A row is a distinct model name with its settings. Checking every exposure is slow: DuckDB compiles the pattern per row.
     SELECT
         reported.*,
         list_bool_or([
@@ -15,7 +15,7 @@ WITH models AS (
     JOIN source.routes USING (contract_version, variation)
 ),
 judged AS (
-    -- A row is an exposure whose window is open, with what is wrong with it.
+    -- A row is an exposure whose window is open, with its marks.
     SELECT
         exposed.*,
         NOT exposed.fallback_used AND exposed.failed IS NOT TRUE AND exposed.cancelled IS NOT TRUE AND (

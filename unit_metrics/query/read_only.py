@@ -36,7 +36,7 @@ def lock_settings(connection: duckdb.DuckDBPyConnection) -> None:
 
 
 def check_read_only(connection: duckdb.DuckDBPyConnection, sql: str, lake: str) -> None:
-    """Raise EvidenceError unless the statement is a SELECT, an EXPLAIN or a COPY to somewhere else than the lake.
+    """Raise EvidenceError unless the statement is a SELECT, an EXPLAIN or a COPY to a path outside the lake.
 
     Raises `duckdb.Error` for a statement that DuckDB cannot parse.
     """
@@ -52,14 +52,14 @@ def check_read_only(connection: duckdb.DuckDBPyConnection, sql: str, lake: str) 
     parsed = json.loads(serialized[0][0])
     if parsed["error"]:
         raise EvidenceError(
-            "a query is one SELECT, EXPLAIN or COPY … TO, and a PIVOT names its values: ON column IN (…); "
-            "for more, open the lake in Python with sinks.views.connect"
+            "a query must be one SELECT, EXPLAIN or COPY … TO, and a PIVOT must list its values: ON column IN (…); "
+            "for other statements, open the lake in Python with sinks.views.connect"
         )
     for node in _nodes(parsed):
         if node.get("type") == "COPY_QUERY_NODE":
             _check_target(node["info"], lake)
         if _RUNS_TEXT.fullmatch(str(node.get("function_name"))):
-            raise EvidenceError(f"{node['function_name']}() runs text as SQL, which cannot be checked; write it out")
+            raise EvidenceError(f"{node['function_name']}() runs text as SQL, which cannot be checked; use plain SQL")
 
 
 def _nodes(tree: object) -> Iterator[Mapping[str, Any]]:
@@ -78,7 +78,7 @@ def _check_target(copy: Mapping[str, Any], lake: str) -> None:
     options = [*copy["options"], *copy["parsed_options"]]
     name_options = [option for option in options if option["key"].lower() in _FILE_NAME_OPTIONS]
     if not path or any("/" in json.dumps(option) or option in copy["parsed_options"] for option in name_options):
-        raise EvidenceError("COPY … TO needs a path in quotes, and names of files without a /")
+        raise EvidenceError("COPY … TO needs a path in quotes, and file name options without a /")
     path = _FILE_URL.sub("", path, 1)
     if is_bucket(lake):
         if "://" in path:
@@ -88,7 +88,7 @@ def _check_target(copy: Mapping[str, Any], lake: str) -> None:
     if _overlap(target, Path(lake).resolve()):
         raise EvidenceError(f"COPY … TO {path} would write into the lake; name a file somewhere else")
     if _has_links(target):
-        raise EvidenceError(f"{path} has links, writing to it may change files elsewhere; name a new file")
+        raise EvidenceError(f"{path} has links, so writing to it may change files elsewhere; name a new file")
 
 
 def _overlap(target: Path, lake: Path) -> bool:
@@ -99,7 +99,7 @@ def _overlap(target: Path, lake: Path) -> bool:
 
 
 def _has_links(target: Path) -> bool:
-    """Return whether writing to the target may change a file that is elsewhere too."""
+    """Return whether writing to the target may change another file through a hard or symbolic link."""
     if target.is_dir():
         return any(path.is_symlink() for path in target.rglob("*"))
     return target.is_file() and target.stat().st_nlink > 1

@@ -1,4 +1,4 @@
-"""The rows of a snapshot's segments, in the columns that queries have for them."""
+"""Reads the rows of a snapshot's segments, in the schema that queries use."""
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -30,13 +30,16 @@ _RAW_COLUMNS: Final = {"value", "key", "headers"}
 
 
 def _as_list(field: pa.Field) -> pa.Field:
-    """Return a map as a list of entries: DuckDB looks for repeated keys in each map, which takes 0.6 µs an entry."""
+    """Return a map as a list of entries: DuckDB looks for repeated keys in each map, which takes 0.6 µs per entry."""
     kind = field.type
     return field.with_type(pa.list_(pa.struct([kind.key_field, kind.item_field]))) if pa.types.is_map(kind) else field
 
 
 _ORIGINS: Final = {"generation": "origin_generation", "record_partition": "origin_partition"}
-"""The columns that say where a record was read, each with its stored column for records of earlier generations."""
+"""The columns that say where a record was read.
+
+Each name maps to the stored column that has this value for records of earlier generations.
+"""
 
 COLUMNS: Final = pa.schema(
     [
@@ -85,7 +88,7 @@ class QueryableSegment:
 
 
 def _to_array(column: pa.ChunkedArray) -> pa.Array:
-    return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()  # which always copies
+    return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()  # combining always copies
 
 
 class SmallSegments:
@@ -120,7 +123,7 @@ class SmallSegments:
 
 
 class SegmentRows:
-    """The rows of a snapshot's segments. Some may be of other flags."""
+    """The rows of a snapshot's segments. Some rows may belong to other flags."""
 
     def __init__(self, storage: Storage, snapshot: LakeSnapshot) -> None:
         self._open = partial(_open_segments, storage, snapshot.generation, _extract_flag(storage, snapshot))

@@ -28,7 +28,10 @@ def open_database() -> duckdb.DuckDBPyConnection:
 
 
 def limit_memory(connection: duckdb.DuckDBPyConnection, megabytes: int) -> None:
-    """Spill to disk beyond a limit, and use no more threads than fit into it: their own buffers cannot spill."""
+    """Set a memory limit, beyond which DuckDB spills to disk.
+
+    This also limits the threads, because their buffers cannot spill.
+    """
     [(threads,)] = connection.sql("SELECT current_setting('threads')").fetchall()
     fitting = max(megabytes // _MEGABYTES_PER_THREAD, 1)
     connection.execute(f"SET memory_limit = '{megabytes}MB'; SET threads = {min(threads, fitting)}")
@@ -45,8 +48,8 @@ def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
     """Prepare a connection for our own queries of all units, whose joins have their smaller side on the right."""
     limit_memory(connection, 900)
     connection.execute("""
-        SET allocator_background_threads = true;  -- they return what a query has freed, so that Python can use it
-        SET streaming_buffer_size = '20MB';  -- so that it keeps working while Python takes the rows
+        SET allocator_background_threads = true;  -- releases freed memory, so that Python can use it
+        SET streaming_buffer_size = '20MB';  -- so that DuckDB keeps working while Python takes the rows
         SET preserve_insertion_order = false;
         -- DuckDB cannot estimate Arrow data, and would build hash tables from the larger side of a join. It would also
         -- share scans of the same files, and each shared scan would read the columns of all its users.

@@ -6,7 +6,7 @@
 {# Defines the relation source.name, in which a row is an entry that has any reading, with the metrics of the source. #}
 {% macro measure(source, entries) %}
 {{ source.name }}_readings AS (
-    -- A row is a reading in the window of an entry. Of the copies of an event, the first counts.
+    -- A row is a reading in the window of an entry. Only the first copy of an event counts.
     SELECT
         unit_id, variation, entered_at, event_time, checksum, is_outcome, epoch_us(event_time) - epoch_us(entered_at) AS age
         {% for column in source.columns %}
@@ -32,7 +32,7 @@
 )
 {% endmacro %}
 
-{# Whether the events of a fact could give another value than it holds. #}
+{# Whether recomputing a fact from its events could change its values. #}
 {% set is_stale %}
 (false
 {% for column in events.columns %}
@@ -40,19 +40,19 @@
 {% endfor %}
 )
 {% endset %}
--- A row is a unit of the A/B test in an epoch, in the variation that it met first. Nothing that happens after the
--- assignment removes a unit from it or moves it to another variation.
+-- A row is a unit of the A/B test in an epoch, in the variation of its first exposure. Nothing that happens after the
+-- assignment removes a unit from the test or moves it to another variation.
 WITH closed AS NOT MATERIALIZED (
     -- A row is a fact.
     SELECT *, window_start >= {{ since }} AS has_events FROM facts WHERE flag_key = {{ flag_key | literal }}
 ),
 late AS MATERIALIZED (
-    -- A row is an event that missed its fact.
+    -- A row is an event that is in no fact, for example because it was late.
     FROM source.unjoined_records
     WHERE flag_key = {{ flag_key | literal }} AND reason <> 'outside_window' AND event_time >= {{ since }}
 ),
 late_exposures AS (
-    -- A row is an exposure that would have opened a window in the test, had it come in time.
+    -- A row is an exposure that would have opened a window in the test, if it had arrived in time.
     FROM late
     WHERE kind = 'exposure' AND NOT EXISTS (
         FROM closed
@@ -101,8 +101,8 @@ windows AS (
     LEFT JOIN source.contracts USING (contract_version)
 ),
 first_windows AS (
-    -- A row is the first window of a unit in an epoch; later ones are not independent of it. Left out are units that should
-    -- not have been assigned at all, which affects all variations alike. A flag without states is always in its test.
+    -- A row is the first window of a unit in an epoch; later windows are not independent of it. Units that should not have
+    -- been assigned are left out, which affects all variations alike. A flag without states is always in its test.
     FROM windows
     WHERE (state = 'ab' OR state IS NULL)
         AND NOT list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch', 'wrong_state'])
@@ -169,7 +169,7 @@ SELECT
     entered_at AS window_start,
     coalesce(answered OR has_outcome, false) AS answered,
     {% for column, source in columns %}
-    -- A unit has a value once the metric's own window has ended: early answers are not like late ones.
+    -- A unit has a value once the metric's own window has ended, because early outcomes are a biased sample.
     CASE
         WHEN entered_at + INTERVAL {{ column.metric.window_us }} MICROSECOND
         {% if source.table %}

@@ -78,7 +78,7 @@ def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) ->
 
 
 def _retention(manifests: Iterable[Manifest]) -> Iterator[dict[str, Any]]:
-    """Yield from when on each flag has its events and facts, if some were deleted because of their age."""
+    """Yield the times from which a flag's events and facts are kept, for each flag that retention has affected."""
     horizons = sorted((entry for manifest in manifests for entry in manifest.horizons.items()), key=itemgetter(0))
     for flag, of_flag in groupby(horizons, itemgetter(0)):
         flag_horizons = [horizon for _, horizon in of_flag]

@@ -6,7 +6,7 @@
 -- decided yet. Both have lists of entries instead of maps, which is much faster. `partition` is the partition that will
 -- decide the event. An event of an earlier generation may have been read in another partition, its `record_partition`.
 
--- A row is a partition, as its newest manifest has it.
+-- A row is a partition, as described by its newest manifest.
 CREATE TABLE manifests (
     "partition" INTEGER, seq BIGINT, committed_at TIMESTAMPTZ, watermark TIMESTAMPTZ, closed_through TIMESTAMPTZ,
     segments BIGINT, segment_rows BIGINT, unpublished BIGINT, totals MAP(VARCHAR, BIGINT),
@@ -33,25 +33,25 @@ CREATE TABLE gaps (
     next_offset BIGINT, records BIGINT, since TIMESTAMPTZ, until TIMESTAMPTZ, recorded_at TIMESTAMPTZ
 );
 
--- A row is a flag, and since when its events and facts are there: older ones were deleted because of their age.
+-- A row is a flag, with the times before which retention has deleted its events and its facts.
 CREATE TABLE retention (flag_key VARCHAR, events_since TIMESTAMPTZ, facts_since TIMESTAMPTZ);
 
 -- A row is the name of an event without a flag, if retention has deleted some events with that name.
 CREATE TABLE source.deleted_names (kind VARCHAR, name VARCHAR);
 
--- A row is a version of a contract, with its epoch and who takes part. The newest version of a flag is its last row.
+-- A row is a version of a contract, with its epoch and its eligibility rules. The newest version of a flag is its last row.
 CREATE TABLE source.contracts (
     flag_key VARCHAR, epoch BIGINT, contract_version VARCHAR, experiment_key VARCHAR, "text" VARCHAR,
     unit VARCHAR, eligible_segment VARCHAR, exclusions VARCHAR[]
 );
 
--- A row is a variation of a version: what it runs; NULL accepts any.
+-- A row is the route of a variation in one contract version. NULL matches any value.
 CREATE TABLE source.routes (
     contract_version VARCHAR, variation VARCHAR, model_route VARCHAR, prompt_version VARCHAR, retrieval_profile VARCHAR,
     model_pattern VARCHAR, settings VARCHAR
 );
 
--- A row is a state of a version's experiment, with its time.
+-- A row is a state of a version's experiment, with its time span.
 CREATE TABLE source.states (
     contract_version VARCHAR, state VARCHAR, since TIMESTAMPTZ, until TIMESTAMPTZ, is_wrong BOOLEAN
 );
@@ -110,7 +110,7 @@ latest AS (
     QUALIFY 1 = row_number() OVER (same_row ORDER BY recency DESC)
 ),
 with_tables AS (
-    -- Version 0.4.0 named no table. Its row continues in the table that has the same ID and unit, or else in a table
+    -- Version 0.4.0 did not record the table. Such a row is assigned to the table with the same ID and unit, or else to a table
     -- that has changed this ID without inserting it.
     SELECT *, coalesce(
         table_hash,
@@ -127,7 +127,7 @@ FROM with_tables
 QUALIFY "values"['evidence.deleted'] IS NULL
     AND 1 = row_number() OVER (PARTITION BY kind, event, event_id, id_scope, row_table ORDER BY recency DESC);
 
--- Formats 1 and 2 stored no duplicate key. session.py replaces this for a lake without their events.
+-- Formats 1 and 2 stored no duplicate key. session.py sets this to false if the lake has no events in those formats.
 CREATE MACRO source.may_lack_keys() AS true;
 
 -- A row is a valid event that names a flag, however late it came. Rows of a unit with the same `copy` are one event.
@@ -180,7 +180,7 @@ CREATE VIEW open_units AS
 SELECT * REPLACE (coalesce(map_from_entries(attributes), MAP {}) AS attributes)
 FROM ($open_units);
 
--- A row is a version of a contract: its epoch, and how many facts follow it.
+-- A row is a version of a contract: its epoch, and how many facts were computed under it.
 CREATE VIEW contracts AS
 WITH used AS (
     SELECT

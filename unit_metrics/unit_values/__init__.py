@@ -7,7 +7,7 @@ A rollback rule needs one metric at many points in time. Start with `observing`,
 Then `timeline` finds the entries, `readings` computes their values at any time, and `sliding` does so for sliding
 windows. `query` is the equivalent SQL. `attempts` and `fallbacks` compute the metrics that every flag has.
 
-Both share the definitions in `aggregating`, `eligibility`, `duplicates`, `first_exposures`, `outages` and `requests`. A
-*reading* is the number that one event contributes to a metric. `tests/one_meaning` compares all these modules with one
-plain model.
+Readouts and rules share the definitions in `aggregating`, `eligibility`, `duplicates`, `first_exposures`, `outages` and
+`requests`. A *reading* is the number that one event contributes to a metric. `tests/one_meaning` compares all these
+modules with one plain model.
 """

@@ -22,7 +22,7 @@ def aggregate_groups(metric: Metric, values: Numbers, group: Integers, sizes: np
 
 
 def aggregate_ranges(metric: Metric, values: Numbers, start: Integers, stop: Integers) -> Numbers:
-    """Return the metric of each range of readings, which are in order of time; NaN for an empty one."""
+    """Return the metric of each range of readings, which are in order of time; NaN for an empty range."""
     filled = np.flatnonzero(stop > start)
     result = np.full(len(start), np.nan)
     result[filled] = as_counted(

@@ -23,7 +23,7 @@ ATTEMPT_COLUMNS: Final = {"event", "record_time", "segments", "fallback_used", "
 FAILURE_COLUMNS: Final = ATTEMPT_COLUMNS | {"trace_id", "event_id", "checksum", "values"}
 
 _MAX_DURATION: Final = HOUR
-"""An exposure that is published later than this is history, and counts at its event time."""
+"""An exposure that is published with a longer delay is treated as a backfill, and counts at its event time."""
 
 _ATTEMPTS: Final = """\
 WITH attempts AS (  -- without flag evaluations, which do not say what ran while other exposures do
@@ -36,7 +36,7 @@ WITH attempts AS (  -- without flag evaluations, which do not say what ran while
 )"""
 
 _FAILED: Final = """\
-requests AS (  -- the last attempt of each
+requests AS (  -- the last attempt of each request
   FROM attempts
   QUALIFY 1 = row_number() OVER (
     PARTITION BY variation, unit_id, coalesce(trace_id, copy::VARCHAR)
@@ -62,7 +62,7 @@ class _Mark(IntEnum):
 def observe_attempts(contract: Contract, exposures: pa.Table, values: Floats, keys: Integers | int = 0) -> EventArrays:
     """Return the exposures that are not excluded.
 
-    Their label has their marks, their rank the name of their event, and their version their duration.
+    Three columns are reused: `label` holds the marks, `rank` the hash of the event name, and `version` the duration.
     """
     attempts = replace(observe_rows(contract, exposures), value=values, rank=hash_texts(exposures["event"]))
     attempts.key[:] = keys
@@ -86,7 +86,7 @@ def arrival_times(attempts: EventArrays) -> Integers:
 
 
 def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled: bool) -> EventArrays:
-    """Return the attempts with the value 1 for a failure, and their request as key."""
+    """Return the attempts. `value` is 1 for a failure, and `key` identifies the request."""
     has_failed = ~is_answered(exposures) if with_cancelled else is_set(exposures["failed"])
     trace = hash_texts(exposures["trace_id"])
     request = np.where(trace == NO_TRACE, duplicate_keys(exposures), trace)
@@ -94,7 +94,7 @@ def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled:
 
 
 def without_evaluations(attempts: EventArrays, since: int) -> EventArrays:
-    """Return the attempts from a time on that are no flag evaluations."""
+    """Return the attempts at or after `since`, without flag evaluations."""
     is_evaluation = find_evaluations(
         attempts.variation,
         attempts.rank,
@@ -106,7 +106,7 @@ def without_evaluations(attempts: EventArrays, since: int) -> EventArrays:
 
 
 def failure_rates(attempts: EventArrays, since: int) -> SlidingUnits:
-    """Return each unit's share of failed requests, in the spans that begin at a time or later."""
+    """Return each unit's share of failed requests, in the spans that begin at or after `since`."""
     rows = without_evaluations(attempts, since)
     failed = _has_any_mark(rows, _Mark.FAILED)
     cancelled = _has_any_mark(rows, _Mark.CANCELLED)
@@ -126,7 +126,7 @@ def failure_rates_sql(span: str, *, with_cancelled: bool) -> str:
 
 
 def is_answered(exposures: pa.Table) -> Booleans:
-    """Return which calls got an answer; the others may not know their model."""
+    """Return which calls got an answer. Unanswered calls may not report their model."""
     return ~is_set(exposures["failed"]) & ~is_set(exposures["cancelled"])
 
 

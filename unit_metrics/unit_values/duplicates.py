@@ -14,7 +14,7 @@ def find_duplicates(
     order: Callable[[Integers], Sequence[npt.NDArray[np.integer]]],
     within: int | Integers,
 ) -> Booleans:
-    """Return which rows are duplicates: of the rows with the same `key`, a hash, all but the first.
+    """Return which rows are duplicates: every row but the first among rows with the same hash in `key`.
 
     `order` returns the sort columns for the given rows. As in the join, two consecutive rows that are at least `within`
     µs apart are separate events.
@@ -31,7 +31,7 @@ def find_duplicates(
 
 
 def _find_suspects(hashes: npt.NDArray[np.uint64]) -> Integers:
-    """Return the rows whose hash may be another row's too. This takes a sixth of the time of sorting."""
+    """Return the rows whose hash may equal another row's hash. This takes a sixth of the time of sorting."""
     suspects = np.arange(len(hashes))
     for shift in (0, 20, 40):  # each round keeps the rows that also collide in the next bits of the hash
         slots = (hashes >> shift).view(np.int64) & (1 << (2 * len(hashes)).bit_length()) - 1

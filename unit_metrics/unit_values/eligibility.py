@@ -9,7 +9,7 @@ from sinks.formats.arrays import Booleans, DictionaryColumn
 
 
 def find_excluded(contract: DictionaryColumn, segments: pa.ListArray) -> Booleans:
-    """Return which exposures are of an excluded segment, or name segments without the eligible one."""
+    """Return which exposures name an excluded segment, or name segments but not the eligible segment."""
     row = pc.list_parent_indices(segments).to_numpy()
     named = contract.take(row).zip_with(DictionaryColumn.encode(segments.flatten()))
     is_excluded = np.zeros(len(segments), bool)
@@ -20,5 +20,5 @@ def find_excluded(contract: DictionaryColumn, segments: pa.ListArray) -> Boolean
 
 
 def is_other_unit(contract: Contract, assignment_unit: str | None) -> bool:
-    """Return whether an exposure names another assignment unit than the flag file."""
+    """Return whether an exposure's assignment unit differs from the unit in the flag file."""
     return assignment_unit is not None and contract.unit not in {None, unit_kind(assignment_unit)}

@@ -1,7 +1,7 @@
-"""Finds the units that got a fallback: one that a service reports, or an answer from another model than planned.
+"""Finds the units that got a fallback: either the service reported it, or an unplanned model answered.
 
-No pattern covers every alias of a model, so an unfamiliar name alone is no reason to roll back. An answer under another
-name than planned counts only if:
+No pattern covers every alias of a model, so an unfamiliar name alone is no reason to roll back. An answer with an
+unplanned model name counts only if:
 
 - it is from another variation's model; or
 - the planned model answered earlier in the events that the rule looks at.
@@ -59,7 +59,7 @@ class _Answer(IntEnum):
 
 
 def observe_answers(contract: Contract, exposures: pa.Table) -> EventArrays:
-    """Return the attempts, with what they say about the model as value."""
+    """Return the attempts, with an `_Answer` as the value of each attempt."""
     variation, *others = (DictionaryColumn.encode(exposures[name]) for name in _CLASSIFIED)
     answers = variation.zip_with(*others).map_to_integers(partial(_classify, contract))
     answers[~is_answered(exposures)] = _Answer.NONE
@@ -68,7 +68,7 @@ def observe_answers(contract: Contract, exposures: pa.Table) -> EventArrays:
 
 
 def fallback_units(answers: EventArrays, since: int) -> SlidingUnits:
-    """Return whether each unit got a fallback, in the spans that begin at a time or later."""
+    """Return whether each unit got a fallback, in the spans that begin at or after `since`."""
     fell_back = is_other_model(answers) | (answers.value == _Answer.FALLBACK)
     attempts = without_evaluations(replace(answers, value=fell_back.astype(float)), since)
     return SlidingUnits.of_readings(GOT_FALLBACK, attempts.by_unit())
@@ -91,7 +91,7 @@ def is_declared_model(contract: Contract, model: str) -> bool:
 
 
 def fallback_units_sql(contract: Contract, span: str, variation: str | None) -> str:
-    """Return the SQL that defines `units` from `attempts`. It checks the model names of one variation, or of none."""
+    """Return the SQL that defines `units` from `attempts`. Model names are checked only for `variation`."""
     route = contract.variations.get(variation or "", Route())
     if variation is None or route.model_pattern is None:
         return _UNITS.format(fell_back="fallback_used", span=span)
@@ -123,7 +123,7 @@ def _named_routes(contract: Contract) -> list[Route]:
 
 
 def _match_models(routes: Iterable[Route]) -> str:
-    """Return a list in SQL that says of each model of an exposure whether it is one of these routes'."""
+    """Return SQL for a list with one boolean per model of an exposure: whether any of these routes accepts it."""
     pattern = "|".join(route.model_pattern or "" for route in routes)
     models = f"string_split(concat_ws(',', model_route, nullif(settings ->> '{STEP_MODELS}', '')), ',')"
     return f"[regexp_full_match(trim(model), {literal(pattern)}) FOR model IN {models}]"

@@ -1,6 +1,6 @@
 """Finds the entries among the calls of some units.
 
-An entry is a call that is its unit's first in any scope.
+An entry is a unit's first call in a scope, such as the A/B test or the last day.
 """
 
 import re
@@ -24,7 +24,7 @@ ENTRY_COLUMN_PATTERN: Final = re.compile(
 def first_calls(
     groups: Integers, time: Integers, variation: npt.NDArray[np.integer], key: npt.NDArray[np.integer]
 ) -> Integers:
-    """Return the row of each group's first call, in order of groups. The order of arrival never decides."""
+    """Return the row of each group's first call, in order of groups. The order of arrival has no effect."""
     return first_rows(groups, int(groups.max(initial=-1)) + 1, time, variation, key)
 
 
@@ -40,7 +40,7 @@ class FirstExposures:
     @classmethod
     def among(cls, calls: NumberedEvents) -> Self:
         """Find the first exposures, given all calls of their units without duplicates."""
-        # Only a unit's first call in each combination of scopes may enter any.
+        # Only a unit's first call in each combination of scopes can be an entry.
         occurs = np.bincount(calls["scopes"]) > 0
         combinations = int(occurs.sum())
         groups = calls.unit * combinations + (np.cumsum(occurs) - 1).take(calls["scopes"])

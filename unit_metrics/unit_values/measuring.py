@@ -16,7 +16,7 @@ from unit_metrics.unit_values.first_exposures import FirstExposures
 from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, first_rows, min_by_group
 
 ONLY_UNREADABLE: Final = -np.inf
-"""The total of a unit whose values could not be read. `missing` does not stand in for it."""
+"""The total of a unit whose values could not be read. The metric's `missing` does not apply to such a unit."""
 
 _UNNAMED: Final = -1  # the variation of a reading without a flag
 
@@ -30,10 +30,10 @@ def measure(  # noqa: PLR0913 - options of the query
     grows_until: int,
     with_calls: bool,
 ) -> dict[str, Any]:
-    """Return the columns of entries that their readings determine, given each reading once.
+    """Return the entries' columns that are computed from readings. The readings must have no duplicates.
 
-    The first source has the lake's events. `with_calls` adds the single values of all metrics that compare calls, even
-    if no quantile needs them.
+    The first source has the lake's events. `with_calls` adds the individual values of all per-call metrics, even if no
+    quantile needs them.
     """
     pairs = entering.pair_with(readings, range(-ALLOWED_EARLINESS, longest_window))
     is_mismatched = _find_mismatched(entering, readings, pairs, longest_window)
@@ -108,7 +108,7 @@ def _summarise(
 
 
 def _select_deciding_pairs(metric: Metric, pairs: EntryEventPairs, readings: NumberedEvents) -> EntryEventPairs:
-    """Return the pairs that an aggregate depends on. The checksum breaks ties in time, which favours no value."""
+    """Return the pairs that an aggregate depends on. The checksum breaks ties in time, so the choice is unbiased."""
     if not aggregate_traits(metric.aggregate).is_ordered:
         return pairs
     order: list[npt.NDArray[np.integer]] = [pairs.age, readings["checksum"].take(pairs.event)]

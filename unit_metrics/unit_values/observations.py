@@ -1,4 +1,4 @@
-"""Events as a few numbers each, so that those of many days fit into memory."""
+"""Stores each event as a few numbers, so that many days of events fit into memory."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
@@ -24,10 +24,10 @@ IGNORED: Final = np.inf
 """The value of an event that a metric does not count. It may still make another event a duplicate."""
 
 UNREADABLE_VALUE: Final = -np.inf
-"""The value of an event whose field was no number. `missing` does not stand in for it."""
+"""The value of an event whose field was not a number. The metric's `missing` does not apply to such an event."""
 
 ALWAYS_SAMPLED_UNIT: Final = 0
-"""The unit of an event that no selection of units may drop."""
+"""The unit hash for events that sampling must always keep."""
 
 ANY_VARIATION: Final = -1
 """The variation of an event that names no flag."""
@@ -37,7 +37,7 @@ EXCLUDED: Final = -2
 OFFLINE: Final = -3
 """Labels of exposures outside the test: not assigned at random, of an excluded segment, in the state `offline`."""
 
-_MIXER: Final = np.uint64(0x9E3779B97F4A7C15)  # of Fibonacci hashing
+_MIXER: Final = np.uint64(0x9E3779B97F4A7C15)  # the multiplier of Fibonacci hashing
 
 
 @dataclass(slots=True)
@@ -51,13 +51,13 @@ class EventArrays:
     variation: Integers
     """The index of the variation among the sorted names."""
     value: Floats
-    """Yes is 1, no is 0."""
+    """The event's value. For a boolean, true is 1 and false is 0."""
     label: npt.NDArray[np.int16] = field(default_factory=lambda: np.empty(0, np.int16))
     """For a reading, the index of its part of a ratio. For an exposure, its segment or why it is outside the test."""
     key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """A hash shared by the copies of an event, or by the attempts of a request; 0 if there are none."""
     rank: Integers = field(default_factory=lambda: np.empty(0, np.int64))
-    """Orders the copies of an event: its checksum, or without a flag its arrival."""
+    """Orders the copies of an event. It is the checksum, or the order of arrival for an event without a flag."""
     version: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """The version of a relayed event. The highest version counts, whatever its rank."""
 
@@ -89,7 +89,7 @@ class EventArrays:
         return self.at(by_time.take(ranked & (1 << bits) - 1))
 
     def by_variation(self) -> Self:
-        """Return the events in order of variation. Those of one variation keep their order."""
+        """Return the events in order of variation. Events of one variation keep their order."""
         return self.at(np.argsort(self.variation.astype(np.int16), kind="stable"))
 
 

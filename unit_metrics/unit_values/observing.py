@@ -63,7 +63,7 @@ _GENERATION_SHIFT: Final = 48  # more bits than any offset has
 
 
 def required_columns(metric: Metric | RatioMetric) -> set[str]:
-    """Return the columns that a metric needs of events with a flag, beside `BASIC_COLUMNS`."""
+    """Return the columns that a metric needs from events with a flag, in addition to `BASIC_COLUMNS`."""
     columns = {"event", "segments", "assignment_unit", "values", "event_id", "checksum"}
     for part in metric.parts:
         if part.where or part.unit:

@@ -1,4 +1,4 @@
-"""Finds the interval from each call during an outage to the unit's next call.
+"""Finds the interval from each call during an outage (the state `offline`) to the unit's next call.
 
 Events in that interval are treated as outcomes of the call during the outage.
 """

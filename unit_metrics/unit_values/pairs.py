@@ -59,7 +59,7 @@ class EntryEventPairs:
 
     @classmethod
     def of(cls, unit: Integers, entered_at: Integers, events: NumberedEvents, ages: range) -> Self:
-        """Pair entries, which are in order of unit, with the events of these ages."""
+        """Pair entries, which are in order of unit, with the events whose time since the entry is in `ages`."""
         first_entry = np.searchsorted(unit, np.arange(events.unit_count))
         place = np.arange(len(unit)) - first_entry[unit]  # among the entries of its unit
 
@@ -106,7 +106,7 @@ def min_by_group(values: npt.NDArray[np.integer], groups: Integers, count: int) 
 
 
 def first_rows(groups: Integers, count: int, *order: npt.NDArray[np.integer]) -> Integers:
-    """Return for each group that has rows, in order of groups, the row that comes first by these columns."""
+    """Return the first row of each non-empty group, by the `order` columns. The result is sorted by group."""
     rows = np.flatnonzero(order[0] == min_by_group(order[0], groups, count).take(groups))
     for column in order[1:]:
         values = column.take(rows)

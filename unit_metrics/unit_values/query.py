@@ -1,4 +1,4 @@
-"""The units of a span of time and their values in SQL, so that people can see what a rollback rule has counted.
+"""Builds SQL for the units of a time span and their values, so that users can check what a rollback rule counted.
 
 Each function returns the start of a query, which defines `units` with `variation`, `unit_id` and `value`. A metric that
 compares calls has a row for each call, and a ratio has the column `denominator` too.

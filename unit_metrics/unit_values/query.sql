@@ -8,12 +8,12 @@ WITH exposures AS (
   FROM source.records
   WHERE flag_key = {{ contract.flag_key | literal }} AND kind = 'exposure'
 {% for source in sources %}
-), events_{{ loop.index }} AS (  -- with and without a flag, each once
+), events_{{ loop.index }} AS (  -- events with and without a flag, deduplicated
   FROM (
     {{ metrics.readings(source, contract.flag_key, none) | trim | indent(4) }}
   )
   QUALIFY {{ metrics.is_first_copy(contract.window_us) }}
-), readings_{{ loop.index }} AS (  -- those that count, each beside the exposure before it
+), readings_{{ loop.index }} AS (  -- the events that count, with the preceding exposure
   SELECT events.* REPLACE (nullif(m0, 'NaN') AS m0), coalesce(named, exposures.variation) AS served
   FROM events_{{ loop.index }} AS events
   ASOF LEFT JOIN (SELECT * RENAME (event_time AS exposed_at) FROM exposures) AS exposures

@@ -35,7 +35,7 @@ class UnitValues:
     size: Floats
     """The denominator of a ratio, the number of calls of a metric that compares calls, or else 1."""
     latest: Integers
-    """The time of the unit's last reading; 0 without any."""
+    """The time of the unit's last reading; 0 if it has no readings."""
     start: Integers
     """Where the unit's calls begin in `calls`."""
     calls: Floats
@@ -100,17 +100,17 @@ class MetricReadings:
 
     @classmethod
     def of(cls, metric: Metric, rows: EventArrays) -> Self:
-        """Set the rows apart whose value could not be read."""
+        """Create the readings, keeping rows with unreadable values separate."""
         is_unreadable = rows.value == UNREADABLE_VALUE
         unreadable = cls(metric, rows.at(is_unreadable)) if is_unreadable.any() else None
         return cls(metric, rows.at(~is_unreadable), unreadable)
 
     def find(self, unit: Integers, time: Integers | int) -> Integers:
-        """Return the row of each unit's first reading from a time on."""
+        """Return the row of each unit's first reading at or after `time`."""
         return np.searchsorted(self._sort_keys, unit_time_keys(unit, time))
 
     def between(self, unit: Integers, since: Integers, until: Integers) -> UnitValues:
-        """Return the value of each unit by its readings in a span of time."""
+        """Return the value of each unit from its readings in a span of time."""
         metric = self.metric
         start = self.find(unit, since)
         stop = np.maximum(self.find(unit, until), start)
@@ -127,7 +127,7 @@ class MetricReadings:
         return UnitValues(metric, value * size, size, latest, start, self._values)
 
     def after_entry(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
-        """Return the value of each unit by the readings in its metric window, as far as they are before a time."""
+        """Return the value of each unit from the readings in its metric window that are before `until`."""
         end = np.minimum(entered_at + self.metric.window_us, until)
         return self.between(unit, entered_at + self.metric.min_event_age, end)
 
@@ -143,8 +143,8 @@ class MetricReadings:
 def deduplicate_readings(readings: EventArrays, within: int) -> EventArrays:
     """Return the readings that count, without duplicates, in order of unit, time and checksum.
 
-    Of the copies of an event, the highest version counts; then the earliest, or without a flag the first by rank. A
-    version without a flag replaces the others however far apart they are.
+    Among the copies of an event, the highest version counts. In a tie, the earliest copy counts, or the copy with the
+    lowest rank if the event has no flag. A versioned event without a flag replaces its copies at any distance in time.
     """
     has_key = readings.key != 0
     events = readings.at(has_key)
@@ -168,7 +168,10 @@ def follows_within(events: EventArrays, length: int) -> Booleans:
 
 
 def unit_time_keys(unit: Integers, time: Integers | int) -> npt.NDArray[np.complex128]:
-    """Return numbers that sort by unit and time: complex ones sort by their real part first, and hold µs exactly."""
+    """Return keys that sort by unit and time.
+
+    Complex numbers sort by their real part first, and represent times in µs exactly.
+    """
     keys = np.empty(len(unit), np.complex128)
     keys.real = unit
     keys.imag = time
@@ -182,7 +185,7 @@ def expand_ranges(start: Integers, length: Integers) -> tuple[Integers, Integers
 
 
 def _break_ties(readings: EventArrays) -> EventArrays:
-    """Order the readings of one unit and time without favouring a value. Those without a flag have no checksum."""
+    """Order a unit's simultaneous readings without bias: by checksum, or by a hash if they have no flag."""
     rows = np.flatnonzero(equals_neighbour(readings.unit, readings.time))
     if not len(rows):
         return readings

@@ -4,10 +4,10 @@ An exposure is one request, as the user saw it, with two exceptions:
 
 - Gateways log attempts. Exposures of one flag, unit, variation and trace are one request, and the last one says whether
   it failed. Among simultaneous attempts, an answered attempt counts as the last.
-- Flag services log evaluations. These assign their unit, and are no requests.
+- Flag services log evaluations. These assign their unit, and are not requests.
 
-The failure rate is the share of requests that failed. Each unit has the same weight, so that no script outweighs the
-users: it is the mean of `shares_of_requests`.
+The failure rate is the share of requests that failed. Each unit has the same weight, so that a script with many
+requests cannot dominate. The rate is the mean of `shares_of_requests`.
 """
 
 from typing import Final
@@ -64,6 +64,6 @@ def shares_of_requests(marked: Codes, requests: Codes) -> npt.NDArray[np.float64
 
 
 def _rows_with_shared_trace(trace: Codes) -> Integers:
-    """Return the rows that need sorting. Most services have none."""
+    """Return the rows that share their trace with another row. Most services have no such rows."""
     traces = np.sort(trace[trace != NO_TRACE])
     return np.flatnonzero(np.isin(trace, traces[~is_run_start(traces)]))

@@ -14,7 +14,7 @@ from unit_metrics.unit_values.readings import MetricReadings, UnitValues, expand
 from unit_metrics.unit_values.timeline import MetricTimeline
 
 LOOKBACK: Final = 3 * HOUR
-"""How far before an event its unit's earlier events are known, in µs."""
+"""How far back to look for a unit's earlier events, in µs."""
 
 _FILTER_SIZE: Final = 2**19
 
@@ -23,10 +23,10 @@ class ConstantValueRanges(NamedTuple):
     """A row is a range of consecutive windows in which a unit's value does not change."""
 
     first_events: EventArrays
-    """Its first event in these windows."""
+    """The unit's first event in these windows."""
     begin: Integers
     end: Integers
-    """The numbers of the first window, and of the one after the last."""
+    """The numbers of the windows in the range: `begin` is included, and `end` is excluded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,12 +130,15 @@ class SlidingUnits:
 
 
 def select_recent(metric: Metric, events: EventArrays, since: int) -> EventArrays:
-    """Return the events that the spans from a time on depend on. Sorting all of `LOOKBACK` takes five times as long."""
+    """Return only the events that spans from `since` on need.
+
+    Sorting all events of the `LOOKBACK` would take five times as long.
+    """
     is_recent = events.time >= since - ALLOWED_EARLINESS
     is_context = (events.time >= since - LOOKBACK) & (
         events.is_exposure | (aggregate_traits(metric.aggregate).reduction.picks == "first")
     )
-    has_readings = np.zeros(_FILTER_SIZE, bool)  # units that share a slot only cost time
+    has_readings = np.zeros(_FILTER_SIZE, bool)  # a hash collision only keeps a few extra events
     has_readings[events.unit[is_recent & ~events.is_exposure] & _FILTER_SIZE - 1] = True
     return events.at(is_recent | (is_context & has_readings.take(events.unit & _FILTER_SIZE - 1)))
 

@@ -60,12 +60,12 @@ class MetricTimeline:
         return [*map(MetricReadings.of, self.metric.parts, valid)]
 
     def values(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
-        """Return the values of some entries by their readings before a time."""
+        """Return the values of some entries from their readings before `until`."""
         values, *denominator = (readings.after_entry(unit, entered_at, until) for readings in self.readings)
         return values.divided_by(denominator[0], self.metric) if isinstance(self.metric, RatioMetric) else values
 
     def first_entries(self, since: int) -> "TimelineEntries":
-        """Return each unit at its first exposure in the test from a time on."""
+        """Return each unit at its first exposure in the test at or after `since`."""
         exposures = self.tested_exposures.at(self.tested_exposures.time >= since)
         firsts = _first_of_runs(exposures, exposures.unit)
         return TimelineEntries(self, firsts, firsts.time + self.metric.window_us)
@@ -105,7 +105,7 @@ class MetricTimeline:
         return bool(is_further.sum() > _MAX_REPEAT_SHARE * (~is_further).sum())
 
     def last_exposures(self, readings: EventArrays) -> tuple[Integers, EventArrays]:
-        """Return the rows of the readings that follow an exposure of their unit, and the last such exposure of each."""
+        """Return the rows of the readings that follow an exposure of their unit, and each reading's last exposure."""
         exposures = self.exposures
         places = unit_time_keys(exposures.unit, exposures.time - ALLOWED_EARLINESS)
         last = np.searchsorted(places, unit_time_keys(readings.unit, readings.time), "right") - 1
@@ -121,7 +121,7 @@ class MetricTimeline:
         return is_mismatched & np.not_equal(readings.variation, ANY_VARIATION)
 
     def _is_from_outage(self, readings: EventArrays) -> Booleans:
-        """Return which readings are in the state `offline`, or follow a call in it."""
+        """Return which readings are in the state `offline`, or follow a call in that state."""
         exposures = self.exposures
         aftermaths = OutageIntervals.of(exposures.unit, exposures.time, exposures.label == OFFLINE)
         is_offline = states_at(self.contract, readings.time).where(lambda state: state == "offline")
@@ -132,7 +132,7 @@ class TimelineEntries:
     """The exposures at which units enter, in order of time."""
 
     def __init__(self, timeline: MetricTimeline, exposures: EventArrays, end: Integers) -> None:
-        """Take exposures in order of unit, and the time from which readings no longer count for each."""
+        """Take exposures in order of unit, and the time from which readings no longer count for each exposure."""
         by_time = np.argsort(exposures.time, kind="stable")
         self.exposures = exposures.at(by_time)
         self.end = end[by_time]
@@ -157,7 +157,10 @@ class TimelineEntries:
 
 
 def reentry_period(metric: Metric | RatioMetric) -> int:
-    """Return the length of time in which a unit enters at most once. A call's value needs no whole window."""
+    """Return the length of time in which a unit enters at most once.
+
+    A per-call metric need not wait for the end of its window.
+    """
     needs_window = not metric.per_call or any(part.after_us for part in metric.parts)
     return max(metric.window_us, DAY) if needs_window else DAY
 
@@ -180,7 +183,7 @@ def _first_of_runs(exposures: EventArrays, *keys: Integers) -> EventArrays:
 
 
 def _is_bad_without_event(metric: Metric, goal: Goal) -> bool:
-    """Return whether a unit has a value before its first event that this event may improve, as for a purchase."""
+    """Return whether a unit starts with a default value that its first event may improve, such as 0 purchases."""
     return metric.missing is not None and (goal == "increase" or metric.missing > 0)
 
 

@@ -12,7 +12,7 @@ def add_table_rows(lake: str, metric: Metric | RatioMetric, events: EventArrays,
 
     Raises UnreadableTable.
     """
-    from unit_metrics.warehouse.rows import read_table_rows  # noqa: PLC0415 - DuckDB takes a quarter of a worker's start
+    from unit_metrics.warehouse.rows import read_table_rows  # noqa: PLC0415 - importing DuckDB slows a worker's start
 
     exposures = events.at(events.is_exposure)
     parts = [events]

@@ -1,4 +1,4 @@
-"""Reads the rows of a metric's table: whose event it is, when it happened, and its value."""
+"""Reads the rows of a metric's table, each with a unit, a time and a value."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -25,8 +25,8 @@ def read_table_rows(
 ) -> Iterator[pa.RecordBatch]:
     """Yield the rows that have a unit and a time, or a trace in place of the unit, and that meet the conditions.
 
-    `value` is the column with the value. Without one, rows are counted: each has the value 1, or 0 if it fails the
-    conditions, since it still shows how recent the table is.
+    `value` is the column with the value. If it is None, rows are counted, and each row has the value 1. A row that
+    fails the conditions is then kept with the value 0, because it still shows how recent the table is.
 
     All files are checked before the first row, so an UnreadableTable does not leave half a table.
     """
