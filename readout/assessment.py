@@ -30,7 +30,7 @@ _MAX_MAGNITUDE: Final = 1e60
 
 @dataclass(frozen=True)
 class CandidateAssessment:
-    """One candidate against control."""
+    """The assessment of one candidate against control."""
 
     contract: Contract
     observed: ObservedRelease
@@ -77,7 +77,7 @@ class CandidateAssessment:
 
     @property
     def is_comparable(self) -> bool:
-        """Whether a difference says anything about the candidate. Employees are not a random sample."""
+        """Whether a difference can be attributed to the candidate. Internal traffic is not a random sample."""
         return self.is_concurrent and self.observed.phase != "internal"
 
     @property
@@ -138,7 +138,7 @@ class CandidateAssessment:
 
     @cached_property
     def runs_until(self) -> datetime | None:
-        """When the primary metric will be known for `minimumDays` of entries; None if it already is."""
+        """When the primary metric's values will cover `minimumDays` of traffic; None if they already do."""
         if self.primary is None:
             return None
         days = self.trial.metrics[self.primary.name].days
@@ -270,7 +270,7 @@ class CandidateAssessment:
 
 
 def state_of(contract: Contract, observed: ObservedRelease) -> State | None:
-    """Return the state whose question a readout answers. A later experiment puts this one in `decision`."""
+    """Return the state whose question a readout answers. A later experiment puts this experiment into `decision`."""
     if observed.is_superseded:
         return "decision"
     return contract.state_at(to_microseconds(observed.as_of)) if contract.states else "ab"
@@ -290,5 +290,5 @@ def _check_magnitudes(observed: ObservedRelease) -> None:
             if any(max(abs(arm.value), arm.variance**0.5) > _MAX_MAGNITUDE for arm in arms):
                 raise EvidenceError(
                     f"the values of {name} are too large to compare; find the service that publishes them, and take "
-                    "the metric out of the flag file until then"
+                    "the metric out of the flag file until that is fixed"
                 )

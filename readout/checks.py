@@ -1,4 +1,7 @@
-"""Builds the table of checks, which compares the variations' losses and incidents. Only the proofs decide."""
+"""Builds the table of checks, which compares the variations' losses and incidents.
+
+The table is informational: decisions use the proofs.
+"""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
@@ -41,7 +44,7 @@ def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
 
 
 def grade_evidence(faults: Collection[str]) -> Grade:
-    """Grade the evidence by the checks that found a fault: blocked if no candidate can win."""
+    """Grade the evidence, given the names of the failed checks. `blocked` means that no candidate can win."""
     if "split" in faults or "accounted" in faults:
         return "blocked"
     return "contaminated" if faults else "clean"

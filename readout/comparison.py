@@ -28,7 +28,7 @@ from readout.thresholds import MIN_CONTRAST, MIN_VALUES_IN_TAIL
 from unit_metrics.population.cohort import ControlAndCandidate
 
 IntervalFinding = Literal["worse", "open", "as_good", "better"]
-"""What an interval shows, in ascending order. `readout.verdicts` decides whether that can be believed."""
+"""What an interval shows, from worst to best. `readout.verdicts` decides whether the finding is reliable."""
 
 _CONTRAST_FLOOR: Final = 0.01  # keeps a loss finite when it is divided by the contrast
 _MIN_CONTRAST_WITHOUT_BOUND: Final = 0.95  # for quantiles that version 0.2.0 saved, without their worst case
@@ -40,7 +40,10 @@ class ComparisonCriteria:
 
     level: ConfidenceLevel
     limit: ConfidenceLevel | None = None
-    """A guardrail's own level for tests against its margin. A sequential test uses it only for the harmful end."""
+    """A guardrail's confidence level for the test against its margin.
+
+    A sequential test uses this level only for the harmful end of the interval.
+    """
     contrast: float = 1.0
     """How much the routes that actually ran differ, from 0 to 1. Dilution hides harm, so it shrinks the margin."""
     exposed: ControlAndCandidate[float] = ControlAndCandidate(1.0, 1.0)  # noqa: RUF009 - immutable
@@ -56,14 +59,14 @@ class MetricComparison:
     """The non-inferiority margin. It is absolute if control is too close to 0 for a relative margin."""
     missing_data: Sequence[MissingData]
     effect: TreatmentEffect | None = None
-    """None where either side has fewer than two values."""
+    """None if either variation has fewer than two values."""
     loss: float | None = None
     """How much worse the candidate could still be, in the unit of `margin`; negative if it is surely better."""
     has_enough: bool = False
     """Whether both variations have enough values for a valid interval."""
     finding: IntervalFinding = "open"
     hidden_loss: float = 0.0
-    """The loss that other routes' values may add to a quantile, after any gain, in the metric's own unit."""
+    """For a quantile: the loss that values from other routes may hide, net of any gain, in the metric's own unit."""
 
     @property
     def absolute_margin(self) -> float:
@@ -72,7 +75,7 @@ class MetricComparison:
 
 
 def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: ComparisonCriteria) -> MetricComparison:
-    """Compare a candidate with control. Without a margin in the flag file, any harm that is shown is too much."""
+    """Compare a candidate with control. Without a margin in the flag file, any significant harm counts as worse."""
     if margin_problem(metric):
         metric = replace(metric, margin=None)
     pair = among_respondents(pair, metric)
@@ -134,7 +137,7 @@ def looks_worse(
 
 
 def falls_behind(subgroup: MetricComparison, metric: Metric | RatioMetric, overall: MetricComparison | None) -> bool:
-    """Return whether a subgroup's whole interval is worse than the overall effect, or without that, than "no change".
+    """Return whether a subgroup's whole interval is worse than the overall effect, or than 0 if that is unknown.
 
     Effects are compared in the unit of the margin. If all units cost 20% more, a segment with +26% (+15% to +38%) does
     not fall behind, however expensive its requests are.
@@ -181,7 +184,10 @@ def _estimate(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceL
 def _improvement(
     effect: TreatmentEffect, metric: Metric | RatioMetric, margin: Margin, scale: float = 1
 ) -> ConfidenceInterval:
-    """Return an effect in the unit of the margin. `scale` is control's value, for an effect without a relative one."""
+    """Return an effect in the unit of the margin.
+
+    `scale` is control's value; it is used if the effect has no relative interval.
+    """
     if margin.is_relative and effect.relative:
         return effect.relative.towards(metric.goal)
     absolute = effect.absolute

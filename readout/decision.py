@@ -130,7 +130,7 @@ class _Adviser:
         return CandidateAdvice("exclude_segment" if _is_confined_to_segments(broken, worse) else "pause", reasons)
 
     def before_test(self) -> CandidateAdvice:
-        """Return the step of internal traffic or a canary. Neither needs control to run."""
+        """Return the next step in the states `internal` and `canary`, in which control need not get traffic."""
         assessment = self.assessment
         if self.stage.good is None:
             return CandidateAdvice(None, [])
@@ -272,7 +272,7 @@ class _Adviser:
             yield from self._reasons_for("suspect", changes=shortlist(suspects))
 
     def _after_halt(self, halt: EnrolmentHalt, reasons: Sequence[ReasonRow] = ()) -> CandidateAdvice:
-        """Return what to do with a candidate that has neither won nor shown harm, and gains no units."""
+        """Return what to do with a candidate that has neither won nor shown harm, and gets no new units."""
         if halt.may_resume:
             return CandidateAdvice(self.stage.halted, [*self._reasons_for("interrupted", halt=halt.reason), *reasons])
         return CandidateAdvice("keep_control", [*reasons_of(self.assessment, [halt.reason]), *reasons])

@@ -56,7 +56,7 @@ class SampleSizeForecast:
         if not self.gains_units or not trial.periods or max(trial.calls.quiet_days) >= MAX_HOLIDAY.days:
             return None
 
-        latest = trial.periods[-1]  # its split holds from now on
+        latest = trial.periods[-1]  # assume that its split continues
         variation_units = latest.units if variation == self.names.candidate else latest.control_units
         share = variation_units / max(latest.units + latest.control_units, 1)
         per_day = share * sum(self.observed.per_day.get(name, 0) for name in self.names)
@@ -84,7 +84,7 @@ class SampleSizeForecast:
     def _values_needed(
         self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison, level: ConfidenceLevel
     ) -> int | None:
-        """Return how many values show that a metric is within its margin, given the variance of each variation.
+        """Return how many values are needed to show that a metric is within its margin, given both variances.
 
         This assumes no true difference. If the metric is still open at that size, it assumes the observed effect.
         """

@@ -16,12 +16,12 @@ _MAX_TIME_WITHOUT_YEAR: Final = timedelta(days=180)
 
 
 def plain(name: str) -> str:
-    """Return the name of a metric as in a sentence."""
+    """Return a metric's name for use in a sentence, with spaces instead of underscores."""
     return name.replace("_", " ").strip()
 
 
 def label(name: str, quantile: float | None = None) -> str:
-    """Return the name of a metric for people."""
+    """Return a metric's name as a label, such as "Latency, p95"."""
     return capitalize_first(plain(name)) + (f", p{quantile * 100:g}" if quantile else "")
 
 
@@ -42,7 +42,7 @@ def format_value(value: float | None, row: EffectRow | ProvisionalMetric) -> str
 
 
 def with_unit(number: str, row: EffectRow | ProvisionalMetric) -> str:
-    """Return a written number with the unit of a row's metric."""
+    """Add the metric's unit to a formatted number."""
     return number if row.kind == "proportion" else in_unit(number, row.measured_in)
 
 
@@ -83,7 +83,7 @@ def day(time: datetime | date | None) -> str:
 
 
 def future_day(time: datetime, now: datetime) -> str:
-    """Return a day to come, with its year if it is far away."""
+    """Return a future date, with its year if it is far away."""
     return f"{day(time)} {time.year}" if time - now > _MAX_TIME_WITHOUT_YEAR else day(time)
 
 
@@ -98,7 +98,7 @@ def to_second(time: datetime) -> datetime:
 
 
 def round_significant(value: float) -> float:
-    """Return a number without the digits that vary with the order in which values are added up."""
+    """Round to 10 significant digits, so that the order of summation does not change the output."""
     return float(f"{value:.10g}")
 
 
@@ -118,7 +118,7 @@ def shortlist(names: Sequence[str]) -> str:
 
 
 def trace_address(trace_id: str, pattern: str | None) -> str:
-    """Return the address of a trace, by the pattern of `EVIDENCE_TRACE_URL`; without one only its ID."""
+    """Return the URL of a trace from the pattern in `EVIDENCE_TRACE_URL`, or only its ID if there is no pattern."""
     return trace_id if pattern is None else pattern.replace("{traceId}", quote(trace_id, safe=""))
 
 

@@ -9,15 +9,15 @@ from readout.thresholds import ABANDONED_DAYS, MAX_SOURCE_DELAY, REPAIR_TIME
 
 
 class EnrolmentHalt(NamedTuple):
-    """Why no new unit counts."""
+    """The reason why a comparison gets no new units."""
 
     reason: ReleaseObjection
     may_resume: bool = False
-    """A rollback may have a cause that is no fault of the candidate, so only the owner knows whether it is final."""
+    """Whether traffic may resume. A rollback need not be the candidate's fault, so the owner decides."""
 
 
 def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
-    """Return why a comparison gains no units; None while it does."""
+    """Return why a comparison gets no new units; None if it still gets new units."""
     calls = assessment.trial.calls
     if assessment.is_decided:
         return EnrolmentHalt(
@@ -28,7 +28,7 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
     if (days := min(calls.quiet_days)) >= ABANDONED_DAYS:
         return EnrolmentHalt(assessment.objection("idle_flag", days=days))
 
-    # A candidate that stops while others are still tested was dropped.
+    # A candidate that stops while other candidates are still tested was dropped.
     was_dropped = any(all(trial.calls.is_running) for trial in assessment.observed.trials.values())
     for name, is_running, days in zip(assessment.names, calls.is_running, calls.quiet_days, strict=True):
         if is_running:
@@ -40,7 +40,7 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
 
 
 def awaits_values(assessment: CandidateAssessment) -> bool:
-    """Return whether units that have entered will still get values, or unread time may make up `minimumDays`."""
+    """Return whether more values are expected, or events that workers have not read may complete `minimumDays`."""
     last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
     if last is None or assessment.observed.imported is not None:
         return False

@@ -78,9 +78,9 @@ def observe(  # noqa: PLR0913 - options
     newer: Contract | None = None,
     progress: Progress = no_progress,
 ) -> ObservedRelease:
-    """Return what the lake knows of a flag's current experiment, or of an earlier one.
+    """Read the statistics of a flag's current experiment, or of the named earlier experiment.
 
-    `newer` is a flag file that no worker has read. Raises UnknownFlag, UnknownExperiment, and what `connect` raises.
+    `newer` is a flag file that no worker has read. Raises UnknownFlag, UnknownExperiment, and the errors of `connect`.
     """
     read = partial(
         observe_on, lake=lake, flag_key=flag_key, now=now, experiment=experiment, newer=newer, progress=progress

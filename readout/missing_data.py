@@ -1,14 +1,16 @@
 """Finds data that one variation lacks and the other has, and bounds the bias that this can cause.
 
 This is a worst-case sensitivity analysis for differential attrition. Missing values may be the bad ones, so the values
-that remain can make a broken candidate look good. The variation with more data shows how much to expect of the other.
+that remain can make a broken candidate look good. The variation with more data shows how much data the other variation
+should have.
 
 For example, all of control's units report whether they were resolved, but only 90% of the candidate's units do. Of
 those, 80% were resolved. The candidate's true rate is between 72%, if no missing unit was resolved, and 82%, if all
 were. So `down` is 0.08 and `up` is 0.02. The candidate is better only if its whole interval is more than 8 points above
 control, and worse only if it is still worse after adding 2 points.
 
-Optional values, such as ratings, differ: a change in the response rate can withhold a win, but never excuses harm.
+Optional values, such as ratings, are treated differently: a change in the response rate can prevent a win, but never
+excuses harm.
 """
 
 import math
@@ -77,7 +79,7 @@ _UNBOUNDED: Final = _Bounds(math.inf, math.inf)
 
 @dataclass(frozen=True, slots=True)
 class MissingData:
-    """Data of which one variation has significantly less than the other."""
+    """A kind of data that one variation lacks significantly more often than the other variation."""
 
     kind: MissingKind
     is_of_candidate: bool
@@ -179,7 +181,7 @@ class _CompletenessCheck:
             yield from self._allow_for_optional_values(missing)
             return
 
-        # If control lacks 5% of its values only because of failed calls, a candidate that never fails should lack none.
+        # If control lacks values only after failed calls, a candidate that never fails should have all its values.
         if self.is_candidate and self.reference.known + self.reference.unserved >= COMPLETE_SHARE:
             avoided_failures = max(self.reference.unserved - self.sample.failed, 0)
             shares = DataShares(self.sample.known, self.reference.known + avoided_failures)
@@ -330,7 +332,7 @@ class _CompletenessCheck:
 
     @property
     def _extra_failures(self) -> float:
-        """By how much the share of units without a row after a failed call exceeds that share in the reference."""
+        """The share of units that have a failed call and no row, minus that share in the reference."""
         return max(self.sample.failed - self.reference.failed, 0)
 
     @property

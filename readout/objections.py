@@ -22,8 +22,8 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     # Assignment
     "ratio_mismatch": CauseWording(
         "split",
-        "Sample ratio mismatch: {candidate} got {share:share} of {units:,} units from {since:moment} UTC on, which no "
-        "allocation declares.",
+        "Sample ratio mismatch: {candidate} got {share:share} of {units:,} units since {since:moment} UTC, which "
+        "matches no declared allocation.",
         "Look for lost exposures with evidence doctor. If the split was intended, correct the allocation, or mark that "
         "time as offline.",
     ),
@@ -55,12 +55,12 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "Without {dominant}, {share:rate} of {candidate}'s requests failed or were cancelled, against "
         "{control_share:rate} in {control}.",
     ),
-    "no_exposure": CauseWording("route", "No exposure of {candidate} has come."),
+    "no_exposure": CauseWording("route", "No exposure of {candidate} has arrived."),
     "mostly_fallbacks": CauseWording(
         "route", "Only {own:share} of {candidate}'s calls ran its route; {share:share} used a fallback."
     ),
     "mostly_control": CauseWording(
-        "route", "Only {own:share} of {candidate}'s calls ran its route; {share:share} ran that of {control}."
+        "route", "Only {own:share} of {candidate}'s calls ran its route; {share:share} ran {control}'s route."
     ),
     "other_route": CauseWording(
         "route",
@@ -69,23 +69,23 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "never_ran": CauseWording(
         "route",
-        "No exposure of {candidate} shows that {models} ran, in which it differs from {control}.",
+        "No exposure of {candidate} shows that {models} ran, although that is how it differs from {control}.",
         "Check the gateway, and that the service reports every model of a request.",
     ),
     "other_route_lately": CauseWording(
         "route",
         "In the last day, only {own:share} of {candidate}'s calls ran its route.",
-        "Look for fallbacks; if the route was replaced, name the new one in the flag file.",
+        "Look for fallbacks; if the route was replaced, name the new route in the flag file.",
     ),
     "diluted_by_calls": CauseWording(
         "dilution",
         "Non-inferiority on {metrics} cannot be shown because of fallbacks, crossover or an alias of the same model: "
-        "the contrast between the routes that ran is {contrast:share}, and it needs {needed:share}.",
+        "the contrast between the routes that ran is {contrast:share}, and must be at least {needed:share}.",
     ),
     "diluted_by_units": CauseWording(
         "dilution",
-        "Non-inferiority on {metrics} cannot be shown because each {unit} meets both variations: the contrast between "
-        "the routes that ran is {contrast:share}, and it needs {needed:share}.",
+        "Non-inferiority on {metrics} cannot be shown because each {unit} sees both variations: the contrast between "
+        "the routes that ran is {contrast:share}, and must be at least {needed:share}.",
     ),
     "diluted_quantile": CauseWording(
         "dilution",
@@ -93,9 +93,9 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "may hide a loss beyond the margin.",
         "Compare single calls with aggregate: each, or reduce the fallbacks.",
     ),
-    # Evidence, of records
+    # Evidence: missing records
     "unaccounted": CauseWording(
-        "accounted", "Records are missing from the account, so the figures may be wrong: run evidence verify."
+        "accounted", "Some records are unaccounted for, so the figures may be wrong: run evidence verify."
     ),
     "unequal_refusals": CauseWording(
         "refused", "The variations differ in refused records, {counts}: see evidence dlq ls."
@@ -112,9 +112,9 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "The relay lost or could not read {counts}.",
         "Find the cause with evidence relay --try 1000, fix it, and run evidence relay --retry --since DURATION.",
     ),
-    "gap": CauseWording("gap", "Records of {share:share} of the time were lost: see the view gaps."),
+    "gap": CauseWording("gap", "Records were lost during {share:share} of the time: see the SQL view gaps."),
     "unused_column": CauseWording("import", "{text}"),
-    # Evidence, of values that all variations lack
+    # Evidence: values that all variations lack
     "lost_field": CauseWording(
         "unfit", "No unit has had a value for {metrics} since {since:moment} UTC: was the field renamed?"
     ),
@@ -125,7 +125,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "only_yes": CauseWording(
         "unfit",
         "Every value for {metrics} is yes, and {share:share} of the units have none: does the service leave out false?",
-        "Then add missing: 0 to the metric.",
+        "If so, add missing: 0 to the metric.",
     ),
     "unusable_source": CauseWording("coverage", "No figures for {metrics}: {problem}."),
     "no_value_yet": CauseWording("coverage", "No unit of {candidate} has a value for {metrics} yet."),
@@ -133,15 +133,18 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "coverage", "The values for {metrics} are provisional, and count from {time:moment} UTC."
     ),
     "values_uncounted": CauseWording("coverage", "Values for {metrics} have come, but none of them counts yet."),
-    "silent_source": CauseWording("coverage", "Nothing has come for {metrics} of units from {since:moment} UTC on."),
+    "silent_source": CauseWording(
+        "coverage", "No data for {metrics} has arrived for units that entered since {since:moment} UTC."
+    ),
     "stray_rows": CauseWording(
         "coverage",
-        "No row joins for {metrics} of units from {since:moment} UTC on, though rows have come; one has the ID {id!r}.",
+        "Rows for {metrics} have arrived, but match no unit that entered since {since:moment} UTC; one row has the "
+        "ID {id!r}.",
     ),
     "uncovered": CauseWording("coverage", "The source of {metrics} covers only {share:share} of the units."),
-    # Evidence, of values that one variation lacks
+    # Evidence: values that one variation lacks
     "lacks_events": CauseWording(
-        "unfit", "No event for {metrics} has come from {variation}, though others have some: is it still published?"
+        "unfit", "No event for {metrics} has come from {variation}, unlike the other variation: is it still published?"
     ),
     "stopped_source": CauseWording(
         "unfit",
@@ -155,57 +158,57 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "lacks_reports": CauseWording(
         "unfit",
         "{has:share} of {variation}'s units have a result for {metrics}, and {other_has:share} of {other}'s. The "
-        "others would count as 0.",
-        "Publish it for all variations alike, also where it is 0 or false.",
+        "remaining units would count as 0.",
+        "Publish the result in every variation, even when it is 0 or false.",
     ),
     "lacks_fields": CauseWording(
         "unfit",
-        "{lacks:share} of {variation}'s events for {metrics} lack the field, {other_lacks:share} of {other}'s.",
-        "Publish it in all variations alike; for a cost, check that the price list has the model.",
+        "{lacks:share} of {variation}'s events for {metrics} lack the field, against {other_lacks:share} of {other}'s.",
+        "Publish the field in every variation; for a cost, check that the price list has the model.",
     ),
     "lacks_calls": CauseWording(
         "unfit",
         "After a unit's first call, {has:share} of {variation}'s answered calls have an event for {metrics}, and "
         "{other_has:share} of {other}'s.",
-        "Publish it for every request, also where it is 0 or false, and give the steps of a request one traceId. If it "
-        "comes late, lengthen the metric's window.",
+        "Publish the event for every request, even when its value is 0 or false, and give the steps of a request one "
+        "traceId. If the event arrives late, lengthen the metric's window.",
     ),
     "lacks_amounts": CauseWording(
         "unfit",
-        "Every value of {candidate} for {metrics} is 0, unlike those of {control}: is a price missing?",
+        "Every value of {candidate} for {metrics} is 0, unlike {control}'s values: is a price missing?",
         "If 0 is right, add missing: 0 to the metric.",
     ),
     "lacks_ids": CauseWording(
         "unfit",
         "{has:share} of {variation}'s units have the attribute {unit} at entry, and {other_has:share} of {other}'s. "
-        "The others do not count for {metrics}.",
-        "Publish it in all variations alike.",
+        "The remaining units do not count for {metrics}.",
+        "Publish the attribute in every variation.",
     ),
     "lacks_outcomes": CauseWording(
         "unfit",
-        "{lacks:share} of {variation}'s units have no value for {metrics}. In {other}, only failed calls have none: "
+        "{lacks:share} of {variation}'s units have no value for {metrics}. In {other}, only failed calls lack a value: "
         "are outcomes lost?",
     ),
     "lacks_values": CauseWording(
         "unfit",
-        "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: was the "
-        "field renamed?",
+        "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
+        "was the field renamed?",
     ),
     "lacks_answers": CauseWording(
         "unfit",
-        "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: "
+        "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
         "{failed:share} had a call that failed or was cancelled.",
     ),
     "lacks_records": CauseWording(
         "unfit",
-        "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: their "
-        "records were refused.",
+        "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
+        "their records were refused.",
     ),
     "lacks_exposures": CauseWording(
         "refused",
         "{lacks:rate} of {variation}'s units have outcomes before any exposure, and {other_lacks:rate} of {other}'s, "
         "so {metrics} cannot be compared.",
-        "Publish an exposure for every request, also if it fails or a cache answers it.",
+        "Publish an exposure for every request, even if it fails or a cache answers it.",
     ),
     "lacks_responses": CauseWording(
         "unfit",
@@ -220,14 +223,15 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "is {row:change}.",
         "If it is a bot or a test, exclude its segment.",
     ),
-    # Control
+    # Safety
     "severe_issue": CauseWording(
         "rollback_rule",
-        "A severe issue holds {candidate} until its route changes, or until: evidence signals ack {id} --why TEXT.",
+        "A severe issue blocks {candidate} until its route changes, or until you run: evidence signals ack {id} "
+        "--why TEXT.",
     ),
     "severe_issues": CauseWording(
         "rollback_rule",
-        "{count} severe issues hold {candidate} until its route changes, or until: evidence signals ack {id} "
+        "{count} severe issues block {candidate} until its route changes, or until you run: evidence signals ack {id} "
         "--why TEXT.",
     ),
     "rule_fired": CauseWording("rollback_rule", "A rollback rule has fired for {candidate}."),
@@ -239,7 +243,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "doubtful_segment": CauseWording(
         "segment",
         "Worse on {metrics} for {attribute} {value}{when} ({row:change}), probably by more than the margin.",
-        "If you exclude this segment, the others keep their result.",
+        "If you exclude this segment, the result for the other segments is kept.",
     ),
     "recent": CauseWording("recent", "Worse on {metrics} in the traffic of the {value} ({row:change})."),
     "doubtful_recent": CauseWording(
@@ -252,7 +256,9 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "route_runs": CauseWording("canary", "Its route runs, and every metric receives values."),
     "harmless_canary": CauseWording("canary", "The canary shows no harm."),
     # The test
-    "no_primary_metric": CauseWording("no_primary_metric", "The flag file has no primaryMetric, so nothing decides."),
+    "no_primary_metric": CauseWording(
+        "no_primary_metric", "The flag file has no primaryMetric, so no candidate can win."
+    ),
     "too_early": CauseWording(
         "minimum_units",
         "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for.",
@@ -267,12 +273,12 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "too_young": CauseWording(
         "minimum_days",
-        "The primary metric is known for {days:.1f} days of entry; minimumDays is reached around {date:day}.",
+        "The primary metric covers {days:.1f} days of traffic; minimumDays is reached around {date:day}.",
     ),
     "too_short": CauseWording(
-        "minimum_days", "The primary metric is known for {days:.1f} days of entry, fewer than minimumDays."
+        "minimum_days", "The primary metric covers {days:.1f} days of traffic, fewer than minimumDays."
     ),
-    "clear_lead": CauseWording("lead", "It is ahead of {other} on {metric:name}, and that lead is shown."),
+    "clear_lead": CauseWording("lead", "It is ahead of {other} on {metric:name}, and that lead is significant."),
     "unclear_lead": CauseWording("lead", "It is ahead of {other} on {metric:name}, but that lead may be chance."),
     "runner_up": CauseWording("runner_up", "It wins against {control} too, but {best} is ahead on {metric:name}."),
     # The end
@@ -296,7 +302,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "last_values": CauseWording("ended", "{halt} The values of the last units are still to come."),
     "still_runs": CauseWording(
-        "still_runs", "The route of {variation} has still run in the last day, if only as a fallback."
+        "still_runs", "The route of {variation} has still run in the last day, possibly as a fallback."
     ),
     "unused_route": CauseWording("ended", "Nothing has run {variation} for over a day, so its route can be removed."),
 }

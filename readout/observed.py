@@ -40,7 +40,7 @@ class MetricSample:
     """A metric in one variation."""
 
     arm: ArmStats | None
-    """Statistics of the units with a value; None without any."""
+    """Statistics of the units with a value; None if no unit has a value."""
     units: int
     """Units that could have a value."""
     read: int
@@ -48,12 +48,12 @@ class MetricSample:
     known: float
     """The weighted share of the units that have a value."""
     ladder: Sequence[float] = ()
-    """For a quantile: its confidence limits at the standard errors of `statistics.RUNGS`."""
+    """For a quantile: its confidence limit at each number of standard errors in `statistics.RUNGS`."""
     may_be_negative: bool = False
     undiluted: Sequence[float] = ()
-    """For a quantile of calls that ran several routes: the ladder of the worst case for the variation's own route."""
+    """Like `ladder`, for the worst case of the variation's own route, if its calls also ran other routes."""
     cleared: int = 0
-    """Units for which rows came, and gave 0: a check that found no harm."""
+    """The number of units whose rows give the value 0, as when a check found no harm."""
     failed: float = 0.0
     """The weighted share of the units that have no row, and had a call that failed or was cancelled."""
     unserved: float = 0.0
@@ -63,12 +63,12 @@ class MetricSample:
     lacking_failed: float = 0.0
     """The part of `lacking` that the unit's failed and cancelled calls may explain."""
     further: float = 0.0
-    """The share of a unit's answered calls that came after its first, on average over the units with any row."""
+    """The share of a unit's answered calls that came after its first call, on average over the units with any row."""
     unreported: float = 0.0
     surplus: float = 0.0
     """The shares by which units have fewer events than answered calls (`unreported`), or more (`surplus`)."""
     identified: tuple[int, int] = (0, 0)
-    """For a metric per customer: the assigned units that name a customer at entry, and all assigned units."""
+    """For a metric per customer: the number of assigned units that name a customer, and of all assigned units."""
     parts: Sequence["MetricSample"] = ()
     """The numerator and the denominator of a ratio, per unit."""
     independent: float = 0.0
@@ -99,7 +99,7 @@ class SegmentSamples:
 
 @dataclass(frozen=True, slots=True)
 class InfluentialUnit:
-    """A unit, or a value of an ID attribute such as a customer, that weighs enough to decide a metric."""
+    """A unit, or a value of an ID attribute such as a customer, that is large enough to change a verdict."""
 
     attribute: str | None
     """None for an assigned unit."""
@@ -118,7 +118,7 @@ class InfluentialUnit:
 
 @dataclass(frozen=True, slots=True)
 class SourceStop:
-    """Since when a source has had nothing for one variation, while it delivers for the other."""
+    """The time since which a source has delivered rows for only one of the two variations."""
 
     is_of_candidate: bool
     since: datetime
@@ -126,7 +126,7 @@ class SourceStop:
 
 @dataclass(frozen=True, slots=True)
 class SourceCoverage:
-    """For which units a metric's source delivered rows that join."""
+    """Describes for which units a metric's source has delivered matching rows."""
 
     gaps: Sequence[tuple[datetime, datetime]] = ()
     """The ranges of entry times for which the source delivered no such rows."""
@@ -151,7 +151,10 @@ class UnitUsage:
     counted_share: float = 1.0
     """The share of the requests that are in the window."""
     unevenness: float = 1.0
-    """Kish's design effect of the requests per unit: 1 if all units have as many, and 10 if a tenth have all."""
+    """Kish's design effect of the requests per unit.
+
+    It is 1 if all units make equally many requests, and 10 if a tenth of the units make all requests.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,16 +163,16 @@ class MetricStats:
 
     overall: SamplePair
     declared: SamplePair | None = None
-    """Without the periods whose split is not as declared; None if there are none."""
+    """The samples without the periods that have an undeclared split; None if there are no such periods."""
     final: SamplePair | None = None
     """The samples of the units that entered by the planned end, once the final analysis is due."""
     contrast: float = 1.0
-    """The share of the candidate's calls that ran its route, minus that share among control's."""
+    """The share of the candidate's calls that ran its route, minus that share of control's calls."""
     coverage: SourceCoverage = SourceCoverage()
     days: float = 0.0
-    """The days of entry for which the metric has values."""
+    """The number of days of traffic that the metric's values cover."""
     unread_days: float = 0.0
-    """Further days up to the end of the test, of which workers have not read all events yet."""
+    """Further days until the end of the test, whose events workers have not fully read yet."""
     entered: int = 0
     arrivals: float | None = None
     """For a metric per customer: how many customers have `entered`, and the recent `arrivals` per assigned unit."""
@@ -215,17 +218,17 @@ class RequestStats:
     """The failures, fallbacks and routes of the requests of a candidate and of control."""
 
     unanswered: MetricStats = MetricStats(ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
-    """The share of a unit's requests that failed or were cancelled. Each unit counts once, however many it has."""
+    """The share of a unit's requests that failed or were cancelled. Each unit has the same weight."""
     rates: Mapping[str, MetricSample] = field(default_factory=dict)
     """The candidate's rates that rollback rules limit, by the name of the incident."""
     own_route: float = 1.0
     control_route: float = 0.0
-    """The shares of the candidate's calls that ran its own route, and control's."""
+    """The shares of the candidate's calls that ran its own route, and that ran control's route."""
     own_route_lately: float = 1.0
     """Like `own_route`, for the last day."""
     latest_unanswered: SamplePair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE)  # noqa: RUF009 - immutable
     latest_fallbacks: MetricSample = EMPTY_SAMPLE
-    """Both are shares of the calls in the candidate's last day of traffic, in which control may have had none."""
+    """The `latest_…` shares cover the candidate's last day of traffic, even if control had no calls on that day."""
     is_running: ControlAndCandidate[bool] = ControlAndCandidate(control=True, candidate=True)  # noqa: RUF009 - immutable
     """Whether each variation still gets traffic."""
     quiet_days: ControlAndCandidate[int] = ControlAndCandidate(0, 0)  # noqa: RUF009 - immutable
@@ -233,13 +236,13 @@ class RequestStats:
     unreported: float = 0.0
     """The share of the candidate's calls that do not say what ran."""
     retried: ControlAndCandidate[float] = ControlAndCandidate(0.0, 0.0)  # noqa: RUF009 - immutable
-    """The share of attempts that failed, and were followed by another."""
+    """The share of attempts that failed and were retried."""
     difference: RouteDifference = RouteDifference()
 
 
 @dataclass(frozen=True, slots=True)
 class CandidateStats:
-    """One candidate against control."""
+    """The statistics of one candidate and of control."""
 
     units: ControlAndCandidate[int]
     """The units that entered in periods with a weight above 0."""
@@ -263,9 +266,9 @@ class ObservedSignal:
     ended: datetime | None = None
     """When the harm was over; None if it continues."""
     is_severe_issue: bool = False
-    """Whether it reports a single answer that must not happen, rather than a rate."""
+    """Whether the signal reports a single unacceptable answer, rather than a rate."""
     holds: bool = False
-    """Whether it is open, or awaits an acknowledgement."""
+    """Whether the signal is open, or awaits an acknowledgement."""
     rule: str | None = None
     subject: str | None = None
 
@@ -275,7 +278,7 @@ class RecordLosses:
     """The records of the compared phase that are missing."""
 
     refused: Mapping[str, int] = field(default_factory=dict)
-    """By variation: refused and not replayed."""
+    """The number of records that were refused and not replayed, by variation."""
     expired: float = 0.0
     """The share of the phase that recorded gaps cover."""
     unaccounted: int = 0
@@ -283,9 +286,9 @@ class RecordLosses:
     unassigned: int = 0
     """Refused records that name no variation."""
     unexposed: Mapping[str, int] = field(default_factory=dict)
-    """By variation: the units that have outcomes before any exposure. These are outside the test, and not lost."""
+    """By variation: the units that have outcomes before any exposure. They are outside the test."""
     unrelayed: int = 0
-    """Records that the relay lost, or of which it could not read a metric's value."""
+    """Records that the relay lost, or whose metric value it could not read."""
     unrelayed_exposures: int = 0
     """How many of the `unrelayed` records may be exposures."""
     unrelayed_readings: Mapping[str, int] = field(default_factory=dict)
@@ -330,9 +333,9 @@ class ObservedRelease:
     signals: Sequence[ObservedSignal] = ()
     """The newest first."""
     chosen_later: Sequence[str] = ()
-    """Metrics that the flag file did not have, or defined otherwise, when the first unit came."""
+    """Metrics that were added or redefined after the first unit entered."""
     planned_end: datetime | None = None
-    """Until when units enter the final analysis; None if the test gets none."""
+    """Units that enter before this time count in the final analysis; None if there is no final analysis."""
     is_superseded: bool = False
     """Whether a later experiment of the flag has begun."""
     timeline: ReleaseTimeline = ReleaseTimeline()  # noqa: RUF009 - immutable
@@ -342,7 +345,7 @@ class ObservedRelease:
     notes: Sequence[str] = ()
     """What a reader should know about the units that count, in sentences."""
     deleted: Sequence[str] = ()
-    """What the readout lacks because rows were deleted when they were too old, in sentences."""
+    """Sentences about the data that retention has deleted."""
     imported: ImportFindings | None = None
     """The open questions of the import, if the test was read from files. An imported test gains no units."""
     traces: Sequence[TraceRow] = ()
@@ -358,5 +361,5 @@ class ObservedRelease:
 
 
 def metrics_by_role(contract: Contract) -> list[Metric | RatioMetric]:
-    """Return the metrics of a readout: the primary one, then the guardrails, then the others."""
+    """Return the primary metric, then the guardrail metrics, then all other metrics."""
     return sorted(contract.all_metrics, key=lambda metric: get_args(Role).index(metric.role))

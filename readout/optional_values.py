@@ -22,12 +22,12 @@ def is_optional(metric: Metric | RatioMetric, rates: ControlAndCandidate[float])
 
 
 def response_rates(pair: SamplePair) -> ControlAndCandidate[float]:
-    """Return the share of each variation's units that have a value, and an event for it."""
+    """Return the share of each variation's units that have a value from an event."""
     return ControlAndCandidate(*(sample.known * _responding_share(sample) for sample in pair))
 
 
 def among_respondents(pair: SamplePair, metric: Metric | RatioMetric) -> SamplePair:
-    """Drop the units with 0 of 0 from a ratio of optional values, so that it is judged like a mean of those values."""
+    """Drop the units without events (0/0) from a ratio of optional values, so that it is judged like a mean."""
     if not is_optional(metric, response_rates(pair)):
         return pair
     return ControlAndCandidate(*map(_without_silent_units, pair))

@@ -44,12 +44,12 @@ class PlanningInputs:
     """The inputs of a plan, from the lake or from the user."""
 
     arms: Mapping[str, ArmStats]
-    """The statistics of control, for each metric that has any."""
+    """The statistics of control, for each metric that has values."""
     units: Mapping[str, int]
     """Units so far, by variation."""
     units_a_day: float | None
     yields: Mapping[str, ValuesPerUnit] = field(default_factory=dict)
-    """By metric; without an entry, each unit gives a value."""
+    """By metric. For a metric that is not listed, each unit gives one value."""
     values: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     """By metric: the effective sample sizes of control and of a candidate today."""
     has_planned_end: bool = False
@@ -65,7 +65,7 @@ class PlannedMetric:
     quantile: float | None
     change: Margin
     control: float | None = None
-    """The metric in control; None if nothing is known of it."""
+    """The metric in control; None if it is unknown."""
     units: int | None = None
     """Units of all variations together; None if that is unknown, or more than any test gets."""
     days: int | None = None
@@ -76,7 +76,7 @@ class PlannedMetric:
 
 @dataclass(frozen=True, slots=True)
 class Bottleneck:
-    """The primary or guardrail metric that sets the duration of a test. A decision waits for no other metric."""
+    """The primary or guardrail metric that sets the duration of a test. Other metrics never delay a decision."""
 
     name: str
     role: Role
@@ -97,7 +97,7 @@ class SampleSizePlan:
     slowest: str | None
     """The metric that takes longest."""
     minimum_units: int | None
-    """The units that each variation has by then: the suggested `minimumUnits` for the flag file."""
+    """The units per variation that all metrics need: the suggested `minimumUnits` for the flag file."""
     bottleneck: Bottleneck | None = None
 
 
@@ -208,7 +208,7 @@ def _plan_metric(
     control = contract.control or ""
     if arm is None:
         return PlannedMetric(metric.name, metric.kind, metric.quantile, target)
-    smallest_share = min(share for name, share in shares.items() if name != control)  # the last to be known
+    smallest_share = min(share for name, share in shares.items() if name != control)  # the slowest candidate
     pair_share = shares[control] + smallest_share
     budget = ErrorBudget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract), figures.has_planned_end)
     design = IntervalDesign(metric.kind, budget.deciding(metric.role), smallest_share / pair_share)
@@ -229,7 +229,7 @@ def _plan_metric(
 
 
 def _units_for(values: float, values_per_unit: ValuesPerUnit, units_so_far: int) -> int | None:
-    """Return how many units give so many values; None if new units give none."""
+    """Return how many units are needed for this many values; None if new units give no values."""
     lacking = values - units_so_far * values_per_unit.so_far
     if lacking <= 0:
         return math.ceil(values / values_per_unit.so_far)

@@ -1,4 +1,4 @@
-"""The readout of a flag: from what was observed to the next step. Pure.
+"""Computes a flag's readout and next step from the observed statistics, without I/O.
 
 For each candidate, `verdicts` judges each metric, `proofs` checks the evidence, and `decision` answers the
 question of the current state.
@@ -170,9 +170,9 @@ def _ladder(contract: Contract, now: int) -> list[StateRow]:
 
 
 def _why_no_comparison(contract: Contract, observed: ObservedRelease, state: State | None) -> str | None:
-    """Say what is missing for a comparison, in one sentence; None if nothing is."""
+    """Say what is missing for a comparison, in one sentence; None if nothing is missing."""
     if not contract.all_metrics:
-        return "The flag file has no metrics; add an experiment with some."
+        return "The flag file has no metrics; add an experiment with metrics."
     if contract.control is None:
         return "Name the variation that the others are compared with: set experiment.control in the flag file."
     if observed.first is None:
@@ -188,7 +188,7 @@ def _why_no_units(contract: Contract, observed: ObservedRelease, state: State | 
     if state in {None, "offline"}:
         later = [(name, to_datetime(since)) for name, since in contract.states if to_datetime(since) > observed.as_of]
         if not later:
-            return "The experiment is offline; add the state in which it begins."
+            return "The experiment is offline; add a live state to the flag file to start it."
         name, begins = later[0]
         return f"The {'test' if name == 'ab' else 'experiment'} begins on {begins:%-d %B %Y}."
     if observed.notes:

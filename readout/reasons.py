@@ -1,4 +1,4 @@
-"""Why a readout proposes its next step, in few sentences."""
+"""Why a readout proposes its next step, in a few sentences."""
 
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -45,7 +45,7 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
         return [
             *texts,
             *scoped,
-            "To leave it out of the test, list it in exclusions; exposures must name it in segments.",
+            "To leave the segment out of the test, list it in exclusions; exposures must name it in segments.",
         ]
     return [*texts, *_describe_metrics(rows, has_ended=step in {"keep_control", "remove_route"})]
 

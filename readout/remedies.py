@@ -17,7 +17,7 @@ _SUGGESTED_WINDOW: Final = 28 * DAY
 
 
 def suggest_remedy(metric: Metric | RatioMetric, usage: UnitUsage) -> str | None:
-    """Return sentences that name the edits of a metric with which it needs fewer units; None if there are none."""
+    """Suggest changes to a metric's definition that would reduce the units it needs; None if no change would."""
     sentences = []
     if isinstance(metric, Metric):
         sentences += [_mean_per_unit(metric, usage), _later_visits(metric, usage)]

@@ -47,7 +47,7 @@ GateStatus = Literal["passed", "worse", "open", "outdated"]
 
 ProofName = Literal["assignment", "execution", "evidence", "control"]
 ProofStatus = Literal["shown", "not_shown", "broken"]
-"""The worst is last."""
+"""In order from best to worst."""
 
 ReasonCode = Literal[
     # Assignment
@@ -64,7 +64,7 @@ ReasonCode = Literal[
     "coverage",
     "dominant",
     "import",
-    # Control
+    # Safety
     "rollback_rule",
     "threshold",
     "segment",
@@ -94,7 +94,7 @@ class SignalRow(Struct, frozen=True):
     severity: str
     summary: str
     recent: bool
-    """Whether it is open or awaits an acknowledgement, and so keeps its variation from being expanded."""
+    """Whether the signal is open or awaits an acknowledgement, and so keeps its variation from being expanded."""
     ended: datetime | None = None
     """When the harm was over; null if it continues."""
     rule: str | None = None
@@ -162,11 +162,11 @@ class DayRow(Struct, frozen=True):
     calls: Mapping[str, int]
     """By variation."""
     means: Mapping[str, Mapping[str, float]]
-    """By metric and variation: the value of the units that were first exposed then."""
+    """By metric and variation: the value of the units that were first exposed in this step."""
     incidents: Mapping[str, Mapping[str, float]] = {}
     """Like `means`, for `the fallback rate` and `the failure rate`."""
     provisional: Mapping[str, Mapping[str, float]] = {}
-    """Like `means`, with the values so far for the steps after a metric's last `means`."""
+    """Like `means`, but with provisional values, for the newest steps that have no `means` yet."""
 
 
 class TimelineMilestone(Struct, frozen=True):
@@ -212,7 +212,7 @@ class EffectRow(Struct, frozen=True, kw_only=True):
     relative_high: float | None
     verdict: Verdict
     measured_in: str | None = None
-    """What the values are in, such as `ms` or `USD`; null if that is unknown."""
+    """The unit of measurement, such as `ms` or `USD`; null if that is unknown."""
 
 
 class MarginRow(EffectRow, frozen=True, kw_only=True):
@@ -222,16 +222,16 @@ class MarginRow(EffectRow, frozen=True, kw_only=True):
     margin: str
     """The non-inferiority margin, as it is written in a flag file."""
     control_units: int
-    """Units of control whose window of the metric has ended."""
+    """Units of control whose metric window has ended."""
     units: int
-    """Units of the variation whose window of the metric has ended."""
+    """Units of the variation whose metric window has ended."""
     control_known: float
     """Share of these units that have a value."""
     known: float
 
     @property
     def allowed(self) -> Margin:
-        """The margin as a number; 0 where control has 0 and the flag file names none."""
+        """The margin as a number; 0 if control's value is 0 and the flag file names no margin."""
         is_relative = self.margin.endswith("%")
         return Margin(float(self.margin.rstrip("%")) / (100 if is_relative else 1), is_relative)
 
@@ -245,19 +245,19 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     window: float
     """Seconds from a unit's first exposure until its value is known."""
     unit: str | None
-    """The attribute that names the unit, such as `customer_id`; null for the assigned one."""
+    """The attribute that names the unit, such as `customer_id`; null for the assigned unit."""
     chosen_later: bool
     """Whether the metric was added or redefined after the first unit had come."""
     stopped_at: datetime | None
     """Since when no unit has had a value, although all variations had values before."""
     ready_at: datetime | None
-    """When an open metric will be known, at the present rate and if there is no difference."""
+    """When an open metric should get its verdict, at the current traffic and assuming no true difference."""
     problem: str | None
-    """Why its source gives no usable value."""
+    """Why the metric's source gives no usable value."""
     contrast: float
-    """The share of the candidate's calls that ran its route, minus that share among control's."""
+    """The share of the candidate's calls that ran its route, minus that share of control's calls."""
     uncovered_units: int
-    """Units that are left out because its source delivered nothing for their time."""
+    """Units that are left out because the metric's source delivered nothing for their time."""
     is_provisional: bool
     """Whether values count before their windows have ended, as they do before the test."""
     is_final: bool
@@ -269,7 +269,7 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     max_window: float | None = None
     """For a metric with a `minimumWindow`: the seconds after a unit's first exposure in which later visits count."""
     remedy: str | None = None
-    """For an open metric of an A/B test: the edits with which it would need fewer units, in sentences."""
+    """For an open metric of an A/B test: suggestions for reducing the number of units that it needs."""
 
 
 class SegmentRow(EffectRow, frozen=True, kw_only=True):
@@ -322,7 +322,7 @@ class EffectTrend(Struct, frozen=True):
 
 
 class CheckRow(Struct, frozen=True):
-    """One question about the evidence."""
+    """One row of the table of checks, such as the fallback rate of each variation."""
 
     name: str
     ok: bool
@@ -340,7 +340,7 @@ class UnitDeficit(Struct, frozen=True):
 
 
 class TestedRoutes(Struct, frozen=True):
-    """What the variations run, and in what they differ."""
+    """The variations' routes, and the parts in which they differ."""
 
     kind: str
     differing: Sequence[str]
@@ -355,7 +355,7 @@ class ScoreRow(MarginRow, frozen=True, kw_only=True):
     cases_needed: int | None
     """For an open score: about how many cases would settle it; null if more cases are unlikely to pass."""
     margin_shown: str | None = None
-    """The smallest margin with which these cases pass; null if they show a gain, or nothing."""
+    """The smallest margin with which these cases pass; null if they show a gain, or if no margin would pass."""
 
 
 class GateInput(Struct, frozen=True):

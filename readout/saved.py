@@ -1,4 +1,7 @@
-"""The file of `evidence readout --save`, with which `--from` gives the same figures after merges and deletions."""
+"""Reads and writes the file of `evidence readout --save`.
+
+`--from` reproduces the readout from this file, even after compactions and deletions.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -44,7 +47,7 @@ class SavedCheckpoints:
     contract_version: str
     as_of: datetime
     checkpoints: Mapping[int, int]
-    """The newest checkpoint by partition whose facts count."""
+    """For each partition, the newest checkpoint whose facts count."""
     refused: Mapping[str, int]
     unaccounted: int
 
@@ -67,7 +70,7 @@ def read_saved(file: Path, flag_key: str) -> ObservedRelease | SavedCheckpoints:
     except (OSError, msgspec.MsgspecError) as error:
         raise SettingsError(f"--from {file}: {error}; name a file that evidence readout --save wrote") from None
     if saved.flag_key != flag_key:
-        raise SettingsError(f"--from {file} is of the flag {saved.flag_key}; run: evidence readout {saved.flag_key}")
+        raise SettingsError(f"--from {file} is for the flag {saved.flag_key}; run: evidence readout {saved.flag_key}")
     return saved
 
 

@@ -71,7 +71,7 @@ def verdict(rule: Json) -> str:
     if not could_fire(rule):
         span = f" in {duration(window * MINUTE)}" if window else " at a full hour"  # when segments are compared
         hours = math.ceil(window * needed / max_units / 60) if window and max_units else 0
-        longer = f" Give it {hours}h or more." if hours else ""
+        longer = f" Give it a window of {hours}h or more." if hours else ""
         available = f"there were {max_units:,} at most"
         return f"It could not fire: it needs {needed:,} units of a variation{span}, and {available}.{longer}"
     strictest = f"Strictest quiet threshold: {strictest_quiet_threshold(rule)}." if rule["quiet"] else ""

@@ -1,6 +1,6 @@
-"""Finds a segment, or recent traffic, in which the candidate has none of the harmful events that it has elsewhere.
+"""Finds a segment or a recent time in which the candidate's harmful events have stopped arriving.
 
-Those units count as 0, which makes the candidate look better, and the overall totals do not reveal the gap.
+The affected units count as 0, which makes the candidate look better, and the overall totals do not reveal the gap.
 """
 
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ SilentSubgroup = SegmentSamples | str
 
 
 def find_silence(metric: Metric | RatioMetric, stats: MetricStats) -> SilentSubgroup | None:
-    """Return the longest recent time in which the candidate is silent, or else the first segment in which it is."""
+    """Return the longest recent scope in which the candidate has no events, or else the first such segment."""
     subgroups: list[tuple[SilentSubgroup, SamplePair]] = [*reversed([*stats.recent.items()])]
     subgroups += [(segment, segment.pair) for segment in stats.segments]
     for subgroup, pair in subgroups:

@@ -16,7 +16,7 @@ BALANCE_LEVEL: Final = 0.005
 
 _RUNG: Final = 0.25
 RUNGS: Final = tuple(step * _RUNG for step in range(-32, 33))
-"""The standard errors at which a sample keeps the confidence limits of a quantile."""
+"""The numbers of standard errors, from -8 to 8, for which a sample stores a quantile's confidence limits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,9 +24,9 @@ class ConfidenceLevel:
     """The confidence level of an interval, for a sequential test or a single look."""
 
     alpha: float
-    """Its two-sided error rate."""
+    """The two-sided error rate."""
     tuned_to: int | None = None
-    """For a sequential test, the units at which it is narrowest; None for a single look."""
+    """For a sequential test, the number of units at which the interval is tightest; None for a single look."""
 
     def critical_value(self, units: int) -> float:
         """Return half the width of the interval in standard errors."""
@@ -39,7 +39,10 @@ CANARY_HARM_LEVEL: Final = ConfidenceLevel(0.1)
 """The level at which a canary waits because of possible harm. It is lenient, since waiting costs a day at most."""
 
 ATTRITION_LEVEL: Final = ConfidenceLevel(0.1)
-"""The level at which one variation's units leave sooner. It is lenient, since it only adds a second comparison."""
+"""The level of the test whether one variation's units leave sooner.
+
+It is lenient, because a positive result only adds a second comparison.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,8 +79,9 @@ class ErrorBudget:
     def final(self) -> ConfidenceLevel:
         """The level of the single analysis of the primary metric at the planned end of the test.
 
-        With the sequential test's 2.5%, the total is under 5% rather than 6%: both often err in the same tests, and a
-        test that ends uses only part of its sequential budget. `benchmarks.decisions` measures the total.
+        Together with the sequential test's 2.5%, the total error rate is under 5% rather than 6%. Both analyses often
+        err in the same experiments, and an experiment that ends uses only part of its sequential budget.
+        `benchmarks.decisions` measures the total.
         """
         return ConfidenceLevel(0.035 / max(self.candidates, 1))
 
@@ -85,8 +89,9 @@ class ErrorBudget:
     def guardrail_limit(self) -> ConfidenceLevel:
         """The level of the harmful end of a guardrail's interval: 5%, one-sided, or 2% before a final analysis.
 
-        Guardrails do not share it, since all must be within their margins (an intersection-union test): Berger,
-        "Multiparameter hypothesis testing and acceptance sampling", Technometrics 24 (1982).
+        Guardrails do not divide this error rate, because all of them must be within their margins (an
+        intersection-union test): Berger, "Multiparameter hypothesis testing and acceptance sampling", Technometrics 24
+        (1982).
         """
         return self._divide(0.04 if self.has_planned_end else 0.1)
 
@@ -101,8 +106,8 @@ class ErrorBudget:
     def segment_difference(self, role: Role, comparisons: int) -> ConfidenceLevel:
         """Return the level at which a segment is worse than the overall effect, given the comparisons of that role.
 
-        Chance holds a candidate in at most 5% of looks: 4% for the primary metric and 1% for all guardrails, one-sided.
-        That is 2.65 standard errors for ten segments of the primary metric.
+        A false alarm holds a candidate back in at most 5% of looks: 4% for the primary metric and 1% for all
+        guardrails, one-sided. That is 2.65 standard errors for ten segments of the primary metric.
         """
         return ConfidenceLevel((0.08 if role == "primary" else 0.02) / max(comparisons, 1))
 
@@ -144,7 +149,7 @@ class ConfidenceInterval:
 
 @dataclass(frozen=True, slots=True)
 class TreatmentEffect:
-    """A candidate against control."""
+    """The difference between a candidate and control, with its confidence intervals."""
 
     absolute: ConfidenceInterval
     relative: ConfidenceInterval | None
@@ -172,8 +177,8 @@ def effect_of(control: ErrorBounds, candidate: ErrorBounds) -> TreatmentEffect:
     """Combine the limits of two arms, which may be asymmetric.
 
     The method of variance estimates recovery: Zou and Donner, "Construction of confidence limits about effect
-    measures", Statistics in Medicine 27 (2008). With symmetric limits, the relative interval is Fieller's. It leaves
-    out "no change" exactly where the absolute one does.
+    measures", Statistics in Medicine 27 (2008). With symmetric limits, the relative interval is Fieller's. It excludes
+    "no change" exactly when the absolute interval does.
     """
     difference = candidate.value - control.value
     low = difference - math.hypot(control.up, candidate.down)
@@ -190,7 +195,7 @@ def effect_of(control: ErrorBounds, candidate: ErrorBounds) -> TreatmentEffect:
 def split_p_value(counts: Sequence[int], shares: Sequence[float], concentration: float = 1_000) -> float:
     """Test for a sample ratio mismatch: return the sequential p-value of the counts under these shares.
 
-    The inverse of a Bayes factor against a Dirichlet prior around the shares, which holds at every look at once:
+    The inverse of a Bayes factor against a Dirichlet prior around the shares, which is valid for any number of looks:
     Lindon and Malek, "Anytime-valid inference for multinomial count data", arXiv 2011.03567.
     """
     prior = [concentration * share for share in shares]

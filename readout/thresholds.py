@@ -39,10 +39,13 @@ MAX_HIDDEN_MARGIN_SHARE: Final = 0.5
 """The share of a metric's margin that missing values may hide. Beyond this share, more units hardly help."""
 
 WORST_CASE_DEVIATIONS: Final = 3.0
-"""Standard deviations by which missing values are taken to differ from the others in the worst case."""
+"""In the worst case, missing values are assumed to be this many standard deviations from the observed mean."""
 
 EXPECTED_SHARE: Final = 0.75
-"""If this share of control's units has a value, all units should. A rarer value is optional, like a rating."""
+"""If this share of control's units has a value, every unit is expected to have one.
+
+A rarer value is optional, like a rating.
+"""
 
 NEARLY_ALL_SHARE: Final = 0.9
 """If this share of the candidate's units has a value that is rare in control, control may have lost values."""
@@ -57,7 +60,10 @@ MAX_REFUSAL_GAP: Final = 0.01
 """How far variations may differ in refused records per unit. The refused records may be the bad outcomes."""
 
 MAX_UNRELAYED_SHARE: Final = 0.01
-"""Records that the relay may lose per unit with a reading. It is low, since they may all be of one variation."""
+"""The records that the relay may lose, per unit with a reading.
+
+The limit is low, because all lost records may belong to one variation.
+"""
 
 MAX_LOST_SHARE: Final = 0.1
 """The limit for losses that hit all variations alike: refused records per unit, or the share of time in gaps."""
@@ -94,12 +100,15 @@ MAX_UNDECLARED_WEIGHT: Final = 0.1
 """The total weight that periods with an undeclared split may have. The other periods must represent the test."""
 
 MAX_UNDECLARED_TIME: Final = timedelta(days=1)
-"""How long an undeclared split may go on: the flag file and the flag service are never changed at once."""
+"""How long an undeclared split may go on: the flag file and the flag service are never changed at the same moment."""
 
 # Time
 
 MIN_CANARY_TIME: Final = timedelta(days=0.9)
-"""The time from a canary's first unit to its last: one daily cycle, less the delay of a readout at the same hour."""
+"""The minimum time from a canary's first unit to its last.
+
+It is just under a day, so that a readout 24 hours after the start passes although the lake lags a little.
+"""
 
 DAY_TOLERANCE: Final = 0.25
 """Days by which `minimumDays` may fall short, since the windows of the last hours have not ended."""
@@ -108,7 +117,7 @@ MAX_HOLIDAY: Final = timedelta(days=4)
 """The longest normal time without new units: a weekend with two public holidays."""
 
 ABANDONED_DAYS: Final = 7
-"""Without any call of a variation for a whole week, its comparison has ended."""
+"""After this many days without a call of a variation, its comparison counts as ended."""
 
 REPAIR_TIME: Final = timedelta(days=7)
 """How long a test that has ended waits for a source that has stopped."""

@@ -51,7 +51,7 @@ class VerdictContext:
     has_minimum_units: bool = True
     has_unequal_refusals: bool = False
     has_waited: bool = False
-    """Whether units have come for longer than a source may be behind."""
+    """Whether units have been entering for longer than `MAX_SOURCE_DELAY`."""
     is_guessed: bool = False
     """Whether an import has guessed which variation is control, or what a metric means."""
 
@@ -99,8 +99,8 @@ def judge(
     circumstances: VerdictContext = VerdictContext(),
     final: ComparisonCriteria | None = None,
 ) -> MetricJudgement:
-    """Judge a metric by the sequential test, or by the final analysis if that is due and shows more."""
-    # The few rows of an unusable source that join, and the units that count as 0, would mislead.
+    """Judge a metric by the sequential test, or by the final analysis if that is due and is more conclusive."""
+    # Show no values for an unusable source: its few matching rows, and the default zeros, would mislead.
     pair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE) if stats.coverage.problem else stats.overall
     sequential = _Analysis(metric, stats, pair, criteria, circumstances).judge()
     verdict = sequential.ruling.verdict
@@ -114,7 +114,7 @@ def judge(
 
 @dataclass(frozen=True)
 class _Analysis:
-    """One look at a metric. Each guard returns a ruling, or None to pass."""
+    """One analysis of a metric. Each guard returns a verdict, or None to leave the decision to the next guard."""
 
     metric: Metric | RatioMetric
     stats: MetricStats
@@ -160,7 +160,7 @@ class _Analysis:
         return ExplainedVerdict("unfit", "unusable_margin") if margin_problem(self.metric) else None
 
     def _no_values(self) -> ExplainedVerdict | None:
-        """Rule on values that all variations lack."""
+        """Check for values that all variations lack."""
         valued = [(sample.arm, sample.known) for sample in self.pair if sample.arm]
         if self.stats.coverage.lacks_field and self.stats.coverage.has_tail:
             return ExplainedVerdict("unfit", "lost_field")
@@ -181,7 +181,7 @@ class _Analysis:
         return None if self.circumstances.is_comparable else ExplainedVerdict("too_few", "not_comparable")
 
     def _missing_data(self) -> ExplainedVerdict | None:
-        """Rule on values that one variation lacks. A good finding has survived their worst case, and stands."""
+        """Check for values that one variation lacks. A good finding stands, because it assumed the worst case."""
         comparison = self._comparison
         goal = self.metric.goal
         if comparison.finding in GOOD_VERDICTS:
@@ -212,11 +212,11 @@ class _Analysis:
         return ExplainedVerdict("open", "diluted") if is_diluted else self._with_dominant("open")
 
     def _refusals(self) -> ExplainedVerdict | None:
-        """Rule on unequal refusals: the remaining records may be biased in the candidate's favour."""
+        """Check for unequal refusals: the remaining records may be biased in the candidate's favour."""
         return ExplainedVerdict("open", "refusals") if self.circumstances.has_unequal_refusals else None
 
     def _not_robust(self) -> ExplainedVerdict | None:
-        """Rule on a good finding that rests on periods with an undeclared split, one unit or customer, or attrition."""
+        """Downgrade a good finding that depends on an undeclared split, on one unit or customer, or on attrition."""
         rulings = [
             ExplainedVerdict(finding, "dominant", dominant=dominant) for dominant, finding in self._without_dominants
         ]

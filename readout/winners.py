@@ -1,4 +1,4 @@
-"""Chooses among several winners, since a flag has one default."""
+"""Chooses among several winners, since a flag can have only one default variation."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -67,7 +67,7 @@ def choose_winner(
 
 
 def _choose_ranking_metric(winners: Sequence[CandidateAssessment]) -> Metric | RatioMetric:
-    """Return the first metric on which any winner is better: the primary metric, unless all are only as good."""
+    """Return the first metric on which any winner is better. This is usually the primary metric."""
     metrics = metrics_by_role(winners[0].contract)
     return next(metric for metric in metrics if any(winner.verdict(metric) == "better" for winner in winners))
 

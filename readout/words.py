@@ -35,7 +35,7 @@ CHECKS: Final = {
     "failure": "Had a request that failed",
     "cancelled": "Had a request that was cancelled",
     "route_drift": "Ran another route than the flag file names",
-    "crossover": "Met more than one variation",
+    "crossover": "Saw more than one variation",
     "variation_mismatch": "Have an outcome that names another variation",
     "refused": "Records refused",
     "unexposed": "Units with outcomes before any exposure",
@@ -114,7 +114,7 @@ def _describe_next_step(readout: BaseReadout) -> str:
 
 
 def _describe_choice(readout: FullReadout) -> str | None:
-    """Say what a candidate has won and how bad its open guardrails could be, if nothing else stands against it."""
+    """Describe a candidate's gain and its possible losses, if only open guardrails prevent its win."""
     name = next((reason.variation for reason in readout.reasons if reason.rule == "open_guardrail"), None)
     if name is None:
         return None
@@ -191,7 +191,9 @@ def action(readout: BaseReadout) -> str | None:
 
 def _offer_single_look(readout: BaseReadout) -> list[str]:
     if readout.imported and not readout.imported.single_look and readout.next_step == "keep_control":
-        return ["If the test is over, and was not stopped for its figures, import all its files with --single-look."]
+        return [
+            "If the test is over, and was not stopped because of its results, import all its files with --single-look."
+        ]
     return []
 
 
@@ -269,14 +271,14 @@ def _expected_decision_time(readout: FullReadout) -> datetime | None:
 
 
 class UndecidedMetric(NamedTuple):
-    """A metric that could still be worse than is allowed, with the variation for which it could be worst."""
+    """A metric that could still be worse than its margin allows, for the candidate with the largest possible loss."""
 
     row: MetricRow
     could_be: str
-    """The metric of the variation, at worst."""
+    """The candidate's value in the worst case."""
     allowed: str
     known: str
-    """When it will be known."""
+    """When the metric is expected to get its verdict."""
 
 
 def unknowns(readout: FullReadout) -> Iterator[UndecidedMetric]:
@@ -284,21 +286,21 @@ def unknowns(readout: FullReadout) -> Iterator[UndecidedMetric]:
     for row in _worst_row_per_metric(readout, _OPEN):
         could_be = _format_worsened_value(row, row.could_lose)
         allowed = _format_worsened_value(row, row.allowed.amount)
-        if could_be == allowed and row.could_lose is not None:  # it is worse, but not in these digits
+        if could_be == allowed and row.could_lose is not None:  # rounding hides the difference
             could_be = f"{'over' if row.goal == 'decrease' else 'under'} {allowed}"
         yield UndecidedMetric(row, could_be, allowed, _why_not_in_test(readout, row) or _when_known(readout, row))
 
 
 def _why_not_in_test(readout: FullReadout, row: MetricRow) -> str | None:
-    """Say why a metric is not gaining the units of a running A/B test; None if it is."""
+    """Say why a metric gets no new units from a running A/B test; None if it does get new units."""
     if row.problem:
-        return "not read"
+        return "source not usable"
     if readout.imported:
         return f"with about {float(f'{row.units_needed:.2g}'):,.0f} units" if row.units_needed else "not in this test"
     if halted := _HALTED.get(readout.next_steps[row.variation]):
         return halted
     if row.is_provisional:
-        return "in the test"
+        return "in the A/B test"
     return "when the last metric windows end" if _has_ended(readout, row.variation) else None
 
 
@@ -320,7 +322,7 @@ def unknowns_title(readout: FullReadout) -> str:
 
 
 def remedies(readout: FullReadout) -> list[str]:
-    """Name the guardrail that sets the duration, and say what would shorten the wait for it and the primary metric."""
+    """Name the slowest guardrail, and suggest how it and the primary metric could get their verdicts sooner."""
     rows = [row for row in readout.metrics if readout.next_steps[row.variation] in {"continue", "keep_control"}]
     primary = next((row for row in rows if row.role == "primary" and row.remedy), None)
     sentences = [f"{label(primary.name)} is undecided. {primary.remedy}"] if primary else []
@@ -333,7 +335,7 @@ def remedies(readout: FullReadout) -> list[str]:
 
 
 def _expected_wait(row: MetricRow) -> tuple[datetime, float]:
-    """Order metrics by their forecast, and those without one by how many margins they could still lose."""
+    """Return a sort key: the forecast time, and then the possible loss as a multiple of the margin."""
     margins_at_risk = (row.could_lose or 0) / row.allowed.amount if row.allowed.amount else math.inf
     return row.ready_at or _NEVER, margins_at_risk
 
@@ -368,7 +370,7 @@ def _suggest_margin(row: MetricRow) -> Margin | None:
 
 
 def _worst_row_per_metric(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
-    """Yield each metric with one of these verdicts for the variation for which it could be worst."""
+    """For each metric with one of these verdicts, yield the row of the candidate with the largest possible loss."""
     for _, rows in groupby(_undecided_rows(readout, verdicts), key=lambda row: row.name):
         yield max(rows, key=lambda row: math.inf if row.could_lose is None else row.could_lose)
 
@@ -396,7 +398,7 @@ def _format_worsened_value(row: MetricRow, change: float | None) -> str:
 
 
 def verdict(readout: FullReadout, row: EffectRow) -> str:
-    """Return the verdict on a metric; before the test, only harm is in question."""
+    """Return the verdict on a metric; before the test, the readout only looks for harm."""
     if is_guessed(readout):
         return ""
     if readout.compared_state == "internal":
@@ -464,7 +466,7 @@ def of_trace(trace: TraceRow, row: MetricRow) -> str:
 def remarks(readout: BaseReadout) -> list[str]:
     """Say what a reader should know about the units that count: what is left out, corrected or missing."""
     corrections = [
-        f"Edited afterwards, around {moment(milestone.at)} UTC, with effect on the past. {milestone.text}."
+        f"The flag file was edited retroactively around {moment(milestone.at)} UTC. {milestone.text}."
         for milestone in readout.timeline.milestones
         if milestone.kind == "correction"
     ]

@@ -1,4 +1,4 @@
-"""The next step of a release that has not reached its first live state. Pure."""
+"""Chooses the next step of a release that has not reached its first live state."""
 
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
@@ -39,7 +39,7 @@ def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
 
 
 def describe_past(contract: Contract, observed: ObservedRelease) -> Iterator[str]:
-    """Describe what a live release has skipped: the gate, or the wait for its first live state.
+    """Warn if a live release skipped the gate, or had traffic before its first live state.
 
     Early traffic is reported only if the first state is `offline`. Otherwise it belongs to an earlier start of the
     test.

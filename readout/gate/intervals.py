@@ -1,8 +1,8 @@
 """Confidence intervals for the paired difference of two means, for a single look.
 
-Each end is a quantile of a Bayesian bootstrap of the cases and of one further, extreme case (Gaffke's bound). That case
-stands for what the sample has not shown, so twenty equal answers prove little. If cases only ever fail, the bound is
-that of Clopper and Pearson; with many cases, it approaches the paired t interval.
+Each end is a quantile of a Bayesian bootstrap of the cases and of one further, extreme case (Gaffke's bound). The
+extreme case represents results that the sample may have missed, so twenty equal answers still give a wide interval. If
+cases only ever fail, the bound is that of Clopper and Pearson; with many cases, it approaches the paired t interval.
 """
 
 from typing import Final, NamedTuple
@@ -25,7 +25,7 @@ class MeanDifference(NamedTuple):
 
     absolute: float
     relative: float
-    """As a share of control; not finite if that is 0."""
+    """As a share of control's mean; not finite if that mean is 0."""
 
 
 def mean_difference(pairs: CasePairs) -> MeanDifference:

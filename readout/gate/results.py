@@ -60,7 +60,7 @@ def judge(  # noqa: PLR0913 - all are parts of the result
 
 
 def record_result(storage: Storage, result: GateResult) -> None:
-    """Store a result without its cases, whose names may be their prompts."""
+    """Store a result without its cases, because a case's name may be its prompt."""
     name = f"{directory_of(result.flag_key)}/{to_microseconds(result.at):016d}-{uuid4().hex[:8]}.json"
     storage.create_once(name, msgspec.json.encode(replace(result, worst_cases=())))
 

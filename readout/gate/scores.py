@@ -1,4 +1,4 @@
-"""Judges one score of a candidate against control, case by case. Pure."""
+"""Judges one score of a candidate against control, case by case."""
 
 import math
 from bisect import bisect_left
@@ -26,8 +26,8 @@ _UNKNOWN: Final = MeanDifference(math.nan, math.nan)
 class PairedScore:
     """A paired non-inferiority test of one score.
 
-    All figures are measured. A pass must also hold with penalties for the results that the candidate lacks, so errors
-    can prevent a pass, but never show that the candidate is worse.
+    The reported figures use only measured results. A pass must also hold with penalties for the candidate's missing
+    results. So errors can prevent a pass, but never show that the candidate is worse.
     """
 
     def __init__(self, gate: GateScore, control: ResultsByCase, candidate: ResultsByCase) -> None:
@@ -119,7 +119,7 @@ class PairedScore:
         return max(self._worst_limit, self._limit(self._penalised_pairs(), -self._sign), key=self._loss)
 
     def _penalised_pairs(self) -> CasePairs:
-        """Return all cases, with the worst value for as many results as the candidate lacks beyond control.
+        """Return all cases, penalising the candidate for each missing result in excess of control's missing results.
 
         With 10 errors of control and 14 of the candidate, 4 results get the worst value, and the other missing results
         get their variation's mean. Errors and absent cases are counted separately.
@@ -135,9 +135,10 @@ class PairedScore:
     def _limit(self, pairs: CasePairs, side: int, copies: float = 1) -> MeanDifference:
         """Return the upper confidence limit for the `side` 1, and the lower limit for -1.
 
-        The extreme case spans the scale. An expense has no scale, so its extreme case has the largest difference
-        towards that side, or at least the mean expense times the share of cases that do not favour the other side.
-        That needs enough cases for a sign test.
+        The extreme case pairs the lowest value with the highest value. That is too strict for an expense, which has no
+        upper limit. Once there are enough cases for a sign test, an expense's extreme case has the largest observed
+        difference towards `side` instead. That difference is at least the mean expense, multiplied by the share of
+        cases that do not favour the other side.
         """
         if not len(pairs):
             return _UNKNOWN
@@ -150,7 +151,7 @@ class PairedScore:
         return confidence_limit(pairs, (high, low), TAIL_PROBABILITY, copies=copies)
 
     def _count_cases_needed(self) -> int | None:
-        """Return how many complete cases would pass if an observed loss stays, and an observed gain is chance."""
+        """Return how many complete cases a pass needs, assuming that any observed loss is real and any gain is not."""
         pairs = self._pairs
         if not len(pairs) or self._is_within_margin(self._worst_limit):  # only missing results prevent a pass
             return len(self._cases)
@@ -164,7 +165,7 @@ class PairedScore:
         return math.ceil(_GROWTH_FACTORS[step] * len(pairs)) if step < len(_GROWTH_FACTORS) else None
 
     def _smallest_margin(self) -> str | None:
-        """Return the smallest margin of two digits with which the score would pass."""
+        """Return the smallest margin, to two significant digits, with which the score would pass."""
         loss = self._loss(self._deciding_limit)
         if not 0 < loss < math.inf:
             return None

@@ -1,4 +1,4 @@
-"""What the result of a gate says, the same for the command, the readout and its page."""
+"""The texts about a gate's result, shared by the command, the readout and its page."""
 
 import math
 from collections.abc import Iterator, Mapping
@@ -23,7 +23,7 @@ def summary(result: GateResult) -> str:
     """Explain the result, and say what to do next."""
     match result.status:
         case "outdated":
-            return "A route or the gate has changed since. Evaluate again, and run evidence gate --record."
+            return "A route or the gate has changed since the result. Evaluate again, and run evidence gate --record."
         case "passed":
             sentences = [f"Every score is within its margin, on {result.cases:,} cases."]
         case "worse":
@@ -38,18 +38,18 @@ def summary(result: GateResult) -> str:
                 if row.verdict == "open" and row.margin_shown
             ]
             if shown:
-                sentences.append(f"These cases show a margin of {join_names(shown)}.")
+                sentences.append(f"These cases would pass with a margin of {join_names(shown)}.")
             sentences.append(_what_is_needed(result))
 
     if incomplete := max(row.incomplete_cases for row in result.scores):
         sentences.append(
-            f"Results are missing in {incomplete:,} of the cases; changes compare the cases that both variations have."
+            f"Results are missing in {incomplete:,} of the cases; changes use only cases that both variations have."
         )
     return " ".join(sentences)
 
 
 def describe_inputs(result: GateResult) -> Iterator[str]:
-    """Say for each variation how many rows made a case, and how many rows have errors."""
+    """Say for each variation how many rows there are per case, and how many rows have errors."""
     for name, counts in result.inputs.items():
         per_case = f"{counts.rows / counts.cases:.3g} per case" + (", averaged" if counts.rows > counts.cases else "")
         faults = f"{counts.errors:,} with an error, {counts.unscored:,} with a missing score"

@@ -1,4 +1,4 @@
-"""What a readout shows about the present. None of it decides anything: verdicts wait for metric windows.
+"""The live sections of a readout. They are informational, because verdicts wait for metric windows.
 
 Start at `rows.py`, which defines the results. `values` reads the provisional values, `activity` the requests of the
 last hour, and `protection` what the responder has done and would do. `words` has their sentences.

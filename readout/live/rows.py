@@ -23,7 +23,7 @@ class SourceStatus(Struct, frozen=True):
     field: str | None
     last_seen: datetime | None
     other_events: Sequence[str] = []
-    """If the event has never come: the names of the events that did."""
+    """If the event has never arrived: the names of the events that have arrived."""
     other_fields: Sequence[str] | None = None
     """If the event has come, but never with the metric's field: the fields that it had."""
 
@@ -39,7 +39,7 @@ class ProvisionalMetric(Struct, frozen=True, kw_only=True):
     """A variation without any value is left out."""
     counts_from: datetime | None
     all_count_at: datetime | None
-    """When the first and the last of the values that do not count yet will count; null if there is none."""
+    """When the first and the last provisional value will count for a verdict; null if all values already count."""
     sources: Sequence[SourceStatus]
     """One source, or two for a ratio."""
 
@@ -58,7 +58,7 @@ class RequestSummary(Struct, frozen=True):
 
 
 class ActivityStep(Struct, frozen=True):
-    """The requests that began in one step, by variation."""
+    """The requests that began in one time step, by variation."""
 
     at: datetime
     variations: Mapping[str, RequestSummary]
@@ -71,7 +71,7 @@ class RecentActivity(Struct, frozen=True):
     """Seconds per step: a minute, or ten seconds if the traffic is less than five minutes old."""
     steps: Sequence[ActivityStep] = []
     variations: Mapping[str, RequestSummary] = {}
-    """The whole hour."""
+    """The totals of the whole hour, by variation."""
     last_request: datetime | None = None
 
 

@@ -81,7 +81,7 @@ def _read_metric(
 def _pending_due_times(
     population: ExperimentPopulation, entered_at: Integers, metric: Metric | RatioMetric
 ) -> Integers:
-    """Return when the values of units with these entry times will count, leaving out the values that already do."""
+    """Return when the values of units with these entry times will count, leaving out the values that already count."""
     wait = max(time_until_due(part, so_far=population.is_provisional) for part in metric.parts)
     due_times = entered_at + wait
     return due_times[due_times > min(map(population.horizon.complete_until, metric.parts))]

@@ -1,4 +1,4 @@
-"""The sentences about the present, the same on the terminal and on the pages. All times are UTC."""
+"""The texts of the live sections, shared by the terminal and the pages. All times are UTC."""
 
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
@@ -31,7 +31,10 @@ _RESPONDERS: Final[Mapping[ResponderMode, str]] = {
 
 
 def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
-    """Return the rollback that the headline reports. Harm that nobody has stopped comes first."""
+    """Return the rollback that the headline reports.
+
+    Returns None if other harm is still ongoing, because that harm gets the headline.
+    """
     for rollback in readout.rollbacks:
         if rollback.status == "still_exposed":
             return rollback
@@ -104,7 +107,7 @@ def last_seen(metric: ProvisionalMetric, now: datetime) -> dict[str, str]:
 
 
 def source_hints(readout: BaseReadout) -> list[str]:
-    """Say which names have come instead of the events and fields that metrics wait for."""
+    """List the event and field names that have arrived, for metrics whose own event or field is missing."""
     sources = [source for metric in readout.provisional for source in metric.sources]
     return [*dict.fromkeys(hint for source in sources for hint in _hints(source))]
 

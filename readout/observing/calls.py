@@ -78,7 +78,7 @@ def units_with_fallback(group: UnitGroup) -> GroupValues:
 
 
 def _share_without_route(population: ExperimentPopulation, variation: str) -> float:
-    """Return the share of a variation's calls in the compared phase that say nothing of what ran."""
+    """Return the share of a variation's calls in the compared phase that report no route."""
     traffic = population.history.traffic
     is_compared = population.traffic_of(variation)
     is_unreported = traffic.route.where(lambda *report: not any(report))
@@ -106,7 +106,7 @@ def _unanswered_sampler(cohort: Cohort) -> MetricSampler:
 
 
 def _share_of_calls(group: UnitGroup, counted: str) -> MetricSample:
-    """Return a share of one variation's calls, without the weights of a comparison."""
+    """Return the share of one variation's requests that the column `counted` counts, without period weights."""
     return sample_of(requests_with(group, counted), np.ones(len(group)))
 
 
@@ -117,7 +117,7 @@ def _is_running(population: ExperimentPopulation, variation: str, stops: Sequenc
 
 
 def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
-    """Return for how many whole days no call has run a variation's route, whichever variation it was assigned."""
+    """Return the number of whole days since any call ran a variation's route, even as another variation's fallback."""
     traffic = population.history.traffic
     routes = population.history.contract.variations
 

@@ -1,4 +1,4 @@
-"""Counts the days of entry for which a metric is known, as `minimumDays` asks for them."""
+"""Counts the days of traffic that a metric's values cover, for `minimumDays`."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -28,7 +28,7 @@ def days_with_values(sampler: MetricSampler, phase: TimeSpan) -> float:
         group.entered_at[values.is_due & (weights > 0)]
         for group, weights, values in zip(cohort.groups, cohort.weights, sampler.values, strict=True)
     )
-    if len(hours_with_values) < 2:  # noqa: PLR2004 - no length
+    if len(hours_with_values) < 2:  # noqa: PLR2004 - a duration needs two times
         return 0.0
 
     active_hours = _hours_of_both(cohort)
@@ -56,7 +56,10 @@ def _distinct_hours(times: Iterable[Integers]) -> Integers:
 
 
 def _hours_of_both(cohort: Cohort) -> Integers:
-    """Return the hours in which both variations had calls. That ignores an uptime probe, which has one variation."""
+    """Return the hours in which both variations had calls.
+
+    This ignores an uptime probe, which always gets the same variation.
+    """
     traffic = cohort.history.traffic
     control, candidate = (_distinct_hours([traffic.first[traffic.is_variation(name)]]) for name in cohort.names)
     return np.intersect1d(control, candidate)

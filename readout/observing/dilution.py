@@ -13,7 +13,7 @@ _QUANTILE_EPSILON: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
 
 def contrast_of(sampler: MetricSampler, metric: Metric | RatioMetric) -> float:
-    """Return how much more the candidate's units ran its route than control's units did, in the metric's window.
+    """Return the contrast: how much more often the candidate's route ran for the candidate than for control.
 
     If 80% of the candidate's calls ran its route, and 10% of control's calls did too, the contrast is 0.7.
     """

@@ -29,7 +29,7 @@ _ID_NAME: Final = re.compile(
 )
 
 _MAX_VALUES_PER_ATTRIBUTE: Final = 3
-"""Each value takes another pass over all units."""
+"""The limit is low, because each value takes another pass over all units."""
 
 _SAMPLE_SIZE: Final = 10_000
 """A sample of this size is sure to reveal every influential value."""
@@ -60,7 +60,7 @@ class _Contributor(NamedTuple):
 
 
 class _IdAttribute(NamedTuple):
-    """An ID attribute: a number for each unit, and the value that a number stands for; None for no value."""
+    """An ID attribute, with a numeric code for each unit. `value_of` returns a code's ID, or None for no ID."""
 
     attribute: str
     columns: Sequence[npt.NDArray[np.integer]]
@@ -90,7 +90,9 @@ class InfluenceFinder:
         return _measure_without(sampler, self._large_customers)
 
     def _influential_groups(self, sampler: MetricSampler) -> Iterator[InfluentialUnit]:
-        """Yield an attribute's influential values as a group, if they have most of the effect but not of the units.
+        """Yield an attribute's influential values as one group, if they cause most of the effect.
+
+        The group must have under half of the units.
 
         A larger group is not left out, because even an effect that all units share would then often lose significance.
         """
@@ -143,7 +145,7 @@ class InfluenceFinder:
                     yield _Contributor(attribute, value, _share(amounts, rows), whole, rows)
 
     def _heavy_units(self, whole: _Whole, amounts: ControlAndCandidate[Floats]) -> Iterator[_Contributor]:
-        """Yield the heaviest unit, grouped with all other influential units, because scripts seldom come alone."""
+        """Yield the heaviest unit, grouped with all other influential units, because there may be several bots."""
         totals = [*map(_total, amounts)]
         rows = ControlAndCandidate(
             *(column >= DOMINANT_SHARE * total for column, total in zip(amounts, totals, strict=True))
@@ -158,7 +160,7 @@ class InfluenceFinder:
             yield _Contributor(attribute, name or "", _share(amounts, rows), whole, rows, count - 1)
 
     def _look_up_id(self, attribute: str | None, hashed: int) -> str | None:
-        """Return the ID that has a hash; entries keep no IDs, which would take most of their memory."""
+        """Look up the ID that has this hash. Entries store no IDs, to save memory."""
         if not hashed:
             return None
         if (attribute, hashed) not in self._names:
@@ -202,7 +204,7 @@ def _find_large_values(
             for row in np.flatnonzero(counts >= DOMINANT_SHARE / 2 * _SAMPLE_SIZE):
                 sampled[int(values[row])] = max(sampled.get(int(values[row]), 0), counts[row])
 
-    # One more, since the most frequent value may be the absence of the attribute.
+    # Take one extra value, because the most frequent value may be the absence of the attribute.
     for value in sorted(sampled, key=lambda value: (-sampled[value], value))[: _MAX_VALUES_PER_ATTRIBUTE + 1]:
         rows = ControlAndCandidate(*(column == value for column in columns))
         if _share(amounts, rows) >= DOMINANT_SHARE:
@@ -226,7 +228,7 @@ def _effect(pair: SamplePair) -> float:
 
 
 def _measure_without(sampler: MetricSampler, contributors: Sequence[_Contributor]) -> list[InfluentialUnit]:
-    """Measure the metric without each contributor. Of repeated contributors, the first is used."""
+    """Measure the metric without each contributor. A contributor that is listed twice is measured once."""
     distinct: dict[tuple[str | None, str, int], _Contributor] = {}
     for contributor in contributors:
         distinct.setdefault((contributor.attribute, contributor.value, contributor.more), contributor)

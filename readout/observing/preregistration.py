@@ -13,7 +13,7 @@ from unit_metrics.query.metrics import has_same_definition
 def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRelease], first_unit: int) -> int | None:
     """Return the end of the test in µs, if it was stored before the first unit and has not been moved.
 
-    Whoever moves the decision date or ends the test early may have seen its figures.
+    Anyone who moves the decision date or ends the test early may have seen the results, which would bias the analysis.
     """
     contracts = {version.contract.version: version.contract for version in history.experiment_versions}
     experiment_releases = [release for release in releases if release.version in contracts]
@@ -38,7 +38,7 @@ def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRele
 
 
 def find_chosen_later(history: ExperimentHistory, first_unit: int) -> list[str]:
-    """Return the metrics that the flag file did not have, or defined otherwise, when the first unit came."""
+    """Return the metrics that were added or redefined after the first unit entered."""
     versions = [
         version.contract for version in history.experiment_versions if version.used and version.used.until > first_unit
     ]

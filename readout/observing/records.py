@@ -61,7 +61,7 @@ _GAPS: Final = """
 
 
 class RefusedCounts(NamedTuple):
-    """How many dead letters there are, and of how many units."""
+    """The number of dead letters, and the number of units that they belong to."""
 
     records: int
     units: int
@@ -139,7 +139,7 @@ def describe_deleted(population: ExperimentPopulation, first: int) -> Iterator[s
     """Say what the readout lacks because rows were deleted for their age, given the time of its first unit."""
     horizon = population.horizon
     history = population.history
-    if first < horizon.facts_since + DAY:  # units have come every day since, so most likely before, too
+    if first < horizon.facts_since + DAY:  # the test probably began before the retention limit
         deleted = day(to_datetime(horizon.facts_since))
         yield f"Units from before {deleted} are not counted: their facts were deleted (EVIDENCE_KEEP_FACTS)."
 
@@ -157,8 +157,8 @@ def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> I
     until = max(old.until if old else 0, population.horizon.events_since)
     if until > entered.since:
         yield (
-            f"Until {day(to_datetime(min(until, entered.until)))}, the lake lacks the segments of single exposures. "
-            "Exclusions and attributes of that time are those of the facts."
+            f"Until {day(to_datetime(min(until, entered.until)))}, the lake lacks the segments of each exposure. "
+            "For that time, exclusions and attributes are taken from the facts."
         )
 
 
@@ -169,4 +169,4 @@ def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:
     until = to_datetime(max(span.until for span, _ in gaps))
     records = sum(count for _, count in gaps)
     lost = f"{records:,} {'record' if records == 1 else 'records'} of all flags" if records else "Records"
-    yield f"Gap: {lost} lost between {moment(since)} and {moment(until)} UTC. See the view gaps."
+    yield f"Gap: {lost} lost between {moment(since)} and {moment(until)} UTC. See the SQL view gaps."

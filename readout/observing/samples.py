@@ -116,7 +116,7 @@ def share_of(is_yes: Booleans, weights: Floats) -> MetricSample:
 
 
 def share_below(values: GroupValues, weights: Floats, limit: float) -> float | None:
-    """Return the weighted share of the values or single calls that are at most a limit; None without any."""
+    """Return the weighted share of units' or calls' values that are at most `limit`; None if there are no values."""
     has_value = values.is_due & (weights > 0) & ~np.isnan(values.total)
     if not has_value.any():
         return None
@@ -210,7 +210,7 @@ def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Flo
     units = np.arange(len(calls))[rows][has_value]
     offsets = calls.offsets.to_numpy()
     size = offsets[units + 1] - offsets[units]
-    adjacent = calls.values.to_numpy()[offsets[units[0]] : offsets[units[-1] + 1]]  # which copies nothing
+    adjacent = calls.values.to_numpy()[offsets[units[0]] : offsets[units[-1] + 1]]  # a view, not a copy
     return adjacent if len(adjacent) == size.sum() else calls.take(units).flatten().to_numpy(), size
 
 
@@ -243,4 +243,4 @@ def _quantile_arm(ladder: list[float], weights: Floats) -> ArmStats:
 
 
 def _dot(left: Floats, right: Floats | Booleans) -> float:
-    return float(np.einsum("i,i", left, right))  # BLAS would start threads, which compete with DuckDB's
+    return float(np.einsum("i,i", left, right))  # BLAS would start threads, which compete with DuckDB

@@ -13,7 +13,7 @@ from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.history import ExperimentHistory
 
 _MAX_ATTRIBUTES: Final = 8
-"""If the flag file lists no attributes, at most this many form segments, and as many are read as IDs."""
+"""If the flag file lists no attributes: the limit for segment attributes, and also for ID attributes."""
 
 _MAX_SEGMENT_NAMES: Final = 8
 

@@ -38,11 +38,11 @@ _SUMMARY: Final = """
 
 
 class _DeliveredRows(NamedTuple):
-    """The rows of a source in some time, whether they join or not."""
+    """The rows of a source in a time span, whether or not they match a unit."""
 
     with_field: int
     after_last_field: int
-    """Rows after the last one that had the metric's field."""
+    """Rows after the last row that had the metric's field."""
     example: str | None
     """The ID in the newest row that has the field."""
 
@@ -50,7 +50,7 @@ class _DeliveredRows(NamedTuple):
 def coverage_of(
     population: ExperimentPopulation, cohort: Cohort, metric: Metric | RatioMetric, measured: CohortMeasurement
 ) -> SourceCoverage:
-    """Return for which units a metric's source has delivered, and if it has not, why."""
+    """Return which units a metric's source covers, and the cause of any gaps."""
     first_due, last_due = _due_entries(cohort, measured)
     due_units = sum(np.count_nonzero(values.is_due) for values in measured.values)
     has_tail = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
@@ -120,7 +120,7 @@ def _stops(measured: CohortMeasurement) -> Iterator[SourceStop]:
 
 
 def _due_entries(cohort: Cohort, measured: CohortMeasurement) -> tuple[int, int]:
-    """Return when the first and the last unit entered whose value is due; 0 without any."""
+    """Return the first and last entry time of the units whose value is due; zeros if there are no such units."""
     times: list[int] = []
     for group, values in zip(cohort.groups, measured.values, strict=True):
         if values.is_due.any():
@@ -139,7 +139,7 @@ def _read_delivered(population: ExperimentPopulation, metric: Metric, since: int
 
 
 def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> str | None:
-    """Say that a source has rows, of which none belongs to a unit."""
+    """Return a message if a source has rows, but no row belongs to a unit."""
     unit_name = metric.unit or "unit"
     if metric.table and metric.table.traces_of:
         path = metric.table.path
@@ -154,7 +154,7 @@ def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> 
         return None
     return (
         f"none of {delivered.with_field:,} {metric.event} events joins a {unit_name} of {' or '.join(cohort.names)} "
-        f"within the metric's window; one has the ID {delivered.example!r}"
+        f"within the metric's window; one event has the ID {delivered.example!r}"
     )
 
 
@@ -167,10 +167,12 @@ def _unit_problem(population: ExperimentPopulation, cohort: Cohort, metric: Metr
         if not any(map(len, population.cohort(cohort.names.candidate).groups)):
             return None
         others = ", ".join([*attribute_names(population.connection, population.history.contract.flag_key)][:10])
-        return f"no exposure has the attribute {metric.unit}" + (f"; they have: {others}" if others else "")
+        return f"no exposure has the attribute {metric.unit}" + (f"; exposures have: {others}" if others else "")
 
     largest = members.max() / members.sum()
-    if members.sum() < MIN_UNITS_FOR_ABSENCE or largest <= PLACEHOLDER_SHARE or len(members) == 2:  # noqa: PLR2004 - one of two is the larger
+    if members.sum() < MIN_UNITS_FOR_ABSENCE or largest <= PLACEHOLDER_SHARE or len(members) == 2:  # noqa: PLR2004 - one of two IDs always has half
         return None
     ids = [unit_id for group in cohort.groups for unit_id in group["unit_id"].filter(group["members"] == members.max())]
-    return f"{share(largest)} of the units have the {metric.unit} {ids[0].as_py()!r}; leave it out where it is unknown"
+    return (
+        f"{share(largest)} of the units have the {metric.unit} {ids[0].as_py()!r}; omit the attribute if it is unknown"
+    )

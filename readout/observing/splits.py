@@ -68,7 +68,7 @@ def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> CovariateImbala
 
 
 def _unit_counts(period: Period, entry_times: Sequence[Integers]) -> Iterator[list[int]]:
-    """Yield each variation's units in a period: first all, then without the seconds in which a variation was off.
+    """Yield both variations' unit counts in a period, then the counts without the seconds in which either was off.
 
     Periods consist of whole minutes. After a rollback at 10:01:30, control's units of the next 30 seconds would
     otherwise look like units that the candidate has lost.
@@ -88,7 +88,7 @@ def _unit_counts(period: Period, entry_times: Sequence[Integers]) -> Iterator[li
 def _declared_splits(
     period: Period, names: ControlAndCandidate[str], allocations: Sequence[DeclaredSplit]
 ) -> Iterator[list[float]]:
-    """Yield the splits that a period may have: those of the allocations in force, just before it and just after it.
+    """Yield the acceptable splits of a period: the allocations in force, and the previous and next allocation.
 
     The flag file and the flag service are never changed at the same instant. A rollback declares no split.
     """
@@ -108,7 +108,8 @@ def _declared_splits(
 def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float]:
     """Return for each value the log Bayes factor that its units are split differently from their periods.
 
-    Their sum is a sequential form of Pearson's chi-squared test, so that many small accounts add up.
+    The sum of these logarithms is a sequential form of Pearson's chi-squared test, so small imbalances in many values
+    add up.
     """
     columns = [group.attribute(attribute) for group in cohort.groups]
     values = columns[0].values

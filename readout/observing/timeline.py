@@ -90,7 +90,7 @@ def describe_exclusions(history: ExperimentHistory) -> Iterator[str]:
 
 
 def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
-    """Say which comparisons began anew within the experiment, and which went on after a change."""
+    """Say which comparisons restarted within the experiment, and which went on after a change."""
     for candidate, since in population.candidates.items():
         if since > population.history.span.since:
             yield (
@@ -100,8 +100,8 @@ def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
         changes = [moment(to_datetime(time)) for time in population.history.shared_changes(candidate) if time > since]
         if changes:
             yield (
-                f"The routes of {candidate} and {population.control} changed alike on {join_names(changes)} UTC. Units "
-                "from before still count."
+                f"The routes of {candidate} and {population.control} changed in the same way on "
+                f"{join_names(changes)} UTC. Earlier units still count."
             )
 
 
@@ -212,7 +212,7 @@ def _changed_fields(before: BaseModel | None, after: BaseModel | None) -> Iterat
 
 
 def _changes_the_past(before: Contract, after: Contract, time: int) -> bool:
-    """Return whether an edit changes which units count, for a time more than an hour before it."""
+    """Return whether an edit is retroactive: it changes the exclusions, or a state from over an hour earlier."""
     changes = {since for contract in (before, after) for _, since in contract.states if since < time - HOUR}
     has_other_states = any(before.state_at(since) != after.state_at(since) for since in changes)
     return has_other_states or set(before.exclusions) != set(after.exclusions)

@@ -131,7 +131,7 @@ class TrialReader:
         return cache(lambda unit: InfluenceFinder(self.population, self._cohort_of(PHASE_SCOPE, unit)))
 
     def _entry_time(self, metric: Metric | RatioMetric) -> tuple[TimeSpan, TimeSpan]:
-        """Return the time of the phase, and the part in which a unit must have entered to have a value by now."""
+        """Return the span of the phase, and the part of that span whose units can have a value by now."""
         population = self.population
         spans = population.history.spans_of_states([population.phase], population.candidates[self.candidate]) or [
             ALL_TIME
@@ -212,7 +212,7 @@ class TrialReader:
 def units_per_day(group: UnitGroup, entered: TimeSpan) -> float:
     """Return how many units have come per day lately, given the span in which units could enter."""
     latest = group.rows_in(_last_third(entered))
-    if latest.stop == latest.start:  # all have entered, and only return
+    if latest.stop == latest.start:  # all recent traffic is from returning units
         return 0.0
     span = entered.intersection(TimeSpan(entered.until - ARRIVAL_RATE_WINDOW, ALL_TIME.until))
     rows = group.rows_in(span)

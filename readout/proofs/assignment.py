@@ -16,7 +16,7 @@ def prove_assignment(assessment: CandidateAssessment) -> Proof:
 
 
 def find_ratio_mismatch(periods: Sequence[PeriodRow]) -> PeriodRow | None:
-    """Return the heaviest period whose split is not as declared, unless such periods are too short to matter."""
+    """Return the largest period with an undeclared split, unless such periods are too short to matter."""
     undeclared = [period for period in periods if period.is_declared is False]
     if not undeclared:
         return None
@@ -37,11 +37,11 @@ def _summarise(assessment: CandidateAssessment) -> str:
         figure += f" in {len(periods)} periods"
 
     if assessment.observed.phase != "ab":
-        figure += "; the split is checked from the test on"
+        figure += "; the split is checked once the A/B test starts"
     elif not assessment.contract.allocation:
         figure += "; the split is unchecked without an allocation"
     elif any(period.is_declared is False for period in periods):
-        figure += "; a short one with another split than declared does not count for a win"
+        figure += "; a short period with an undeclared split does not count for a win"
     else:
         figure += ", split as declared"
     return f"{figure}. No attribute is imbalanced." if assessment.trial.imbalance else f"{figure}."

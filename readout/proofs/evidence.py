@@ -43,14 +43,17 @@ def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
         if reads_outcomes and has_only_defaults and not stats.coverage.problem:
             silent.append(plain(metric.name))
     if silent:
-        yield f"No event has come for {shortlist(silent)}, which counts as 0. If some were due, check the event's name."
+        yield f"No event has come for {shortlist(silent)}, which counts as 0. If that is wrong, check the event name."
 
     by_gaps: dict[str, list[str]] = {}
     for name, stats in assessment.trial.metrics.items():
         if gaps := [f"{moment(since)} to {moment(until)}" for since, until in stats.coverage.gaps]:
             by_gaps.setdefault(shortlist(gaps), []).append(plain(name))
     for gaps_text, names in by_gaps.items():
-        yield f"Unknown for lack of rows, in all variations: {shortlist(names)} of units from {gaps_text} UTC."
+        yield (
+            f"Left out of {shortlist(names)} in all variations, because the source has no rows: "
+            f"units that entered from {gaps_text} UTC."
+        )
 
 
 def describe_responses(assessment: CandidateAssessment) -> Iterator[str]:
@@ -61,7 +64,7 @@ def describe_responses(assessment: CandidateAssessment) -> Iterator[str]:
         if is_optional(metric, rates):
             control, candidate = (amount(rate, "proportion") for rate in rates)
             yield (
-                f"The figures for {plain(metric.name)} are of the units that have a value: {candidate} in "
+                f"The figures for {plain(metric.name)} cover only the units that have a value: {candidate} in "
                 f"{names.candidate}, {control} in {names.control}."
             )
 
@@ -220,7 +223,7 @@ def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioM
 
 
 def _no_counted_value(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection:
-    """Tell a metric whose values do not count yet from a metric for which nothing has come."""
+    """Return an objection that says whether a metric's values are still provisional, or have not arrived at all."""
     for provisional in assessment.observed.provisional:
         if provisional.name == metric.name and assessment.names.candidate in provisional.variations:
             if provisional.counts_from and provisional.counts_from > assessment.observed.as_of:

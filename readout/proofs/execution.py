@@ -36,10 +36,10 @@ def prove_execution(assessment: CandidateAssessment) -> Proof:
 
 
 def with_one_failure_rate(proofs: Sequence[Proof]) -> list[Proof]:
-    """Word all objections to the failure rate like the first of them, which is the most recent in time.
+    """Give all objections about the failure rate the wording of the first objection, which has the newest data.
 
     An outage of ten minutes may be 100% of the incident, 20% of the last day and 3% of the test. All three rates can
-    object, but a reader needs only the first.
+    cause an objection, but a reader needs only the first rate.
     """
     wording = None
 
@@ -89,7 +89,7 @@ def _summarise_route(assessment: CandidateAssessment) -> str:
         return f"The route is unchecked until {names.candidate}'s settings name what differs from {names.control}"
     if difference.unchecked:
         parts = join_names(difference.unchecked)
-        return f"The route is unchecked in {parts}, which no exposure of {names.candidate} states"
+        return f"The route is unchecked in {parts}, which no exposure of {names.candidate} reports"
 
     figure = f"{share(calls.own_route)} of {names.candidate}'s calls ran its route"
     if difference.new_models:
@@ -166,7 +166,7 @@ def _route_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
 def _models_that_never_ran(assessment: CandidateAssessment) -> list[str]:
     """Return all new models if none of them ran, or else the route's main model if it never ran.
 
-    Other models that never ran may be aliases or spares.
+    Other models that never ran may be aliases or backup models.
     """
     shares = assessment.trial.calls.difference.new_models
     unseen = [model for model, ran in shares.items() if not ran]

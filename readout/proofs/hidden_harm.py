@@ -66,8 +66,8 @@ def _in_segments(
 ) -> Iterator[ReleaseObjection]:
     """Yield at most one objection per segment.
 
-    Only a segment that is worse than the overall effect is named. Shown harm has priority over doubt, and the whole
-    test over its last days.
+    Only a segment that is worse than the overall effect is named. Significant harm takes priority over likely harm, and
+    harm in the whole test over harm in its last days.
     """
     stats = assessment.trial.metrics[metric.name]
     overall = compare(stats.overall, metric, assessment.criteria(metric))
@@ -154,7 +154,7 @@ def _in_recent_traffic(
 def _recent_criteria(assessment: CandidateAssessment) -> ComparisonCriteria:
     return ComparisonCriteria(
         assessment.budget.recent(len(assessment.deciding_metrics) + 1)
-    )  # and one for failed calls
+    )  # the extra comparison is the failure rate
 
 
 def _is_doubtful(judgement: MetricJudgement, metric: Metric | RatioMetric, overall: MetricComparison) -> bool:

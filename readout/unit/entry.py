@@ -114,7 +114,7 @@ class UnitEntry:
         return UnitValue(None if np.isnan(value) else float(value), has_ended)
 
     def is_from_outage(self, time: datetime) -> bool:
-        """Return whether a record of the unit is from an outage, or follows a call during one."""
+        """Return whether a record of the unit is from an outage, or follows a call during an outage."""
         return _is_during(to_microseconds(time), self._outages)
 
     def reason_against(self, exposed_at: datetime) -> str:

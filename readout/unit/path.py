@@ -44,7 +44,7 @@ _ByFlag = dict[str | None, list[Row]]
 
 
 def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress) -> PathOfUnit:
-    """Return all that the lake knows of a unit, by flag. Raises UnknownUnit, and what `connect` raises."""
+    """Return all that the lake knows of a unit, by flag. Raises UnknownUnit, and the errors of `connect`."""
     progress("Finding records", None)
     by_flag, windows, flags_with_other_units = query_unit(lake, partial(_find_unit, unit), unit)
     flags: list[UnitUnderFlag] = []
@@ -106,7 +106,7 @@ def _records_by_flag(records: Sequence[Row], windows: Sequence[Row], known: Coll
 
 
 def explain_unknown_unit(lake: str | Path, unit: str) -> str:
-    """Say why the lake has no record of a unit: nothing was read yet, its partition was not, or the ID is misspelt."""
+    """Say why the lake has no record of a unit: the lake is empty, its partition is unread, or the ID is misspelt."""
     manifests = newest_manifests(open_storage(str(lake)))
     topics = [topic for manifest in manifests for topic in manifest.topics.values()]
     nothing = f"the lake has no record of {unit}"
@@ -119,7 +119,7 @@ def explain_unknown_unit(lake: str | Path, unit: str) -> str:
         lake, lambda connection: _rows(connection, _SIMILAR_IDS, unit=unit), flag_views=False
     ) as alike:
         if alike:
-            return f"{nothing}; similar ones: {', '.join(row['unit_id'] for row in alike)}"
+            return f"{nothing}; similar IDs: {', '.join(row['unit_id'] for row in alike)}"
     since = max((horizon.events_since for manifest in manifests for horizon in manifest.horizons.values()), default=0)
     old = f", unless it is from before {format_time(since)[:10]}: older records were deleted" if since else ""
     return f"{nothing}; check the ID{old}"

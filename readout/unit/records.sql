@@ -42,7 +42,7 @@ WITH unit_records AS (
     WHERE unit_id = $unit
 ),
 judged AS (
-    -- Of the copies of an event, metrics read the first.
+    -- Metrics read only the first copy of an event.
     SELECT
         *,
         coalesce(checksum, flagless_checksum, 0) AS tiebreak,  -- as in unit_metrics/query/metrics.sql

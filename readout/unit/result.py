@@ -20,7 +20,7 @@ class RecordOfUnit(msgspec.Struct, frozen=True, kw_only=True):
     partition: int
     offset: int
     fate: str
-    """`joined`, `open`, `unjoined`, `refused`, or `by_unit` if it names its unit alone."""
+    """`joined`, `open`, `unjoined`, `refused`, or `by_unit` if the record names a unit but no flag."""
     reason: str | None = None
     """Why it is unjoined or refused."""
     kind: Kind | None = None
@@ -90,7 +90,7 @@ class UnitUnderFlag(msgspec.Struct, frozen=True, kw_only=True):
     flag_key: str | None
     """None for records that name no known flag. If the unit has exactly one flag, such records are shown under it."""
     counts_as: str | None
-    """The variation that it counts for in the readout; null if it does not count."""
+    """The variation that the unit counts for in the readout; null if it does not count."""
     why: str
     """Why the unit does not count, or caveats if it does."""
     windows: Sequence[UnitWindow] = ()

@@ -28,32 +28,32 @@ REASONS: Final[Mapping[str, str]] = {
     "future_timestamp": "has a time in the future",
     "misplaced": "was in the wrong partition",
     "internal": "triggered an internal error",
-    "rerouted": "was in the wrong partition, and copied to the right one",
+    "rerouted": "was in the wrong partition, and was copied to the right partition",
 }
-"""What each reason says of a record."""
+"""The description of a record for each reason code."""
 
 NO_FLAG: Final = "its records name no flag that the lake knows"
 
 _EXCLUDING: Final[Mapping[str, str]] = {
-    "excluded_unit": "it is in an excluded segment, or not in the eligible one",
+    "excluded_unit": "it is in an excluded segment, or not in the eligible segment",
     "assignment_unit_mismatch": "its exposure names another kind of unit than the flag file",
 }
 """Marks that keep a unit out of the test: both were decided before a variation ran."""
 
 CAVEATS: Final[Mapping[str, str]] = {
     "fallback": "a fallback ran in place of the assigned route",
-    "route_drift": "something else ran than the flag file names",
-    "crossover": "it met another variation later",
+    "route_drift": "the route that ran differs from the flag file",
+    "crossover": "it was exposed to another variation later",
     "variation_mismatch": "a record names a variation that it was not exposed to, and is not in the metrics",
 }
 """The caveat for each incident, by its column in the entries."""
 
-OUTAGE: Final = "its records from an outage are left out, with the outcomes of calls made during it"
+OUTAGE: Final = "its records from an outage are left out, with the outcomes of calls made during the outage"
 
 NOT_COMPARED: Final = "it entered while only one of the compared variations got new units"
 
 _LEFT_OUT: Final[Mapping[LeftOut, str]] = {
-    "uncovered": "its source has a gap then",
+    "uncovered": "its source has a gap at that time",
     "interrupted": "a variation stopped in its window",
 }
 
@@ -87,7 +87,7 @@ def _why_none(metric: MetricOfUnit) -> str:
 
 
 def numbers(under: UnitUnderFlag, metric: MetricOfUnit) -> str:
-    """Return the numbers of the records that a value is from, as the timeline has them."""
+    """Return the timeline's numbers of the records that a value comes from."""
     places = {record.place: number for number, record in enumerate(under.records, 1)}
     return ", ".join(str(places[place]) for place in metric.records)
 
@@ -104,7 +104,7 @@ def caveats(
     sentences = [f"{capitalize_first(join_names(incidents))}. It counts all the same."] if incidents else []
     if events_since:
         deleted = day(events_since)
-        sentences.append(f"Its records are not here: those from before {deleted} were deleted because of their age.")
+        sentences.append(f"Its records are not here: records from before {deleted} were deleted because of their age.")
     elif not answered:
         sentences.append(f"Its window of {variation} has no outcome{' so far' if is_open else ''}.")
     return " ".join(sentences)
@@ -121,7 +121,7 @@ def as_other_unit(attribute: str, assigned_id: str, entered_at: datetime) -> str
 def explain_not_counted(
     windows: Sequence[UnitWindow], records: Sequence[RecordOfUnit], reason_at: Callable[[datetime], str]
 ) -> str:
-    """Say why a unit does not count in the readout. `reason_at` says why an exposure at a time does not."""
+    """Say why a unit does not count in the readout. `reason_at` gives the reason for an exposure's time."""
     exposures = [record for record in records if record.kind == "exposure" and record.reason != "rerouted"]
     valid = [record.time for record in exposures if record.fate != "refused"]
     if not windows and exposures and exposures[0].fate == "joined":
@@ -153,7 +153,7 @@ def timeline(under: UnitUnderFlag) -> Iterator[TimelineLine]:
     """Yield the lines of a unit under a flag."""
     entries: list[tuple[datetime, RecordOfUnit | UnitWindow]] = [(window.end, window) for window in under.windows]
     entries += [(record.time, record) for record in under.records]
-    entries.sort(key=itemgetter(0))  # the end of a window does not belong to it
+    entries.sort(key=itemgetter(0))  # a window's end comes before a record of the same time
     numbers = count(1)
     for (time, entry), brackets in zip(entries, _brackets(entries, under.windows), strict=True):
         if isinstance(entry, UnitWindow):

@@ -9,7 +9,7 @@ from readout.result import BaseReadout, FullReadout, ReasonCode
 TRAFFIC: Final = "the traffic"
 """The subject of the chart of each variation's share. Other subjects are metrics, and the keys of `INCIDENT_TITLES`."""
 
-INCIDENT_TITLES: Final = {FALLBACK_RATE: "Used a fallback", FAILURE_RATE: "Had a call that failed"}
+INCIDENT_TITLES: Final = {FALLBACK_RATE: "Used a fallback", FAILURE_RATE: "Failed requests"}
 
 _SUBJECTS: Final[Mapping[ReasonCode, str]] = {
     "split": TRAFFIC,

@@ -54,7 +54,7 @@ class DeadLetterCount(NamedTuple):
 
 
 def count_dead_letters(lake: str, flag_key: str | None) -> list[DeadLetterCount]:
-    """Return the counts of a flag or of all records, the most recent first. Raises what `query_tables` raises."""
+    """Return the counts of a flag or of all records, the most recent first. Raises the errors of `query_tables`."""
 
     def read(connection: duckdb.DuckDBPyConnection) -> list[DeadLetterCount]:
         return [DeadLetterCount(*row) for row in connection.execute(_COUNTS, {"flag": flag_key}).fetchall()]
@@ -63,7 +63,7 @@ def count_dead_letters(lake: str, flag_key: str | None) -> list[DeadLetterCount]
 
 
 def count_refused_by_flag(lake: str) -> dict[str | None, int]:
-    """Return how many refused records name each flag, known or not. Raises what `query_tables` raises."""
+    """Return how many refused records name each flag, known or not. Raises the errors of `query_tables`."""
     query = "SELECT flag_key, count(*) FROM refused WHERE reason <> 'rerouted' GROUP BY flag_key"
     return query_tables(lake, lambda connection: dict(connection.sql(query).fetchall()), TableSelection(["refused"]))
 

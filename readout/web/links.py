@@ -13,7 +13,7 @@ _COMMAND: Final = re.compile(
 
 
 def with_links(text: str, flag_key: str, home: str | None) -> Markup:
-    """Return a sentence as HTML. Without `home`, the address of the list of all flags, commands stay commands."""
+    """Return a sentence as HTML. Commands become links only if `home`, the URL of the overview, is given."""
     pages = {
         "evidence dlq ls": (f"dead-letters/{path_segment(flag_key)}", "the dead letters"),
         "evidence signals": ("signals/", "the signals"),

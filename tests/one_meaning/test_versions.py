@@ -46,7 +46,7 @@ OF_TWO_TABLES = [
 
 
 @pytest.mark.parametrize("outcomes", [OUTCOMES, OF_TWO_TABLES])
-def test_rules_their_queries_and_the_readout_count_the_last_versions(tmp_path, outcomes):
+def test_rules_queries_and_readouts_count_only_the_latest_version_of_an_event(tmp_path, outcomes):
     rules = {
         "threshold": {"metric": "m", "above": 9, "window": "2h"},
         "worse": {"metric": "m", "worseBy": 1},
@@ -72,7 +72,7 @@ def test_rules_their_queries_and_the_readout_count_the_last_versions(tmp_path, o
         assert play.ask(detector.query(signal))[0] == ("candidate", 3, 3)
 
 
-def test_a_row_without_a_table_counts_once(tmp_path):
+def test_a_relayed_row_without_a_table_marker_counts_once(tmp_path):
     play = Play(tmp_path)
     inserted = {TABLE_MARKER: 1, INSERTED_MARKER: 1}
     changes = [change("old", row, 1, {}) for row in ("moved", "replayed", "same ID")]

@@ -30,7 +30,7 @@ def calls(result):
     return result.proofs[1].text
 
 
-def test_retried_attempts_are_no_failures_and_need_no_price(start):
+def test_retried_attempts_are_not_failures_and_need_no_price(start):
     rules = {"failures": {"failed": True, "above": 0.05, "window": "15m"}}
     play = start(metrics={"solved": SOLVED, "cost": TOTAL}, rollbackWhen=rules)
     units = [*better(play)]
@@ -48,7 +48,7 @@ def test_retried_attempts_are_no_failures_and_need_no_price(start):
 
 
 @pytest.mark.parametrize("others", [{"traceId": "t"}, SILENT], ids=["steps", "evaluations"])
-def test_further_exposures_hide_no_failed_requests(start, others):
+def test_extra_exposures_do_not_dilute_the_failure_rate(start, others):
     play = start()
     for number, (day, unit, variation, is_candidate, rate) in enumerate(better(play, 400)):
         for step in range(5 * is_candidate):
@@ -59,7 +59,7 @@ def test_further_exposures_hide_no_failed_requests(start, others):
     assert (result.next_step, status(result, "execution")) == ("pause", "broken")
 
 
-def test_units_that_were_only_assigned_hide_no_fallbacks(start):
+def test_units_without_requests_do_not_dilute_the_fallback_rate(start):
     play = start()
     for number, (day, unit, variation, is_candidate, rate) in enumerate(better(play)):
         play.expose(day, unit, variation, **SILENT)
@@ -103,7 +103,7 @@ def test_only_cache_hits_may_omit_the_cost(start, model, step):
 
 
 @pytest.mark.parametrize(("unexposed", "step"), [((8, 8), "expand"), ((1, 0), "expand"), ((0, 5), "pause")])
-def test_units_without_an_exposure_matter_only_if_the_variations_differ_in_them(start, unexposed, step):
+def test_missing_exposures_matter_only_if_their_share_differs_between_variations(start, unexposed, step):
     play = start(allocation=None)
     for number, (day, unit, variation, is_candidate, rate) in enumerate(better(play, 900)):
         if number % 25 < unexposed[is_candidate]:
@@ -116,7 +116,7 @@ def test_units_without_an_exposure_matter_only_if_the_variations_differ_in_them(
 
 
 @pytest.mark.parametrize(("lost_in_control", "expands"), [(0.03, True), (0, False)])
-def test_a_single_call_may_lose_as_many_events_as_the_agent_that_it_replaces(start, lost_in_control, expands):
+def test_equal_event_loss_is_tolerated_when_a_single_call_replaces_an_agent(start, lost_in_control, expands):
     latency = metric("ms", "quantile", "each", "decrease", quantile=0.95, margin="20%")
     play, rng = (
         start(metrics={"solved": SOLVED, "latency": latency}, guardrailMetrics=["latency"]),
@@ -162,7 +162,7 @@ def test_an_optional_metric_has_the_same_verdict_as_a_mean_and_as_a_ratio(start,
     assert row(result, "mean").verdict == row(result, "ratio").verdict == verdict
     assert row(result, "mean").low == pytest.approx(row(result, "ratio").low, rel=0.02)
     assert result.next_step == {"as_good": "expand", "worse": "pause", "unfit": "continue"}[verdict]
-    assert "The figures for ratio are of the units that have a value" in said(result)
+    assert "The figures for ratio cover only the units that have a value" in said(result)
 
 
 @pytest.mark.parametrize("days", [3, 10])
@@ -176,7 +176,7 @@ def test_no_date_is_forecast_once_all_accounts_have_entered(start, days):
 
 
 @pytest.mark.parametrize(("gain", "step", "edited_after"), [(-0.4, "roll_back", 0), (0.4, "expand", 10)])
-def test_a_change_that_both_variations_get_starts_a_period(start, gain, step, edited_after):
+def test_the_same_route_change_in_both_variations_starts_a_new_period(start, gain, step, edited_after):
     play = start()
     play.traffic(0, 3, 300, base=0.5, gain=gain)
     play.traffic(3, 3.1, edited_after, base=0.5, gain=gain, ran={"promptVersion": "p2"})
@@ -194,7 +194,7 @@ def test_a_change_that_both_variations_get_starts_a_period(start, gain, step, ed
         (False, None, "expand", "unchecked until candidate's settings name what differs"),
         (True, None, "expand", "unchecked in settings.effort/'s, which no exposure"),
         (True, 2, "expand", "100% of candidate's calls ran its route"),
-        (True, "1", "pause", "100% ran that of control"),
+        (True, "1", "pause", "100% ran control's route"),
     ],
 )
 def test_a_setting_is_verified_from_exposures_or_reported_as_unchecked(start, named, stated, step, text):

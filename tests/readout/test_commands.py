@@ -43,7 +43,7 @@ def readout(lake: Path, *options: str) -> str:
     return ended.stdout
 
 
-def test_a_saved_readout_gives_the_same_numbers_after_more_closes(lake: Path, tmp_path: Path) -> None:
+def test_a_saved_readout_is_unchanged_after_more_windows_close(lake: Path, tmp_path: Path) -> None:
     grown, state = tmp_path / "grown", tmp_path / "state.json"
     shutil.copytree(lake, grown)
     before = json.loads(readout(grown, "--json", "--save", str(state)))
@@ -66,7 +66,7 @@ def test_a_saved_readout_gives_the_same_numbers_after_more_closes(lake: Path, tm
 
 
 def _state_of_format_1(found: dict[str, Any]) -> dict[str, Any]:
-    """Return what --save of version 0.0.2 kept: by checkpoint, which facts counted."""
+    """Return the file that --save wrote in version 0.0.2: the checkpoints whose facts counted."""
     kept = {name: found[name] for name in ("flag_key", "epoch", "contract_version", "as_of")}
     return {**kept, "checkpoints": {"0": 1}, "refused": {}, "records": 6_000, "unaccounted": 0}
 
@@ -98,7 +98,7 @@ def test_a_narrow_terminal_shows_every_number(lake: Path) -> None:
     assert wide == narrow
 
 
-def test_segments_cannot_control_the_terminal(lake: Path) -> None:
+def test_control_characters_in_segment_names_do_not_reach_the_terminal(lake: Path) -> None:
     found = json.loads(readout(lake, "--json"))
     found["segments"][0] |= {"value": "[/b]\x1b[2J", "verdict": "worse"}
     assert r"plan [/b]\x1b[2J" in on_terminal(found, 120)
@@ -108,7 +108,7 @@ def test_the_current_state_is_named(lake: Path) -> None:
     assert "canary → ab (now)" in readout(lake)
 
 
-def test_a_single_day_is_named_once(lake: Path) -> None:
+def test_a_test_of_one_day_shows_one_date_instead_of_a_range(lake: Path) -> None:
     found = json.loads(readout(lake, "--json"))
     day = {"from": "2026-12-23T09:00:00Z", "until": "2026-12-23T21:00:00Z", "units": {"control": 7}}
     assert words.extent(convert(found | day, FullReadout)) == "7 conversations, on 23 December"
@@ -163,7 +163,7 @@ def address(lake: Path) -> Iterator[str]:
         pytest.param("", b"x", 405, id="not read-only"),
     ],
 )
-def test_the_server_refuses_other_requests_than_for_its_pages(
+def test_the_server_refuses_requests_for_anything_but_its_pages(
     address: str, path: str, body: bytes | None, code: int
 ) -> None:
     with pytest.raises(urllib.error.HTTPError) as refused:

@@ -154,7 +154,7 @@ def test_the_final_analysis_also_decides_the_guardrails():
 
 
 @pytest.mark.parametrize(("days_to_end", "is_known_at_end"), [(1, False), (10, True), (60, False)])
-def test_the_forecast_counts_on_a_final_analysis_that_will_have_enough_units(days_to_end, is_known_at_end):
+def test_the_forecast_uses_the_final_analysis_if_it_will_have_enough_units(days_to_end, is_known_at_end):
     observed = in_state("ab", BETTER, units=10_000, margins={"reopened": 0.006, "refunds": 0.05})
     end = observed.as_of + timedelta(days=days_to_end)
     ready_at = row(readout(replace(observed, planned_end=end)), "reopened").ready_at
@@ -168,13 +168,13 @@ def test_the_final_analysis_ends_a_test_that_is_only_as_good():
     assert steps(with_metric(observed, "solved", final=final)) == ("keep_control", None)
 
 
-def test_a_rollback_after_the_final_analysis_is_no_interruption():
+def test_a_rollback_after_the_final_analysis_is_not_an_interruption():
     observed = in_state("ab", EQUAL, calls=ROLLED_BACK)
     final = observed.trials["candidate"].metrics["solved"].overall
     assert steps(with_metric(observed, "solved", final=final)) == ("keep_control", None)
 
 
-def test_a_candidate_that_stops_while_another_is_tested_was_dropped():
+def test_a_candidate_that_stops_while_another_runs_counts_as_dropped():
     observed = with_trial(observation({"fast": EQUAL, "large": EQUAL}), "fast", calls=ROLLED_BACK)
     assert readout(observed).next_steps == {"fast": "keep_control", "large": "continue"}
     assert readout(with_trial(observed, "large", calls=ROLLED_BACK)).next_steps == {"fast": "resume", "large": "resume"}
@@ -191,7 +191,7 @@ def test_a_candidate_that_stops_while_another_is_tested_was_dropped():
     ],
 )
 @pytest.mark.parametrize("rule", ["segment", "recent"])
-def test_partial_harm_blocks_a_winner_unless_it_is_probably_within_the_margin(rule, solved, units, steps_by_rule):
+def test_harm_to_a_subgroup_blocks_a_winner_unless_it_is_probably_within_the_margin(rule, solved, units, steps_by_rule):
     part = observation({"candidate": {"solved": solved}}, units=units).trials["candidate"].metrics["solved"].overall
     changes = (
         {"segments": [SegmentSamples("plan", "team", part)]} if rule == "segment" else {"recent": {"last day": part}}
@@ -209,7 +209,7 @@ def test_no_date_is_forecast_if_more_units_cannot_help():
     assert not row(readout(in_state("decision", EQUAL, units=1_000)), "refunds").ready_at
 
 
-def test_a_win_in_periods_with_an_undeclared_split_is_open():
+def test_a_win_that_depends_on_an_undeclared_split_stays_open():
     observed = with_metric(in_state("ab", BETTER), "solved", declared=ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
     assert row(readout(observed)).verdict == "open"
 
@@ -228,7 +228,7 @@ def test_a_candidate_that_ran_at_other_times_shows_its_own_value_of_control():
     assert (words.own_control(first, first), words.own_control(second, first)) == ("", "against 60.0%")
 
 
-def test_a_control_that_ran_another_route_proves_nothing():
+def test_route_drift_in_control_prevents_a_win():
     observed = in_state("ab", BETTER)
     assert rules(replace(observed, marks={"route_drift": {"control": 90_000}})) == [("route", None)]
 

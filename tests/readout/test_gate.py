@@ -24,7 +24,7 @@ def row(control, candidate, gate=QUALITY):
 
 
 @pytest.mark.parametrize(("lost", "cases"), [(0, 20), (3, 100), (81, 263)])
-def test_if_cases_only_fail_the_bound_is_that_of_clopper_and_pearson(lost, cases):
+def test_the_bound_equals_clopper_pearson_if_cases_only_get_worse(lost, cases):
     exact = stats.binomtest(lost, cases).proportion_ci(0.9, "exact")
     assert row([1] * cases, [0] * lost + [1] * (cases - lost)).low == pytest.approx(-exact.high, rel=0.04)
 
@@ -60,7 +60,7 @@ def test_missing_results_prevent_a_pass_but_show_no_harm(lacking):
     assert row([1] * 200, [1] * 180 + [0] * 20).verdict == "worse"
 
 
-def test_cases_that_control_lacks_do_not_flatter_the_candidate():
+def test_cases_that_control_lacks_do_not_favour_the_candidate():
     assert row([1] * 180, [1] * 180 + [0] * 20).verdict == "open"
 
 
@@ -84,7 +84,7 @@ def test_errors_in_both_variations_change_no_figure():
     assert (result.control_value, result.value, result.effect, result.verdict) == (0.8, 0.8, 0, "as_good")
 
 
-def test_the_margin_that_is_shown_passes_and_a_loss_beyond_the_margin_gets_no_forecast():
+def test_the_suggested_margin_passes_and_a_loss_beyond_the_margin_gets_no_forecast():
     scores = [0] * 6 + [1] * 94, [1] * 88 + [0] * 12
     result = row(*scores)
     assert (result.verdict, result.cases_needed) == ("open", None)
@@ -100,7 +100,7 @@ def record(play, right):
 
 
 @pytest.mark.slow
-def test_internal_traffic_follows_a_pass_for_the_current_route(tmp_path):
+def test_internal_traffic_is_proposed_only_after_the_current_route_passes_the_gate(tmp_path):
     play = Play(tmp_path, states=[("offline", 0), ("internal", 5)], offlineGate=GATE)
     assert "has no result yet" in said(play.read())
     record(play, 50)

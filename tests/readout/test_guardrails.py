@@ -27,14 +27,14 @@ def with_final_analysis(observed):
 
 @pytest.mark.parametrize("where", ["segments", "recent_segments", "recent"])
 @pytest.mark.parametrize(("candidate", "is_held"), [(0.426, False), (0.54, True)], ids=["+42%", "+80%"])
-def test_an_accepted_loss_is_blamed_only_on_a_subgroup_that_stands_out(where, candidate, is_held):
+def test_a_subgroup_is_blamed_for_an_accepted_loss_only_if_it_is_worse_than_overall(where, candidate, is_held):
     observed = in_state("ab", BETTER | {"reopened": 0.13}, margins={"reopened": "40%"})
     pair = reopened(0.3, candidate, 1_000)
     subgroups = {"last day": pair} if where == "recent" else [SegmentSamples("locale", "de", pair)]
     assert (readout(with_metric(observed, "reopened", **{where: subgroups})).next_step != "expand") == is_held
 
 
-def test_segments_rarely_hold_a_harmless_candidate_and_mostly_hold_a_harmful_one():
+def test_segment_checks_rarely_block_a_harmless_candidate_and_usually_block_a_harmful_candidate():
     assert segment_holds(8_000, 0.04, experiments=100) <= 0.05
     assert segment_holds(8_000, -0.1, experiments=100) >= 0.65
 
@@ -47,7 +47,7 @@ def test_the_final_analysis_can_fail_a_guardrail_but_not_make_it_a_gain(share, v
 
 
 @pytest.mark.parametrize(("margin", "loss"), [(0.005, "0.743 points"), ("5%", "7.72%")])
-def test_an_open_guardrail_at_the_end_is_a_choice(margin, loss):
+def test_an_open_guardrail_at_the_end_leaves_the_choice_to_the_owner(margin, loss):
     observed = in_state("decision", BETTER, units=10_000, margins=NARROW | {"reopened": margin})
     result = readout(with_final_analysis(observed))
     assert result.next_step == "keep_control"
@@ -58,7 +58,7 @@ def test_an_open_guardrail_at_the_end_is_a_choice(margin, loss):
 
 
 @pytest.mark.parametrize(("others", "is_choice"), [(0.108, True), (0.2, False)], ids=["open", "worse"])
-def test_a_guardrail_that_passes_only_with_one_customer_is_a_choice_unless_the_others_are_harmed(others, is_choice):
+def test_a_guardrail_that_depends_on_one_customer_offers_a_choice_unless_other_units_are_harmed(others, is_choice):
     observed = in_state("decision", BETTER, units=10_000, margins=NARROW | {"reopened": 0.01})
     customer = InfluentialUnit("customer", "acme", 0.2, "units", reopened(0.1, others, 8_000))
     result = readout(with_metric(with_final_analysis(observed), "reopened", dominants=[customer]))
@@ -68,7 +68,7 @@ def test_a_guardrail_that_passes_only_with_one_customer_is_a_choice_unless_the_o
     assert "'acme'" in words.summary(result)
 
 
-def test_there_is_no_choice_without_a_gain_or_with_another_objection():
+def test_no_choice_is_offered_without_a_gain_or_with_another_objection():
     assert words.headline(readout(in_state("decision", EQUAL, units=10_000, margins=NARROW))) == "Keep control"
     observed = in_state("decision", BETTER, units=10_000, margins=NARROW)
     too_short = replace(observed, contract=observed.contract + "  minimumDays: 30\n")

@@ -54,7 +54,7 @@ def test_a_winner_that_stops_answering_after_its_rollout_is_paused(tmp_path, sta
 
 
 @pytest.mark.slow
-def test_failures_of_the_last_day_stay_known_after_a_rollback(tmp_path):
+def test_failures_of_the_last_day_are_still_reported_after_a_rollback(tmp_path):
     play = Play(tmp_path, allocation=None)
     play.traffic(0, 4, 1_200, gain=0.2)
     play.traffic(4, 5, 200, split(1), ran=FAILED)
@@ -102,7 +102,7 @@ def test_named_segments_of_a_large_lake_are_found_in_a_sample_and_compared_in_fu
     [(0.62, "expand"), (0.55, "expand"), (0.5, "continue"), (0.42, "continue"), (0.2, "exclude_segment")],
     ids=["chance", "within the margin", "far behind the others", "likely", "shown"],
 )
-def test_likely_harm_to_a_segment_holds_the_release_and_shown_harm_stops_it(solved, step):
+def test_likely_harm_to_a_segment_delays_the_release_and_significant_harm_stops_it(solved, step):
     observed = observation({"candidate": {"solved": 0.7}}, units=100_000)
     trial = observed.trials["candidate"]
     pair = ControlAndCandidate(
@@ -126,7 +126,7 @@ def test_the_readout_names_an_excluded_segment(tmp_path):
 @pytest.mark.parametrize(
     ("other_cost", "step", "harmed"), [(1, "exclude_segment", [("cost", "plan", "enterprise")]), (2, "pause", [])]
 )
-def test_a_segment_is_to_blame_for_a_worse_guardrail_if_the_others_are_fine(tmp_path, other_cost, step, harmed):
+def test_a_segment_is_blamed_for_a_worse_guardrail_if_other_segments_are_fine(tmp_path, other_cost, step, harmed):
     play = Play(tmp_path)
     with_plans(play, 0, 5, 1_500, enterprise=(0.8, 3), others=(0.8, other_cost))
     result = play.read()
@@ -148,7 +148,7 @@ def test_a_segment_that_turns_bad_is_found_in_recent_traffic(tmp_path, others, s
 
 @pytest.mark.slow
 @pytest.mark.parametrize("names_flag", [True, False], ids=["outcomes", "events without a flag"])
-def test_late_outcomes_of_calls_during_an_outage_are_left_out_with_them(tmp_path, names_flag):
+def test_late_outcomes_of_calls_during_an_outage_are_also_left_out(tmp_path, names_flag):
     metrics = {"solved": SOLVED, "cost": metric("amount", "mean", "sum", "decrease", "3d", event="billed")}
     play = Play(tmp_path, metrics=metrics, states=[("ab", 0), ("offline", 1), ("ab", 1.5)])
     for day, unit, variation in play.units(0, 0.3, 300):

@@ -20,7 +20,7 @@ def names_of(described):
             yield from names_of(member)
 
 
-def test_every_field_is_on_the_page():
+def test_every_json_field_is_documented():
     names = set(names_of(inspect.type_info(FullReadout)))
     assert {"trace_id", "open_questions"} < names
     assert names - set(re.findall(r"`(\w+)`", docs("readout-json"))) == set()

@@ -23,7 +23,7 @@ def visit_daily(play, days, *, gain=0.13, only=None):
 
 
 @pytest.mark.slow
-def test_the_suggested_edit_finds_a_winner_that_outlasts_its_rollout(tmp_path):
+def test_counting_later_visits_finds_a_winner_that_still_wins_after_its_rollout(tmp_path):
     play = Play(tmp_path, metrics={"solved": FIRST_DAY, "cost": COST}, minimumDays=7, minimumUnits=100)
     visit_daily(play, range(10))
     before = play.read(close=False)
@@ -46,7 +46,7 @@ def test_the_suggested_edit_finds_a_winner_that_outlasts_its_rollout(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_final_analysis_stays_a_single_look(tmp_path):
+def test_later_visits_do_not_change_the_final_analysis(tmp_path):
     play = Play(tmp_path, metrics=METRICS, decisionDate=at(4).date().isoformat())
     visit_daily(play, range(3), gain=0)
     running = play.read(close=False)
@@ -61,7 +61,7 @@ def test_the_final_analysis_stays_a_single_look(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("deserted", ["candidate", "control"])
-def test_driving_unhappy_users_away_decides_nothing(tmp_path, deserted):
+def test_a_candidate_does_not_win_by_driving_unhappy_users_away(tmp_path, deserted):
     play = Play(tmp_path, metrics=METRICS)
     for day in range(8):
         for user in range(USERS):
@@ -76,7 +76,7 @@ def test_driving_unhappy_users_away_decides_nothing(tmp_path, deserted):
 
 
 @pytest.mark.slow
-def test_slower_outcomes_are_not_taken_for_missing_ones(tmp_path):
+def test_slower_outcomes_are_not_treated_as_missing(tmp_path):
     play = Play(tmp_path, metrics=METRICS)
     for day, unit, bucket in play.visits(600, 0, 5, per_day=0.8):
         is_candidate = bucket < 0.5

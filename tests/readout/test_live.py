@@ -29,7 +29,7 @@ RULES = {"unanswered": {"failed": True, "above": 0.05, "window": "15m", "minimum
 
 
 @pytest.mark.parametrize("state", [pytest.param("internal", marks=pytest.mark.slow), "ab"])
-def test_values_are_shown_before_they_count(tmp_path, state):
+def test_provisional_values_are_shown_before_they_count_for_verdicts(tmp_path, state):
     play = Play(tmp_path, states=[(state, 0)])
     play.traffic(0, 10 * MINUTE, 400, base=0, gain=1)
     result = play.read()
@@ -44,7 +44,7 @@ def test_values_are_shown_before_they_count(tmp_path, state):
 
 
 @pytest.mark.slow
-def test_a_misspelt_event_or_field_is_shown_beside_the_names_that_came(tmp_path):
+def test_a_misspelt_event_or_field_is_shown_with_the_names_that_arrived(tmp_path):
     play = Play(tmp_path, metrics={"solved": SOLVED | {"event": "don"}, "cost": COST | {"field": "price"}})
     play.traffic(0, MINUTE, 20)
     result = play.read()
@@ -79,7 +79,7 @@ def test_the_last_hour_counts_each_request_once_whether_its_window_is_open_or_cl
 
 
 @pytest.mark.slow
-def test_an_outage_has_one_failure_rate_and_its_rollback_leads_until_a_restart(tmp_path):
+def test_an_outage_shows_one_failure_rate_and_its_rollback_is_the_headline_until_a_restart(tmp_path):
     play = Play(tmp_path, rollbackWhen=RULES)
     for day, unit, variation in play.units(0, 1.5 * MINUTE, 900):
         play.expose(day, unit, variation, failed=variation == "candidate" and day > MINUTE)
@@ -125,14 +125,14 @@ def test_an_outage_has_one_failure_rate_and_its_rollback_leads_until_a_restart(t
         (None, [(1, "rolls_back")], "No rule watches this flag"),
     ],
 )
-def test_the_readout_says_what_is_watched(tmp_path, rules, presences, sentence):
+def test_the_readout_describes_the_rollback_rules_and_the_responder(tmp_path, rules, presences, sentence):
     now = at(0.5)
     seen = [ResponderPresence(now - timedelta(minutes=minutes), *fields) for minutes, *fields in presences]
     assert sentence in describe_protection(protection_of(Play(tmp_path, rollbackWhen=rules).contract(), seen, now), now)
 
 
 @pytest.mark.parametrize(("lost_seconds", "is_declared"), [(range(50, 75), True), (range(0, 120, 3), False)])
-def test_a_rollback_of_seconds_is_no_sample_ratio_mismatch_but_scattered_losses_are(lost_seconds, is_declared):
+def test_a_brief_rollback_is_not_a_sample_ratio_mismatch_but_scattered_losses_are(lost_seconds, is_declared):
     control = np.arange(0, 120_000_000, 100_000)
     times = [control, control[~np.isin(control // 1_000_000, lost_seconds)]]
     names = ControlAndCandidate("control", "candidate")

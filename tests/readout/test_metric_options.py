@@ -72,7 +72,7 @@ def test_open_and_closed_units_have_the_same_values_everywhere(play) -> None:
     }
 
 
-def test_only_named_texts_are_stored_and_they_are_forgotten_with_their_unit(play) -> None:
+def test_only_text_fields_that_metrics_name_are_stored_and_forget_deletes_them(play) -> None:
     play.work()
     assert play.ask("SELECT attributes FROM events WHERE unit_id = 'd' AND kind = 'outcome'") == [
         ({"channel": "chat"},)
@@ -82,7 +82,7 @@ def test_only_named_texts_are_stored_and_they_are_forgotten_with_their_unit(play
     assert files_with(play.storage, "Escalated") == []
 
 
-def test_rules_read_the_same_events(play) -> None:
+def test_rollback_rules_apply_the_same_metric_options(play) -> None:
     writer = play.lab.reader()
     events = pa.Table.from_batches(play.lab.checkpoint(writer, close=False).events)
     contract = play.contract()
@@ -94,7 +94,7 @@ def test_rules_read_the_same_events(play) -> None:
 
 
 @pytest.mark.slow
-def test_events_without_a_flag_keep_their_texts_too(tmp_path) -> None:
+def test_events_without_a_flag_also_keep_their_text_fields(tmp_path) -> None:
     play = play_of(tmp_path, {"escalated": ESCALATED})
     play.lab.storage = play.storage
     play.send("outcomes", MINUTE, "a", None, event="done", status="escalated")
@@ -150,13 +150,13 @@ TABLE = {"table": "t.csv", "kind": "mean", "aggregate": "count", "window": "1h",
         (TABLE | {"columns": {"trace": "t"}, "unit": "customer"}, {}, "unit: is not for a table of traces"),
     ],
 )
-def test_contradictions_are_refused(tmp_path, definition, rule, message) -> None:
+def test_contradictory_metric_options_are_refused(tmp_path, definition, rule, message) -> None:
     with pytest.raises(ContractError, match=message):
         play_of(tmp_path, {"m": definition}, rollbackWhen={"r": {"metric": "m", **rule}} if rule else None)
 
 
 @pytest.mark.slow
-def test_the_audit_accepts_what_earlier_releases_made_of_quoted_numbers_and_thumbs(tmp_path, monkeypatch) -> None:
+def test_the_audit_accepts_facts_of_earlier_releases_for_quoted_numbers_and_thumbs(tmp_path, monkeypatch) -> None:
     play = play_of(tmp_path, {"liked": metric("thumb", "proportion", "each", "increase", where={"release": "1.1"})})
     play.lab.storage = play.storage
     play.expose(0, "a", "control")

@@ -1,4 +1,4 @@
-"""What one variation does not send is no gain, whichever metric reads it."""
+"""Data that one variation does not send never counts as a gain, for any kind of metric."""
 
 import pytest
 
@@ -34,7 +34,7 @@ def test_missing_numerator_events_count_as_missing_for_the_ratio(tmp_path, sent_
         assert_paused(play.read(), "rate", "No event for rate has come from candidate")
 
 
-def test_a_rate_per_event_holds_if_the_candidate_has_fewer_events(tmp_path):
+def test_a_rate_per_event_stays_comparable_if_the_candidate_has_fewer_events(tmp_path):
     errors = metric("error", "mean", "sum", "decrease", event="tool", missing=0)
     tools = metric(None, "mean", "count", "decrease", event="tool")
     metrics = {"solved": SOLVED, "errors": errors, "tools": tools, "rate": ratio("errors", "tools")}
@@ -75,7 +75,7 @@ def test_an_event_per_call_is_required_if_control_sends_it_for_every_call(tmp_pa
     assert ("After a unit's first call, 0% of candidate's answered calls" in said(result)) == is_lacking
 
 
-def test_a_cache_that_spares_calls_is_a_gain(tmp_path):
+def test_a_cache_that_saves_calls_counts_as_a_gain(tmp_path):
     play = guarded(tmp_path, usd=USAGE | {"missing": 0})
     for number, (day, unit, variation, rate) in enumerate(better(play, count=600)):
         play.call(day, unit, variation, rate)
@@ -84,7 +84,7 @@ def test_a_cache_that_spares_calls_is_a_gain(tmp_path):
     assert row(play.read(), "usd").verdict == "better"
 
 
-def test_slower_outcomes_that_the_end_of_a_window_cuts_off_are_no_loss(tmp_path):
+def test_slow_outcomes_after_the_end_of_the_window_are_not_missing_data(tmp_path):
     play = guarded(tmp_path, usd=USAGE | {"aggregate": "mean"})
     for day, unit, variation, rate in better(play, count=400):
         for time in (day + minute * MINUTE for minute in (0, 10, 20, 30, 40, 57)):
@@ -121,7 +121,7 @@ def test_a_cost_that_is_always_zero_is_a_missing_price_until_the_flag_file_says_
     assert row(play.read(), "cost").verdict == "better"
 
 
-def test_an_event_that_stops_while_users_return_is_no_gain(tmp_path):
+def test_an_event_that_stops_for_returning_users_does_not_count_as_a_gain(tmp_path):
     play = guarded(tmp_path, retries=RETRIES | {"window": "5d"})
     for day, unit, variation, rate in better(play, days=1, count=400):
         for later in range(7):
@@ -132,7 +132,7 @@ def test_an_event_that_stops_while_users_return_is_no_gain(tmp_path):
 
 
 @pytest.mark.parametrize("rate_elsewhere", [0.4, 0.03])
-def test_an_event_that_one_platform_does_not_send_is_no_gain(tmp_path, rate_elsewhere):
+def test_an_event_that_one_platform_does_not_send_does_not_count_as_a_gain(tmp_path, rate_elsewhere):
     play = guarded(tmp_path, retries=RETRIES)
     for number, (day, unit, variation, rate) in enumerate(better(play, count=1_000)):
         platform = ("web", "ios")[number % 2]
@@ -141,7 +141,7 @@ def test_an_event_that_one_platform_does_not_send_is_no_gain(tmp_path, rate_else
             play.send("outcomes", day + MINUTE, unit, variation, event="retry")
     if rate_elsewhere > 0.1:
         assert_paused(play.read(), "retries", "has come from candidate for platform ios")
-    else:  # so rare that none is no surprise
+    else:  # the events are so rare that their absence is normal
         assert row(play.read(), "retries").verdict == "better"
 
 
@@ -156,17 +156,17 @@ def test_customers_must_be_named_in_both_variations(tmp_path, named):
     assert_paused(play.read(), "refunded", "have the attribute org at entry, and 100% of control's")
 
 
-def test_controls_failures_do_not_hide_outcomes_that_the_candidate_loses(tmp_path):
+def test_failures_in_control_do_not_hide_outcomes_that_the_candidate_loses(tmp_path):
     play = Play(tmp_path, guardrailMetrics=[])
     for number, (day, unit, variation, _) in enumerate(better(play, count=1_500)):
         if number % 5:
             play.call(day, unit, variation, 0.6 if variation == "control" else 0.75)
         else:
             play.expose(day, unit, variation, failed=variation == "control")
-    assert_paused(play.read(), "solved", "In control, only failed calls have none")
+    assert_paused(play.read(), "solved", "In control, only failed calls lack a value")
 
 
-def test_controls_failed_calls_need_no_price(tmp_path):
+def test_failed_calls_in_control_need_no_price(tmp_path):
     play = Play(tmp_path)
     for day, unit, variation, rate in better(play, count=800):
         for time in (day, day + 2 * MINUTE, day + 4 * MINUTE):

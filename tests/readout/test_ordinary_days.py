@@ -1,4 +1,4 @@
-"""What happens on ordinary days, through the real decoder and join: a worse variation is never expanded."""
+"""Everyday faults, run through the real decoder and join: a worse variation is never expanded."""
 
 import json
 from datetime import datetime, timedelta
@@ -32,7 +32,7 @@ DAYS = 10
 
 
 class Day:
-    """Draws what comes of each unit."""
+    """Draws the random outcomes of each unit."""
 
     def __init__(self, seed=1):
         self.rng = np.random.default_rng(seed)
@@ -74,7 +74,7 @@ def _event(at: datetime, **fields):
     return json.dumps({"timestamp": at.isoformat(timespec="milliseconds"), **fields}).encode()
 
 
-def test_bad_outcomes_that_one_variation_loses(tmp_path):
+def test_losing_bad_outcomes_does_not_make_a_winner(tmp_path):
     def outcomes(variation, part, day):
         solved = day.happens(0.60 if variation == "control" else 0.57)
         if variation == "control" or solved or day.happens(0.5):
@@ -82,10 +82,10 @@ def test_bad_outcomes_that_one_variation_loses(tmp_path):
 
     _, found, why = proposal(tmp_path, SOLVED, outcomes)
     assert found == "pause"
-    assert "of candidate's units have no value for solved, 0% of control's: was the field renamed?" in why
+    assert "of candidate's units have no value for solved, against 0% of control's: was the field renamed?" in why
 
 
-def test_a_service_of_one_variation_that_leaves_out_false(tmp_path):
+def test_omitting_false_in_one_variation_does_not_make_a_winner(tmp_path):
     def outcomes(variation, part, day):
         solved = day.happens(0.6)
         yield "done", {"solved": solved} if solved or variation == "control" else {"other": 1}
@@ -93,18 +93,18 @@ def test_a_service_of_one_variation_that_leaves_out_false(tmp_path):
     assert proposal(tmp_path, SOLVED, outcomes)[1] == "pause"
 
 
-def test_services_that_leave_out_false_everywhere(tmp_path):
+def test_omitting_false_in_all_variations_is_reported(tmp_path):
     def outcomes(variation, part, day):
         yield "done", {"solved": True} if day.happens(0.6) else {"other": 1}
 
     _, found, why = proposal(tmp_path, SOLVED, outcomes)
     assert found == "pause"
-    assert "does the service leave out false? Then add missing: 0" in why
+    assert "does the service leave out false? If so, add missing: 0" in why
     counted = SOLVED.replace("window", "missing: 0, window")
     assert proposal(tmp_path / "counted", counted, outcomes)[1] == "continue"
 
 
-def test_a_release_that_renames_a_field_and_trebles_the_cost(tmp_path):
+def test_a_renamed_field_does_not_hide_a_tripled_cost(tmp_path):
     def outcomes(variation, part, day):
         better = 0.6 if variation == "control" else 0.7
         name, factor = ("cost", 1) if part < 0.6 else ("costUsd", 3 if variation == "candidate" else 1)
@@ -119,7 +119,7 @@ REFUND = "    refund: {event: refunded, field: amount, kind: mean, aggregate: su
 
 
 @pytest.mark.parametrize(("missing", "expected"), [("", "continue"), ("missing: 0, ", "pause")])
-def test_refunds_that_treble(tmp_path, missing, expected):
+def test_tripled_refunds_prevent_an_expansion(tmp_path, missing, expected):
     def outcomes(variation, part, day):
         yield "done", {"solved": day.happens(0.6 if variation == "control" else 0.7)}
         if day.happens(0.05 if variation == "control" else 0.15):
@@ -131,7 +131,7 @@ def test_refunds_that_treble(tmp_path, missing, expected):
     assert ("Count over all units instead, with missing: 0" in why) == (not missing)
 
 
-def test_every_call_of_the_candidate_fails(tmp_path):
+def test_a_candidate_whose_calls_all_fail_is_paused(tmp_path):
     def outcomes(variation, part, day):
         if variation == "control":
             yield "done", {"solved": day.happens(0.6)}
@@ -180,8 +180,8 @@ def test_as_good_and_cheaper_is_a_reason_to_expand(tmp_path):
     assert proposal(tmp_path, metrics, outcomes, guardrails=["cost"])[1] == "expand"
 
 
-def test_cost_per_solved_ticket(tmp_path):
-    """A candidate costs as much a unit, but solves more."""
+def test_cost_per_solved_ticket_is_compared_as_a_ratio(tmp_path):
+    """The candidate has the same cost per unit, but solves more tickets."""
     each = "    each: {kind: ratio, numerator: cost, denominator: solved, goal: decrease}\n"
 
     def outcomes(variation, part, day):
@@ -193,8 +193,8 @@ def test_cost_per_solved_ticket(tmp_path):
     assert (row.verdict, row.low < -1.25 < row.high) == ("better", True)
 
 
-def test_metrics_are_known_at_different_times(tmp_path):
-    """After two days, the latency of an hour is known of nearly all units, and the rating of a week of none."""
+def test_each_metric_waits_for_its_own_window(tmp_path):
+    """A metric with a window of an hour has values for more units than a metric with a window of a week."""
     rating = "    rating: {event: done, field: solved, kind: mean, aggregate: last, window: 7d, goal: increase}\n"
 
     def outcomes(variation, part, day):
@@ -207,7 +207,7 @@ def test_metrics_are_known_at_different_times(tmp_path):
     assert "Rating could still be worse than is allowed" in why
 
 
-def test_a_metric_that_reads_nothing(tmp_path):
+def test_a_metric_without_any_values_is_reported(tmp_path):
     def outcomes(variation, part, day):
         yield "done", {"solved": day.happens(0.6), "costs": day.cost()}
 
@@ -216,7 +216,7 @@ def test_a_metric_that_reads_nothing(tmp_path):
     assert "No outcome has a value for cost: is the event or the field misspelt?" in why
 
 
-def test_thumbs_are_1_and_minus_1(tmp_path):
+def test_a_thumbs_down_of_minus_1_counts_as_no(tmp_path):
     def outcomes(variation, part, day):
         yield "done", {"solved": 1 if day.happens(0.6 if variation == "control" else 0.75) else -1}
 

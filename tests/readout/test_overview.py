@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize(("too_large", "of_eight"), [(1e300, 2), (1.7e308, 8)])
 def test_a_flag_that_cannot_be_read_does_not_hide_the_others(tmp_path, too_large, of_eight):
-    """The cost of one flag is so large that its variance has no number, or not even its mean."""
+    """The cost of one flag is so large that its variance, or even its mean, overflows."""
     cost = "    cost: {event: done, field: cost, kind: mean, aggregate: last, window: 1h, goal: decrease}\n  primary"
     text = FLAG.replace("  primary", cost)
     flags = [load_contract(text.replace("answers", key), f"{key}.yaml") for key in ("broken", "sound")]

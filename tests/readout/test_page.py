@@ -113,7 +113,7 @@ def test_a_worse_metric_has_the_traces_of_the_worst_calls(slow, tmp_path):
 
 
 @pytest.mark.slow
-def test_scores_lead_to_the_call_that_was_scored(tmp_path):
+def test_a_score_links_to_the_trace_of_the_scored_call(tmp_path):
     helpful = {"table": "scores.csv", "columns": {"trace": "trace", "value": "value"}}
     helpful |= {"kind": "mean", "aggregate": "mean", "window": "1h", "goal": "increase"}
     play = Play(tmp_path, metrics={"helpful": helpful}, primaryMetric="helpful", guardrailMetrics=[])

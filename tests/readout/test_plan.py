@@ -72,7 +72,7 @@ def test_the_plan_counts_units_without_a_value_and_the_metric_window() -> None:
     assert latency.change == Margin(0.1, is_relative=True), "points are no change of a latency"
 
 
-def test_the_metric_with_the_longest_wait_takes_longest() -> None:
+def test_the_slowest_metric_accounts_for_the_metric_window() -> None:
     contract = load_contract(EXAMPLE.replace("aggregate: any, window: 24h", "aggregate: any, window: 30d"), "f.yaml")
     arms = {"resolved": ArmStats(0, 0.6, 0.24), "human_correction": CORRECTED}
     found = plan(contract, PlanningInputs(arms, {}, 10_000), Margin(0.02, is_relative=False))

@@ -12,7 +12,7 @@ REFUNDED = metric(None, "proportion", "happened", "decrease", event="refund", ma
 BY_CUSTOMER = REFUNDED | {"unit": "customer_id", "window": "2d"}
 
 
-def test_attributes_that_differ_at_entry_break_the_assignment(tmp_path):
+def test_imbalanced_attributes_break_the_assignment_proof(tmp_path):
     play = Play(tmp_path, attributes=["plan"])
     for day, unit, variation, rate in better(play):
         is_pro = play.rng.random() < (0.5 if variation == "candidate" else 0.3)
@@ -24,7 +24,7 @@ def test_attributes_that_differ_at_entry_break_the_assignment(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_by_account", "assignment"), [(True, "broken"), (False, "shown")])
-def test_many_small_accounts_that_are_assigned_as_a_whole_break_the_assignment(tmp_path, is_by_account, assignment):
+def test_assigning_many_small_accounts_as_a_whole_breaks_the_assignment_proof(tmp_path, is_by_account, assignment):
     play = Play(tmp_path, attributes=["account"])
     for day, unit, variation, rate in better(play, count=1_200):
         account = f"{play.rng.integers(60)} {variation if is_by_account else play.rng.integers(2)}"
@@ -37,7 +37,7 @@ def test_many_small_accounts_that_are_assigned_as_a_whole_break_the_assignment(t
     ("mark", "share", "execution"),
     [("failed", 0.2, "broken"), ("cancelled", 0.2, "broken"), ("failed", 0.018, "not_shown")],
 )
-def test_calls_without_an_answer_count_against_the_execution(tmp_path, mark, share, execution):
+def test_unanswered_calls_count_against_the_execution_proof(tmp_path, mark, share, execution):
     play = Play(tmp_path)
     for day, unit, variation, rate in better(play):
         play.call(day, unit, variation, rate, ran={mark: bool(variation == "candidate" and play.rng.random() < share)})
@@ -58,27 +58,27 @@ def test_calls_that_ran_another_route_lower_the_contrast(tmp_path, ran, contrast
 
 
 @pytest.mark.slow
-def test_customers_who_meet_both_variations_cannot_show_non_inferiority(tmp_path):
+def test_non_inferiority_cannot_be_shown_if_customers_see_both_variations(tmp_path):
     play = guarded(tmp_path, refunded=BY_CUSTOMER)
     for number, (day, unit, variation, rate) in enumerate(better(play, count=4_000)):
         play.call(day, unit, variation, rate, ran={"attributes": {"customer_id": f"c{number // 6}"}})
     result = play.read()
     assert (result.proposal, status(result, "execution")) == ("continue", "not_shown")
-    assert "each customer_id meets both variations" in said(result)
+    assert "each customer_id sees both variations" in said(result)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("attributes", "problem"),
     [
-        (lambda unit: {"customerId": unit}, "no exposure has the attribute customer_id; they have: customerId"),
+        (lambda unit: {"customerId": unit}, "no exposure has the attribute customer_id; exposures have: customerId"),
         (
             lambda unit: {"customer_id": unit if unit.endswith("0") else "undefined"},
             "90% of the units have the customer_id 'undefined'",
         ),
     ],
 )
-def test_an_attribute_that_cannot_name_customers_is_named(tmp_path, attributes, problem):
+def test_an_unusable_customer_attribute_is_reported(tmp_path, attributes, problem):
     play = guarded(tmp_path, refunded=BY_CUSTOMER)
     for day, unit, variation, rate in better(play, count=1_000):
         play.call(day, unit, variation, rate, ran={"attributes": attributes(unit)})
@@ -105,7 +105,10 @@ def test_a_customer_who_logs_in_at_the_second_call_counts(tmp_path):
         pytest.param(lambda day: day > 2, "shown", "", id="starts late"),
         pytest.param(lambda day: day < 5.3, "shown", "", id="runs at night"),
         pytest.param(
-            lambda day: day < 4, "not_shown", "Nothing has come for refunded of units from 11 June", id="has stopped"
+            lambda day: day < 4,
+            "not_shown",
+            "No data for refunded has arrived for units that entered since 11 June",
+            id="has stopped",
         ),
         pytest.param(lambda day: not 1 < day < 5, "not_shown", "covers only 33%", id="lacks most days"),
     ],
@@ -123,18 +126,20 @@ def test_a_missing_row_is_a_zero_only_while_its_source_delivers(tmp_path, delive
 
 
 @pytest.mark.slow
-def test_a_feed_whose_ids_change_is_not_called_silent(tmp_path):
+def test_a_source_whose_ids_change_is_reported_as_unmatched_instead_of_silent(tmp_path):
     play = guarded(tmp_path, refunded=REFUNDED)
     for day, unit, variation, rate in better(play, days=6, count=1_200):
         play.call(day, unit, variation, rate)
         if play.rng.random() < 0.3:
             play.send("outcomes", day + MINUTE, unit if day < 4 else f"crm-{unit}", None, event="refund")
-    assert "though rows have come; one has the ID 'crm-u1" in said(play.read())
+    text = said(play.read())
+    assert "have arrived, but match no unit" in text
+    assert "one row has the ID 'crm-u1" in text
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("missing", "is_left_out"), [({8, 9, 10}, True), ({5, 6}, False)], ids=["days", "a weekend"])
-def test_days_without_rows_inside_long_windows_are_no_zeros(tmp_path, missing, is_left_out):
+def test_days_without_rows_inside_long_windows_do_not_count_as_zeros(tmp_path, missing, is_left_out):
     play = guarded(tmp_path, refunded=REFUNDED | {"window": "5d"})
     for day, unit, variation, rate in better(play, days=19, count=2_400):
         play.call(day, unit, variation, rate)
@@ -143,7 +148,11 @@ def test_days_without_rows_inside_long_windows_are_no_zeros(tmp_path, missing, i
             play.send("outcomes", refunded, unit, None, event="refund")
     result = play.read()
     assert bool(row(result, "refunded").uncovered_units) == is_left_out
-    assert ("refunded of units from 12 June 06:00 to 17 June 18:00 UTC" in said(result)) == is_left_out
+    note = (
+        "refunded in all variations, because the source has no rows: "
+        "units that entered from 12 June 06:00 to 17 June 18:00 UTC"
+    )
+    assert (note in said(result)) == is_left_out
 
 
 @pytest.mark.slow
@@ -161,7 +170,7 @@ def test_rare_rows_are_accepted_but_many_unjoined_rows_are_a_problem(tmp_path, r
 
 @pytest.mark.slow
 @pytest.mark.parametrize("share", [0.04, 1])
-def test_feedback_that_one_variation_may_have_lost_names_no_winner_and_pauses_nothing(tmp_path, share):
+def test_possibly_lost_feedback_prevents_a_win_but_does_not_pause_the_rollout(tmp_path, share):
     play = guarded(tmp_path, liked=metric("up", "proportion", "last", "increase", event="thumb"))
     for day, unit, variation, rate in better(play, count=3_000):
         play.call(day, unit, variation, rate)

@@ -72,7 +72,10 @@ BETTER = {"solved": 0.7}
             BETTER,
             {"known": {"reopened": 0.5, "refunds": 0.5}},
             "Pause the rollout of candidate",
-            "50% of candidate's units have no value for reopened and refunds, 0% of control's: was the field renamed?",
+            (
+                "50% of candidate's units have no value for reopened and refunds, against 0% of control's: "
+                "was the field renamed?"
+            ),
             id="values are missing",
         ),
         pytest.param(
@@ -87,13 +90,13 @@ BETTER = {"solved": 0.7}
             BETTER,
             {"units": 100_000, "more": "  minimumDays: 14\n"},
             "Continue the test until about 22 June",
-            "The primary metric is known for 10.0 days of entry; minimumDays is reached around 22 June. "
+            "The primary metric covers 10.0 days of traffic; minimumDays is reached around 22 June. "
             "Better on solved (+10.0 points). Every guardrail metric is within its margin.",
             id="too few days",
         ),
     ],
 )
-def test_the_proposal_and_its_reasons_in_words(share, more, headline, why):
+def test_the_headline_and_summary_explain_the_proposal(share, more, headline, why):
     found = a_readout({"candidate": share}, **more)
     assert (words.headline(found), words.summary(found)) == (headline, why)
 
@@ -134,7 +137,7 @@ def test_the_suggested_smallest_margin_passes(control, candidate):
 
 
 @pytest.mark.parametrize("shown", [on_terminal, page])
-def test_control_has_its_own_name(shown):
+def test_sentences_use_the_actual_name_of_control(shown):
     text = shown(a_readout({"on": BETTER}, control="off"))
     assert "off" in text
     assert "control" not in text.partition("Each unit counts once")[0]

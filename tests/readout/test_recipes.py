@@ -123,7 +123,7 @@ def serve_users(play):
             service.code["finished"](assignment, play.rng.random() < 0.3 + 0.6 * (assignment.variation == "candidate"))
 
 
-def test_heavy_users_do_not_keep_the_cost_of_a_test_on_users_open(tmp_path):
+def test_heavy_users_do_not_delay_the_cost_verdict_in_a_test_on_users(tmp_path):
     play = Play(tmp_path, **fields("A test on users"), minimumUnits=100)
     serve_users(play)
     result = play.read()
@@ -137,7 +137,7 @@ def test_heavy_users_do_not_keep_the_cost_of_a_test_on_users_open(tmp_path):
     assert plan(play.contract(), planning_inputs(observed)).bottleneck.name != "total_cost"
 
 
-def test_the_metrics_to_copy_read_what_the_client_publishes(tmp_path):
+def test_the_documented_metrics_read_the_events_that_the_client_publishes(tmp_path):
     table = re.findall(r"\| (.*) \| `(\{event.*\})`", (ROOT / "docs" / "flag-files.md").read_text())
     of_requests = [text for title, text in table if re.search("answer|cost|return", title)]
     metrics = {f"m{number}": read_yaml(text, "flag-files.md").content for number, text in enumerate(of_requests)}

@@ -23,7 +23,7 @@ END = BEGIN + timedelta(days=10)
 
 
 def observed_after(root: Path, keep: RetentionPolicy, *, knows_flag: bool = True) -> ObservedRelease:
-    """Return what is left of an experiment of ten days, of which the last five are kept, with a metric added then."""
+    """Return a ten-day experiment after retention has deleted the first five days and a metric was added."""
     written(root, [replace(unit, knows_flag=knows_flag) for unit in experiment(400)])
     storage = LocalStorage(root)
     now = round(END.timestamp()) * 1_000_000
@@ -49,8 +49,8 @@ def test_metrics_that_need_deleted_events_have_no_value(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_deleted_events_without_a_flag_are_no_zeros(tmp_path: Path) -> None:
-    """All of them are deleted here, since they came on the first day."""
+def test_deleted_events_without_a_flag_do_not_count_as_zeros(tmp_path: Path) -> None:
+    """All events without a flag are deleted here, since they came on the first day."""
     observed_after(tmp_path, RetentionPolicy(events=6 * DAY), knows_flag=False)
     with closing(connect(tmp_path)) as lake:
         old = lake.sql("SELECT count(*) > 0, count(answers) FROM units_answers WHERE window_start < '2026-06-13'")

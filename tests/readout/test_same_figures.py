@@ -49,7 +49,7 @@ def figures(result):
 
 
 def nearly(value):
-    """Return a value that equals those that differ only in the order in which numbers were added up."""
+    """Return a value whose comparison ignores rounding differences from the order of summation."""
     if isinstance(value, dict):
         return {key: nearly(each) for key, each in value.items()}
     if isinstance(value, list):
@@ -66,7 +66,7 @@ def test_facts_give_the_same_readout_as_open_events(tmp_path, seed):
     assert play.ask("SELECT count(*) > 500 FROM facts") == [(True,)]
 
 
-def test_the_threads_of_a_large_test_give_the_same_readout(tmp_path, monkeypatch):
+def test_computing_in_threads_gives_the_same_readout(tmp_path, monkeypatch):
     play = played(tmp_path, 0)
     expected = play.read()
     monkeypatch.setattr("unit_metrics.population.threads._MIN_ROWS_FOR_THREADS", 0)
@@ -135,7 +135,7 @@ def test_the_query_of_a_readout_gives_its_figures(tmp_path, is_ramp):
     assert by_variation["candidate"] == nearly([each.value for each in result.metrics])
 
 
-def test_a_saved_readout_is_the_same(tmp_path):
+def test_a_saved_readout_equals_the_original(tmp_path):
     play = played(tmp_path / "lake", 1)
     play.work()
     observed = observe(play.root, "route", at(6))

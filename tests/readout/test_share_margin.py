@@ -1,4 +1,4 @@
-"""A margin that allows any loss of a share is reported, and protects no candidate."""
+"""A margin that would allow any loss of a proportion is reported, and lets no candidate pass."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.support.readout.releases import COST, SOLVED, Play, row, said
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("gain", "verdict"), [(0, "unfit"), (-0.4, "worse")])
-def test_a_margin_of_five_never_gives_as_good(tmp_path, gain, verdict):
+def test_a_margin_of_five_on_a_proportion_never_gives_the_verdict_as_good(tmp_path, gain, verdict):
     metrics = {"solved": SOLVED | {"margin": 5}, "cost": COST}
     play = Play(tmp_path, metrics=metrics, primaryMetric="cost", guardrailMetrics=["solved"])
     play.traffic(0, 8, 600, gain=gain, cost=0.5)

@@ -69,14 +69,14 @@ def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: 
         ),
     ],
 )
-def test_intervals_equal_growthbooks(control: ArmStats, treatment: ArmStats, interval: tuple[float, float]) -> None:
+def test_intervals_match_growthbook(control: ArmStats, treatment: ArmStats, interval: tuple[float, float]) -> None:
     """From `SequentialTwoSidedTTest` of gbstats 0.8.0, which has no common variance and so may be a little narrower."""
     found = effect(control, treatment, tuned_to=5_000)
     assert (found.absolute.low, found.absolute.high) == pytest.approx(interval, abs=3e-4)
 
 
 @pytest.mark.slow
-def test_the_width_equals_tea_tastings_in_standard_errors() -> None:
+def test_the_interval_width_matches_tea_tasting() -> None:
     import tea_tasting as tt  # noqa: PLC0415 - takes as long as all other imports of the tests
     from tea_tasting.aggr import Aggregates  # noqa: PLC0415
 
@@ -94,7 +94,7 @@ def test_the_width_equals_tea_tastings_in_standard_errors() -> None:
 
 @pytest.mark.parametrize("sign", [1, -1])
 def test_the_relative_interval_ends_where_a_scaled_control_would_equal_the_treatment(sign: int) -> None:
-    """Without a change, both intervals leave out the same: a page may show either."""
+    """The absolute and the relative interval agree on whether they exclude "no change"."""
     control, treatment = ArmStats(4_000, sign * 1.65, 4.67), ArmStats(4_000, sign * 1.9, 4.67)
     found = effect(control, treatment, tuned_to=4_000)
     assert found.relative.estimate == pytest.approx(sign * 0.25 / 1.65)
@@ -126,7 +126,7 @@ def test_no_relative_change_is_given_if_control_may_be_zero(
 
 @pytest.mark.parametrize(("control", "treatment"), [(3, 2), (2, 3), (0, 0)])
 def test_rare_events_get_a_verdict_with_enough_units(control: int, treatment: int) -> None:
-    """A difference of more than a tenth of a point can be left out after some 14,000 units a variation."""
+    """A difference of over 0.1 points can be ruled out after about 14,000 units per variation."""
     found = effect(proportion(control, 14_000), proportion(treatment, 14_000), 5_000, alpha=0.01, rare=1.0)
     assert found.absolute.high < 0.001
     assert found.absolute.high > 7 / 14_000, "so many events may have failed to come by chance"
@@ -139,7 +139,7 @@ def test_the_primary_metric_gets_most_of_the_error_budget() -> None:
     assert 2 * 30 * budget.segments(30).alpha == pytest.approx(0.01)
 
 
-def test_a_guardrail_shares_five_percent_with_the_final_analysis_if_there_is_one() -> None:
+def test_a_guardrail_shares_its_error_rate_with_a_planned_final_analysis() -> None:
     false_winners, false_passes = total_errors(units=50_000, looks=100, experiments=20_000)
     assert 0.018 < false_winners < 0.025
     assert 0.04 < false_passes < 0.05
@@ -169,7 +169,7 @@ def test_a_wrong_split_has_a_low_p_value() -> None:
         pytest.param([0, 0], [0, 0], False, id="no units"),
     ],
 )
-def test_rates_differ(marked: list[int], units: list[int], expected: bool) -> None:  # noqa: FBT001 - the expectation
+def test_proportions_differ_only_beyond_chance(marked: list[int], units: list[int], expected: bool) -> None:  # noqa: FBT001 - the expectation
     assert proportions_differ(marked, units) == expected
 
 
@@ -181,7 +181,7 @@ def test_rates_differ(marked: list[int], units: list[int], expected: bool) -> No
         pytest.param([0, 0], False, id="none"),
     ],
 )
-def test_records_are_uneven(refused: list[int], expected: bool) -> None:  # noqa: FBT001 - the expectation
+def test_rates_of_records_differ_only_beyond_chance(refused: list[int], expected: bool) -> None:  # noqa: FBT001 - the expectation
     """A unit has any number of records, so there may be more of them than units."""
     assert rates_differ(refused, [3_700, 3_800]) == expected
 
@@ -197,7 +197,7 @@ def test_weights_that_are_all_equal_change_nothing() -> None:
 
 @pytest.mark.parametrize("quantiles", [[0, 0.5, 0.95, 1], [0.94, 0.95], [0.5]])
 @pytest.mark.parametrize("count", [500, 200_000])
-def test_a_weighted_quantile_equals_numpys(count: int, quantiles: list[float]) -> None:
+def test_a_weighted_quantile_matches_numpy(count: int, quantiles: list[float]) -> None:
     values, weights = np.random.default_rng(1).lognormal(size=(2, count))
     quantiles = np.array(quantiles)
     assert WeightedDistribution(values, np.ones(count)).quantiles(quantiles) == pytest.approx(
@@ -229,7 +229,7 @@ def test_identical_calls_of_one_unit_do_not_narrow_the_interval(quantile: float 
     assert by_call.variance == pytest.approx(by_unit.variance, rel=0.1)
 
 
-def test_the_limits_of_a_quantile_cover_the_true_one() -> None:
+def test_the_interval_of_a_quantile_covers_the_true_quantile() -> None:
     rng = np.random.default_rng(1)
     errors = np.array([-FIXED, FIXED])
     limits = [WeightedDistribution(rng.lognormal(size=2_000)).limits(0.95, 2_000, errors) for _ in range(1_000)]

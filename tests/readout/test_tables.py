@@ -49,7 +49,7 @@ def test_a_metric_reads_a_table(tmp_path):
     assert refunds.coverage.problem is None
 
 
-def test_a_table_that_cannot_be_read_leaves_the_other_metrics(tmp_path):
+def test_an_unreadable_table_does_not_affect_other_metrics(tmp_path):
     lake = written(tmp_path / "lake", experiment(400), flag(refunds=REFUNDS))
     found = readout(observe(lake, "answers", BEGIN + timedelta(days=20)))
     (resolved, refunds) = found.metrics
@@ -57,7 +57,7 @@ def test_a_table_that_cannot_be_read_leaves_the_other_metrics(tmp_path):
     assert (refunds.value, refunds.problem) == (None, f"there is no file {lake}/refunds.csv, or it is empty")
 
 
-def test_the_table_of_the_page_on_flag_files_is_read_from_a_bucket(tmp_path, s3, bucket_lake):
+def test_the_documented_example_table_is_read_from_a_bucket(tmp_path, s3, bucket_lake):
     """A customer is a plan here, of which there are two. Only `**` crosses a `/` in a pattern."""
     bucket, _, _ = bucket_lake.rpartition("/")
     (example,) = (block for block in blocks("Metrics", "yaml", docs("flag-files")) if "s3://warehouse" in block.text)

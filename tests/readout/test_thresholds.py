@@ -1,4 +1,4 @@
-"""The manual has every threshold with its value, and every cause has words."""
+"""The manual has every threshold with its value, and every cause has a sentence."""
 
 import re
 from datetime import timedelta
@@ -16,7 +16,7 @@ def as_number(text):
     return pytest.approx(float(text.rstrip("%")) / (100 if text.endswith("%") else 1))
 
 
-def test_the_page_has_every_threshold():
+def test_every_threshold_is_documented():
     rows = re.findall(r"^\| `([A-Z_]+)` \| (.+?) \|", (ROOT / "docs" / "readout.md").read_text(), re.MULTILINE)
     assert {name: value for name, value in vars(thresholds).items() if name.isupper()} == {
         name: as_number(text) for name, text in rows

@@ -11,7 +11,7 @@ BY_USER = {"solved": metric("solved", "mean", "mean", "increase", "3d"), "cost":
 
 
 @pytest.mark.slow
-def test_a_ramp_over_a_rising_base_rate_makes_no_winner(tmp_path):
+def test_a_ramp_during_a_rising_base_rate_does_not_create_a_false_winner(tmp_path):
     play = Play(tmp_path, allocation=None)
     for since, share, base in (0, 0.05, 0.4), (3, 0.3, 0.6), (6, 0.8, 0.8):
         play.traffic(since, since + 3, 1_500, split(share), base=base)
@@ -49,7 +49,7 @@ def test_a_short_rollback_has_no_weight(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("days", "assignment"), [(0.3, "shown"), (1.5, "broken")])
-def test_an_undeclared_split_breaks_the_assignment_once_it_lasts(tmp_path, days, assignment):
+def test_a_lasting_undeclared_split_breaks_the_assignment_proof(tmp_path, days, assignment):
     play = Play(tmp_path)
     play.traffic(0, 6, 3_000, gain=0.15)
     play.traffic(6, 6 + days, 300, split(0.85), gain=0.15)
@@ -59,7 +59,7 @@ def test_an_undeclared_split_breaks_the_assignment_once_it_lasts(tmp_path, days,
 
 
 @pytest.mark.slow
-def test_a_test_that_begins_in_the_file_hours_before_the_flag_service_is_split_as_declared(tmp_path):
+def test_changing_the_flag_service_hours_after_the_file_is_not_a_sample_ratio_mismatch(tmp_path):
     play = Play(tmp_path, states=[("canary", 0)], allocation=split(0.1))
     play.traffic(0, 1, 400, split(0.1))
     play.edit(states=[("canary", 0), ("ab", 1)], allocation=split(0.5))
@@ -69,7 +69,7 @@ def test_a_test_that_begins_in_the_file_hours_before_the_flag_service_is_split_a
 
 
 @pytest.mark.slow
-def test_a_flag_file_that_follows_days_later_can_still_declare_the_split(tmp_path):
+def test_a_flag_file_that_is_edited_days_later_can_still_declare_the_split(tmp_path):
     play = Play(tmp_path, states=[("internal", 0)], allocation=split(1))
     play.traffic(0, 2, 1_000, split(0.2))
     play.edit(states=[("canary", 0)], allocation=split(0.05))
@@ -168,7 +168,7 @@ def test_corrected_states_apply_to_the_past_and_are_marked(tmp_path):
     result = play.read()
     assert (result.proposal, sum(result.units.values())) == ("expand", 1_600)
     assert "offline from 10 June 00:00 to 10 June 12:00 UTC" in said(result)
-    assert "Edited afterwards" in said(result)
+    assert "was edited retroactively" in said(result)
 
 
 @pytest.mark.slow
@@ -181,7 +181,7 @@ def test_a_newer_flag_file_is_used_before_a_worker_has_read_it(tmp_path):
 
 
 @pytest.mark.slow
-def test_another_route_restarts_only_its_own_comparison(tmp_path):
+def test_changing_a_route_restarts_only_the_comparison_of_that_variation(tmp_path):
     three = {"control": 0.34, "candidate": 0.33, "third": 0.33}
     play = Play(tmp_path, allocation=three)
     play.traffic(0, 3, 1_500, three, gain=-0.3)
@@ -204,7 +204,7 @@ def test_a_route_that_the_file_announces_early_counts_from_its_first_call(tmp_pa
 
 
 @pytest.mark.slow
-def test_a_route_that_the_file_does_not_know_is_not_expanded(tmp_path):
+def test_a_candidate_that_runs_an_undeclared_route_is_not_expanded(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 4, 1_600, gain=0.2)
     for day, unit, variation in play.units(4, 5, 200):
@@ -214,7 +214,7 @@ def test_a_route_that_the_file_does_not_know_is_not_expanded(tmp_path):
 
 
 @pytest.mark.slow
-def test_harm_stays_known_after_a_rollback_that_interrupts_every_window(tmp_path):
+def test_harm_is_still_reported_after_a_rollback_that_interrupts_every_window(tmp_path):
     play = Play(tmp_path, metrics=BY_USER)
     for day, user, bucket in play.visits(600, 0, 10, 0.5):
         is_candidate = bucket < 0.5 and day < 2
@@ -247,8 +247,8 @@ def test_an_earlier_experiment_stays_readable(tmp_path):
 
 
 @pytest.mark.slow
-def test_users_who_return_enter_fairly_after_a_canary(tmp_path):
-    """Daily users solve more. Those who switch open a new window at once, while control's are still open."""
+def test_returning_users_enter_the_test_without_bias_after_a_canary(tmp_path):
+    """Daily users solve more. Users who switch open a new window at once, while control's windows are still open."""
     play = Play(tmp_path, states=[("canary", 0), ("ab", 1)], metrics=BY_USER)
     for users, per_day, rate in (500, 1.5, 0.8), (3_000, 0.05, 0.3):
         for day, user, bucket in play.visits(users, 0, 5.5, per_day):
@@ -271,7 +271,7 @@ def test_a_ramp_or_a_rollback_does_not_cut_windows_short(tmp_path, later):
 
 
 @pytest.mark.slow
-def test_recent_traffic_of_returning_users_vetoes_a_winner(tmp_path):
+def test_recent_harm_to_returning_users_blocks_a_winner(tmp_path):
     play = Play(tmp_path, metrics=BY_USER)
     for day, user, bucket in play.visits(600, 0, 9, 1):
         is_candidate = bucket < 0.5
@@ -328,7 +328,7 @@ def test_a_test_that_ends_before_its_decision_date_gets_a_final_analysis_if_that
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("date", "planned_end"), [(-3, None), (3, at(3))])
-def test_a_decision_date_before_the_first_unit_plans_no_end(tmp_path, date, planned_end):
+def test_a_decision_date_before_the_first_unit_gives_no_final_analysis(tmp_path, date, planned_end):
     play = Play(tmp_path, decisionDate=str(at(date).date()))
     play.traffic(0, 1, 50)
     play.work()

@@ -41,12 +41,12 @@ def test_a_worse_candidate_is_rolled_back(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_equal_variations_continue(tmp_path: Path) -> None:
+def test_the_test_continues_if_the_variations_are_equal(tmp_path: Path) -> None:
     assert read(written(tmp_path, experiment(4_000)))["proposal"] == "continue"
 
 
 @pytest.mark.slow
-def test_fallbacks_on_hard_units_make_no_winner(tmp_path: Path) -> None:
+def test_fallbacks_on_hard_units_do_not_create_a_false_winner(tmp_path: Path) -> None:
     """The candidate has no effect, but falls back on conversations that cannot be resolved."""
     units = [
         replace(unit, fell_back=unit.variation == "candidate" and not unit.resolved and number % 4 == 0)
@@ -115,7 +115,7 @@ def test_calls_that_fail_count_against_their_variation(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_wrong_split_blocks(tmp_path: Path) -> None:
+def test_a_sample_ratio_mismatch_blocks_the_release(tmp_path: Path) -> None:
     found = read(written(tmp_path, experiment(4_000, candidate=0.8, share=0.45)))
     assert (found["proposal"], found["grade"]) == ("pause", "blocked")
 
@@ -168,7 +168,7 @@ def test_a_readout_without_data_is_one_sentence(tmp_path: Path, flag: str, units
     assert found["missing"].startswith(message)
 
 
-def test_the_error_for_an_unknown_flag_lists_the_known_ones(tmp_path: Path) -> None:
+def test_the_error_for_an_unknown_flag_lists_the_known_flags(tmp_path: Path) -> None:
     lake = written(tmp_path, experiment(10))
     with pytest.raises(UnknownFlag, match="the lake has no flag typo; it has: answers"):
         observe(lake, "typo", BEGIN)

@@ -50,7 +50,7 @@ def test_a_guardrail_that_reports_only_harm_may_be_silent(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("silent", "verdict"), [((3, 5), "unfit"), ((1, 3), "as_good")], ids=["since", "for a while"])
-def test_an_event_that_the_candidate_stops_sending_is_no_gain(tmp_path, silent, verdict):
+def test_an_event_that_the_candidate_stops_sending_does_not_count_as_a_gain(tmp_path, silent, verdict):
     play = guarded(tmp_path, retried=metric(None, "proportion", "happened", "decrease", event="retry", margin=0.15))
     for day, unit, variation, rate in better(play):
         play.call(day, unit, variation, rate)
@@ -71,7 +71,7 @@ def test_calls_without_a_price_do_not_make_the_candidate_cheap(tmp_path, aggrega
         )
     result = play.read()
     assert (result.proposal, row(result, "cost").cause) == ("pause", "shortfall")
-    assert "50% of candidate's events for cost lack the field, 0% of control's" in said(result)
+    assert "50% of candidate's events for cost lack the field, against 0% of control's" in said(result)
 
 
 @pytest.mark.slow
@@ -100,7 +100,7 @@ def test_a_bot_in_control_neither_hides_failures_nor_causes_a_win(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("attributes", [None, ["customer_id"]])
 @pytest.mark.parametrize(("gain_of_others", "proposal"), [(0, "continue"), (0.15, "expand")])
-def test_no_win_rests_on_one_customer(tmp_path, attributes, gain_of_others, proposal):
+def test_one_customer_cannot_cause_a_win(tmp_path, attributes, gain_of_others, proposal):
     play = Play(tmp_path, attributes=attributes)
     for number, (day, unit, variation) in enumerate(play.units(0, 5, 2_500)):
         customer = "acme" if number % 5 == 0 else f"c{number}"
@@ -119,7 +119,7 @@ def test_no_win_rests_on_one_customer(tmp_path, attributes, gain_of_others, prop
 
 @pytest.mark.slow
 @pytest.mark.parametrize("attribute", ["tenant", "org_uuid", "accountId"])
-def test_no_win_rests_on_two_customers(tmp_path, attribute):
+def test_two_customers_cannot_cause_a_win(tmp_path, attribute):
     play = Play(tmp_path)
     for number, (day, unit, variation) in enumerate(play.units(0, 5, 1_500)):
         customer = ("acme", "bigco")[number % 5] if number % 5 < 2 else f"c{number % 75}"
@@ -141,7 +141,7 @@ def test_a_uniform_gain_is_not_attributed_to_the_largest_customers(tmp_path):
 
 
 @pytest.mark.slow
-def test_no_win_rests_on_a_small_customer_with_much_of_the_total(tmp_path):
+def test_a_small_customer_with_much_of_the_total_cannot_cause_a_win(tmp_path):
     play = Play(tmp_path, primaryMetric="cost", guardrailMetrics=[], metrics={"cost": COST | {"margin": "1%"}})
     for number, (day, unit, variation) in enumerate(play.units(0, 5, 4_000)):
         customer = "acme" if number % 25 == 0 else unit
@@ -151,7 +151,7 @@ def test_no_win_rests_on_a_small_customer_with_much_of_the_total(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_script_in_the_denominator_of_a_ratio_hides_no_harm(tmp_path):
+def test_a_bot_in_the_denominator_of_a_ratio_does_not_hide_harm(tmp_path):
     counts = {name: metric(None, "mean", "count", "decrease", "1d", event=name) for name in ("error", "done")}
     errors = {"kind": "ratio", "numerator": "error", "denominator": "done", "goal": "decrease"}
     play = Play(tmp_path, metrics={"solved": SOLVED, **counts, "errors": errors}, guardrailMetrics=["errors"])
@@ -240,7 +240,7 @@ def test_routes_that_accept_the_same_answer_are_told_apart(tmp_path, routes, ans
 
 
 @pytest.mark.slow
-def test_a_fallback_model_does_not_dilute_a_prompt(tmp_path):
+def test_a_fallback_model_does_not_dilute_a_test_of_prompts(tmp_path):
     play = Play(tmp_path, prompt="p2", routes={"candidate": {"modelRoute": "gpt-4o", "promptVersion": "p2"}})
     for day, unit, variation, rate in better(play):
         fell_back = bool(play.rng.random() < 0.6)
@@ -265,7 +265,7 @@ def test_exposures_that_do_not_say_what_ran_leave_the_route_unchecked(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("idle", "step"), [((5, 6, 12, 13), "make_default"), (range(3, 9), "keep_control")])
-def test_nights_and_weekends_count_for_the_minimum_days_but_no_long_break(tmp_path, idle, step):
+def test_minimum_days_includes_nights_and_weekends_but_not_long_breaks(tmp_path, idle, step):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 14)], minimumDays=14)
     for day in (day for day in range(16) if day not in idle):
         play.traffic(day + 0.35, day + 0.75, 150, gain=0.2)
@@ -317,7 +317,7 @@ def test_winners_are_ranked_by_the_time_in_which_both_ran(tmp_path):
     assert play.read().next_steps == {"candidate": "keep_control", "third": "make_default"}
 
 
-@pytest.mark.parametrize(("solved", "lead"), [(0.8, "that lead is shown"), (0.701, "that lead may be chance")])
+@pytest.mark.parametrize(("solved", "lead"), [(0.8, "that lead is significant"), (0.701, "that lead may be chance")])
 def test_of_two_winners_the_better_one_becomes_the_default(solved, lead):
     states = "  states: [{state: ab, from: 2026-06-08T00:00:00Z}, {state: decision, from: 2026-06-17T00:00:00Z}]\n"
     result = readout(observation({"small": BETTER, "large": {"solved": solved}}, units=100_000, more=states))
@@ -326,7 +326,7 @@ def test_of_two_winners_the_better_one_becomes_the_default(solved, lead):
     assert lead in words.summary(result)
 
 
-def test_the_forecast_counts_the_variance_of_a_noisy_candidate():
+def test_the_forecast_uses_the_variance_of_a_noisy_candidate():
     observed = in_state("ab", BETTER, units=20_000)
     control, candidate = pair = observed.trials["candidate"].metrics["refunds"].overall
     noisy = replace(candidate, arm=ArmStats(candidate.arm.count, candidate.arm.value, 10 * control.arm.variance))
@@ -335,7 +335,7 @@ def test_the_forecast_counts_the_variance_of_a_noisy_candidate():
     assert refunds.ready_at > observed.as_of + timedelta(days=14)
 
 
-def test_the_forecast_counts_a_difference_that_keeps_a_metric_open():
+def test_the_forecast_uses_the_observed_difference_if_it_keeps_a_metric_open():
     observed = in_state("ab", BETTER | {"refunds": 0.109}, margins={"refunds": 0.01})
     assert row(readout(observed), "refunds").ready_at > observed.as_of + timedelta(days=14)
 
@@ -350,7 +350,7 @@ def test_the_forecast_counts_a_difference_that_keeps_a_metric_open():
         (WORSE, {"open_questions": ["Is more solved better?"]}, None, "No recommendation yet"),
     ],
 )
-def test_an_imported_test_is_finished_and_no_guess_decides_it(candidate, findings, step, headline):
+def test_an_imported_test_counts_as_ended_and_gets_no_verdict_from_guesses(candidate, findings, step, headline):
     result = readout(replace(in_state("ab", candidate), imported=ImportFindings(**findings)))
     assert (result.next_step, words.headline(result)) == (step, headline)
     assert (row(result).cause == "guessed") == ("open_questions" in findings)

@@ -11,7 +11,7 @@ from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
 pytestmark = pytest.mark.slow
 
 
-def test_a_readout_of_outcomes_without_a_flag_is_that_of_outcomes_with_it(tmp_path):
+def test_outcomes_give_the_same_readout_with_and_without_a_flag(tmp_path):
     units = experiment(400)
     now = BEGIN + timedelta(days=20)
     known = observe(written(tmp_path / "known", units), "answers", now)
@@ -20,7 +20,7 @@ def test_a_readout_of_outcomes_without_a_flag_is_that_of_outcomes_with_it(tmp_pa
     assert sum(read for _, read, _ in resolved(found)) == 400
 
 
-def test_customers_are_compared_where_the_metric_counts_by_them(tmp_path):
+def test_a_metric_per_customer_compares_customers(tmp_path):
     """Each plan is a customer here: two of them, however many conversations they have."""
     refunds = "    refunds: {event: refund, kind: mean, aggregate: count, window: 1h, goal: decrease, unit: plan}\n"
     flag = FLAG.replace("  primaryMetric", f"{refunds}  primaryMetric")

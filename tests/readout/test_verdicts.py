@@ -74,7 +74,9 @@ def test_harm_needs_no_minimum_of_units_but_a_winner_does(
         (-0.04, POINT, "worse"),
     ],
 )
-def test_a_named_margin_decides_what_is_harm(change: float, margin: Margin | None, verdict: Verdict) -> None:
+def test_an_explicit_margin_defines_how_much_loss_counts_as_harm(
+    change: float, margin: Margin | None, verdict: Verdict
+) -> None:
     assert judged(share(0.5), share(0.5 + change), margin=margin).verdict == verdict
 
 
@@ -138,7 +140,7 @@ def test_candidate_failures_do_not_excuse_its_missing_values() -> None:
     assert judged(share(0.6, 1_000_000), candidate, margin=POINT).verdict == "unfit"
 
 
-def test_missing_values_of_a_constant_are_not_taken_for_that_constant() -> None:
+def test_missing_values_are_not_assumed_to_equal_a_constant_observed_value() -> None:
     control, candidate = (
         MetricSample(ArmStats(count, 5.0, 0.0), 1_000, count, count / 1_000) for count in (1_000, 600)
     )
@@ -146,20 +148,20 @@ def test_missing_values_of_a_constant_are_not_taken_for_that_constant() -> None:
 
 
 @pytest.mark.parametrize(("known", "verdict"), [(0.99, "as_good"), (0.94, "unfit")])
-def test_nothing_bounds_a_quantile_if_its_whole_tail_may_be_missing(known: float, verdict: Verdict) -> None:
+def test_a_quantile_is_unbounded_if_its_whole_tail_may_be_missing(known: float, verdict: Verdict) -> None:
     control = p95(np.linspace(1, 1.01, 5_000))
     candidate = replace(control, known=known, units=round(5_000 / known))
     assert judged(control, candidate, kind="quantile", quantile=0.95, goal="decrease").verdict == verdict
 
 
-def test_a_renamed_field_is_named_by_its_missing_values() -> None:
+def test_a_renamed_field_is_detected_from_its_missing_values() -> None:
     control, treatment = share(0.5, 950, 1_000), MetricSample(None, 1_000, 0, 0.0)
     assert (judged(control, treatment).verdict, control.known, treatment.known) == ("unfit", 0.95, 0.0)
 
 
 @pytest.mark.parametrize(("read", "verdict"), [(40, "unfit"), (3, "as_good")])
-def test_a_variation_without_events_has_no_value_if_others_have_many(read: int, verdict: Verdict) -> None:
-    """Units without an event count as no, so their share cannot tell."""
+def test_a_variation_without_events_is_not_comparable_if_the_other_has_many(read: int, verdict: Verdict) -> None:
+    """Units without an event count as "no", so the share of units with a value cannot reveal the loss."""
     control, silent = share(read / 10_000), share(0.0)
     samples = MetricSample(control.arm, 10_000, read, 1.0), MetricSample(silent.arm, 10_000, 0, 1.0)
     assert judged(*samples, goal="decrease", missing=0.0, margin=POINT).verdict == verdict
@@ -179,7 +181,9 @@ def test_a_primary_metric_without_a_margin_is_never_as_good() -> None:
     ("change", "contrast", "verdict"),
     [(-0.02, 1, "as_good"), (-0.02, 0.6, "open"), (0, 0.6, "as_good"), (0.02, 0.4, "open"), (0.05, 0.4, "better")],
 )
-def test_dilution_shrinks_the_margin_but_leaves_a_gain(change: float, contrast: float, verdict: Verdict) -> None:
+def test_dilution_shrinks_the_margin_but_does_not_prevent_a_gain(
+    change: float, contrast: float, verdict: Verdict
+) -> None:
     margin = Margin(0.06, is_relative=False)
     assert judged(share(0.5), share(0.5 + change), margin=margin, contrast=contrast).verdict == verdict
 
@@ -200,6 +204,6 @@ def test_a_quantile_is_worse_if_every_call_is_slower_however_long_its_tail() -> 
     assert 0 < found.effect.absolute.low < 2
 
 
-def test_no_interval_exceeds_what_is_possible() -> None:
+def test_intervals_are_clipped_to_the_possible_range() -> None:
     found = judged(share(0.9, 10), share(0.1, 10)).effect.absolute
     assert (found.low, found.high) == pytest.approx((-0.9, 0.1))

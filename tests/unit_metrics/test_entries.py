@@ -1,4 +1,4 @@
-"""Entries equal a plain model of their rules, whatever is closed, open or late, and in any slices."""
+"""Entries match a plain model for closed, open and late events, and for any number of slices."""
 
 import json
 import zlib
@@ -212,7 +212,7 @@ def test_entries_equal_the_model(tmp_path, monkeypatch, seed, calls_per_slice, s
         assert dict(rows_of(entries, history.contract, name)) == {unit: row for unit, row in expected.items() if row}
 
 
-def test_simultaneous_outcomes_have_a_stable_order_that_favours_no_value(tmp_path):
+def test_simultaneous_outcomes_have_a_stable_unbiased_order(tmp_path):
     play = Play(tmp_path)
     for day, unit, variation in play.units(0, 0.01, 400):
         play.expose(day, unit, variation)

@@ -41,7 +41,7 @@ def refund(amount):
 @pytest.mark.slow
 @settings(max_examples=200, derandomize=True, deadline=None)
 @given(st.lists(st.lists(st.text("ab'\"#\\,;|\t\n", min_size=1), min_size=3, max_size=3)), st.sampled_from(",;|\t"))
-def test_any_cells_that_a_csv_writer_saves_come_back(rows, separator):
+def test_any_cells_survive_a_csv_round_trip(rows, separator):
     text = io.StringIO()
     csv.writer(text, delimiter=separator, lineterminator="\n").writerows([["x", "y", "z"], *rows])
     text.seek(0)
@@ -49,14 +49,14 @@ def test_any_cells_that_a_csv_writer_saves_come_back(rows, separator):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252", "utf-16-le", "utf-16-be", "utf-32", "gzip"])
-def test_encodings_line_endings_and_nulls(tmp_path, encoding):
+def test_common_encodings_line_endings_and_null_spellings_are_read(tmp_path, encoding):
     text = f"id,at,amount\r\n#1007,{TIME},1\n'9€,{TIME},\\N\rz',{TIME},(null)\r\nid,at,amount\n\"a,b\",{TIME},4"
     rows = read_csv(tmp_path, gzip.compress(text.encode()) if encoding == "gzip" else text.encode(encoding))
     assert rows["unit_id"] == ["#1007", "'9€", "z'", "a,b"]
     assert rows["value"] == [1, None, None, 4]
 
 
-def test_spellings_of_one_time(tmp_path):
+def test_different_time_formats_give_the_same_time(tmp_path):
     spellings = [
         *(
             "2026-06-07 11:15:00 Europe/London",
@@ -95,7 +95,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("problem", REFUSED)
-def test_a_refusal_is_short_and_has_the_right_line(tmp_path, problem):
+def test_a_file_error_is_short_and_names_the_right_line(tmp_path, problem):
     with pytest.raises(UnreadableTable, match=rf"r\.csv:5: .*{re.escape(problem)}") as error:
         read_csv(tmp_path, f'Refunds\nid;at;amount;note\na;{TIME};950;"two\nlines"\n{REFUSED[problem]}\n')
     assert len(str(error.value)) < 400
@@ -143,7 +143,7 @@ def test_ids_come_from_a_list_or_a_column(tmp_path):
     assert read_ids(file) == ["7"]
 
 
-def test_the_page_states_every_limit():
+def test_every_file_limit_is_documented():
     stated = re.findall(r"\| ([\d,]+) \|$", docs("files"), re.MULTILINE)
     assert stated == [f"{value:,}" for name, value in vars(limits).items() if name.isupper()]
 
@@ -168,7 +168,7 @@ def test_a_second_currency_is_refused(tmp_path):
         read_csv(tmp_path, "id,at,amount\n" + "".join(f"a,{TIME},{amount}\n" for amount in ("$1", "$2", "€3")))
 
 
-def test_a_folder_adds_a_column_but_replaces_none(tmp_path):
+def test_a_partition_folder_adds_a_column_but_never_replaces_a_column(tmp_path):
     folder = tmp_path / "amount=7" / "at=2026-06-07"
     folder.mkdir(parents=True)
     pq.write_table(refund(1).drop_columns("at"), folder / "a.parquet")
@@ -176,7 +176,7 @@ def test_a_folder_adds_a_column_but_replaces_none(tmp_path):
     assert (rows["value"], rows["event_time"][0].day) == ([1], 7)
 
 
-def test_a_json_array_may_be_longer_than_a_line(tmp_path):
+def test_a_json_array_may_exceed_the_line_length_limit(tmp_path):
     rows = [{"id": "a", "at": TIME, "amount": number, "note": "], {" * 2_000} for number in range(600)]
     (tmp_path / "r.json").write_text(json.dumps(rows))
     assert read(tmp_path, "r.json")["value"] == [*range(600)]

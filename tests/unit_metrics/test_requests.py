@@ -1,4 +1,4 @@
-"""What a request is."""
+"""How exposures are grouped into requests."""
 
 import numpy as np
 import pytest
@@ -11,7 +11,7 @@ FAILED, CANCELLED, ANSWERED = range(3)
 
 
 @given(st.lists(st.tuples(*[st.integers(0, 2)] * 5), max_size=40))
-def test_the_last_attempt_of_a_unit_variation_and_trace_decides(exposures):
+def test_the_last_attempt_decides_the_result_of_a_request(exposures):
     unit, variation, trace, time, ending = np.array(exposures, np.int64).reshape(-1, 5).T
     last = find_last_attempts(unit, variation, trace, time, failed=ending == FAILED, cancelled=ending == CANCELLED)
     for row, exposure in enumerate(exposures):
@@ -31,7 +31,7 @@ def test_the_last_attempt_of_a_unit_variation_and_trace_decides(exposures):
         (["route other_event", "failed other_event"], True),
     ],
 )
-def test_an_exposure_without_a_route_is_only_an_assignment_if_others_have_routes(others, is_evaluation):
+def test_an_exposure_without_a_route_is_a_flag_evaluation_if_other_exposures_have_routes(others, is_evaluation):
     def has(word):
         return np.array([word in exposure.split() for exposure in ["", *others]])
 

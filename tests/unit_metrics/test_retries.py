@@ -14,7 +14,7 @@ def _no_pause(monkeypatch):
 
 
 def failing_for(files):
-    """Return a read that fails for the next of an iterator's files, and succeeds once there is none."""
+    """Return a read function that fails once for each of the given files, and then succeeds."""
 
     def read():
         for file in files:
@@ -24,7 +24,7 @@ def failing_for(files):
     return read
 
 
-def test_a_read_outlasts_the_compaction_of_every_partition():
+def test_a_read_keeps_retrying_while_each_partition_is_compacted():
     assert retry_on_compaction(failing_for(iter(range(48)))) == "rows"
 
 

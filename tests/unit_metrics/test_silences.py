@@ -1,4 +1,4 @@
-"""The one test for traffic that has stopped."""
+"""The statistical test for traffic that has stopped."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Slices have whole units and each event once, and one prepared query reads each of them."""
+"""Slicing events by unit, dropping duplicates, and running queries in parallel."""
 
 from threading import Barrier, Event
 
@@ -66,7 +66,7 @@ def test_queries_that_run_together_give_their_results_in_order():
         ]
 
 
-def test_a_failed_query_interrupts_the_other():
+def test_a_failed_query_interrupts_the_parallel_query():
     has_rows = Event()
 
     def run(query, cursor):

@@ -97,7 +97,7 @@ def test_a_metric_is_known_when_its_own_window_has_ended(tmp_path):
     ]
 
 
-def test_units_without_events_have_the_missing_value(tmp_path):
+def test_units_without_events_get_the_default_value_of_the_metric(tmp_path):
     lake = Lake(tmp_path, flag(metric("refund", "sum", missing=0), metric("rating", "last")))
     lake.publish([exposure("u", 0), exposure("v", 0)], [outcome("u", 1, x=4)], close=True)
     assert lake.ask("SELECT refund, rating FROM units_route ORDER BY unit_id") == [(4, 4), (0, None)]
@@ -110,7 +110,7 @@ def test_a_longer_window_is_unknown_for_facts_that_closed_before_its_end(tmp_pat
     assert lake.ask("SELECT x FROM units_route") == [(None,)]
 
 
-def test_guardrail_events_are_a_rate(tmp_path):
+def test_guardrail_events_can_be_measured_as_a_rate(tmp_path):
     lake = Lake(tmp_path, flag(metric("x", "max"), guardrail_rate()))
     reported = {
         "event": "check",
@@ -134,7 +134,7 @@ def guardrail_rate():
 
 
 @pytest.mark.slow
-def test_marks_of_open_units_are_those_of_their_facts(tmp_path):
+def test_open_units_have_the_same_marks_as_their_later_facts(tmp_path):
     lake = Lake(tmp_path, flag(metric("x", "max")))
     exposures = [
         exposure("fell", 0, fallbackUsed=True),
@@ -159,7 +159,7 @@ ALONE = [
     unit_event("u", 3, x=6, eventId="1"),  # sent again: counts once
     unit_event("u", 1, "opened", x=6, eventId="1"),  # another event with the same ID
     unit_event("u", 4, x=6),
-    unit_event("u", 4, x=6),  # without an ID, the same again is the same
+    unit_event("u", 4, x=6),  # without an ID, an identical event is a duplicate
     unit_event("u", 5, x=6, other=1),
     unit_event("u", -0.001, x=6),  # a clock that is 4 seconds behind
     unit_event("u", 30, x=50),  # after the window
@@ -171,7 +171,7 @@ ALONE = [
 @pytest.mark.slow
 @pytest.mark.parametrize("closed", [True, False])
 def test_an_event_without_a_flag_counts_in_the_window_of_its_unit(tmp_path, closed):
-    """Facts do not have it. It counts beside the events that name the flag, however late it comes."""
+    """Facts omit such an event. In the view, it counts like an event with a flag, however late it arrives."""
     opened = metric("opened", "sum", event="opened")
     lake = Lake(tmp_path, flag(metric("sum", "sum"), metric("mean", "mean"), metric("count", "count", "3h"), opened))
     exposures = [exposure("u", 0), exposure("u", 10, "candidate"), exposure("v", 0, "candidate"), exposure("w", 0)]
@@ -199,7 +199,7 @@ def test_a_metric_may_have_the_name_of_a_column_in_the_query(tmp_path, alone):
 @pytest.mark.slow
 @pytest.mark.parametrize("closed", [True, False])
 def test_a_metric_may_count_by_a_unit_that_exposures_name(tmp_path, closed):
-    """A customer counts once, with its first conversation; others have no value."""
+    """A customer counts once, with its first conversation. Its other conversations have no value."""
     lake = Lake(
         tmp_path,
         flag(
@@ -264,8 +264,8 @@ def computed(sent, begun, hours):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_metrics_of_random_streams_are_those_of_plain_python(tmp_path, seed):
-    """A part of the outcomes names only the unit, some of them come again, and some after the facts are made."""
+def test_metrics_of_random_streams_match_a_plain_python_model(tmp_path, seed):
+    """Some outcomes have no flag, some are duplicates, and some arrive after the facts are written."""
     rng = random.Random(seed)  # noqa: S311 - made-up events
     begun = {f"u{number}": rng.randrange(40) / 4 for number in range(40)}
     variations = {unit: rng.choice(["control", "candidate"]) for unit in begun}

@@ -93,7 +93,7 @@ def described_in(page: Path) -> dict[str, list[str]]:
     }
 
 
-def test_the_page_describes_every_column(lake: _Lake) -> None:
+def test_every_column_is_documented(lake: _Lake) -> None:
     lake.storage.create_once("contracts/1.yaml", flag_file("f", "<metric>"))
     with lake.open() as connection:
         relations = [name for (name,) in connection.execute("SHOW TABLES").fetchall()]
@@ -175,7 +175,7 @@ def a_lake_in_use(lake: _Lake) -> None:
     Lineage(lake.storage, 3).commit(record_removal(made, "forget", rows, {"exposures": [(8, 10), (7, 8)]}))
 
 
-def test_the_account_counts_each_fate_and_offsets_without_one(lake: _Lake) -> None:
+def test_the_account_counts_offsets_by_fate_and_offsets_without_a_fate(lake: _Lake) -> None:
     a_lake_in_use(lake)
     with lake.open() as connection:
         (row,) = connection.execute("SELECT * FROM account").fetchall()
@@ -195,7 +195,7 @@ def test_the_account_counts_each_fate_and_offsets_without_one(lake: _Lake) -> No
     }
 
 
-def test_the_account_of_offsets_names_the_fate_of_each(lake: _Lake) -> None:
+def test_account_offsets_gives_the_fate_of_each_offset(lake: _Lake) -> None:
     a_lake_in_use(lake)
     assert lake.ask('SELECT "offset", fate, reason FROM account_offsets ORDER BY 1') == [
         *((offset, "removed", None) for offset in (7, 8, 9)),
@@ -251,13 +251,13 @@ def test_equal_offsets_of_two_partitions_are_different_events(lake: _Lake) -> No
     assert lake.ask('SELECT "partition", "offset" FROM open_events') == [(11, 5)]
 
 
-def test_open_exposures_are_the_undecided_ones(lake: _Lake) -> None:
+def test_exposures_open_leaves_out_decided_exposures(lake: _Lake) -> None:
     a_lake_in_use(lake)
     found = lake.ask('SELECT unit_id, variation, event_time::VARCHAR, "offset" FROM exposures_open')
     assert found == [("u", "a", "2026-06-07 13:00:00+00", 18)]
 
 
-def test_a_segment_written_with_codes_reads_as_text(lake: _Lake) -> None:
+def test_a_dictionary_encoded_segment_is_read_as_text(lake: _Lake) -> None:
     segment = segment_of(lake.storage, events(opened(5, flag_key="f")), stamp())
     lake.commit(segments=(segment,))
     assert lake.ask('SELECT flag_key, topic, "offset" FROM exposures_open') == [("f", "exposures", 5)]
@@ -269,7 +269,7 @@ def test_exposures_open_has_only_exposures(lake: _Lake) -> None:
     assert lake.ask("SELECT (SELECT count(*) FROM open_events), (SELECT count(*) FROM exposures_open)") == [(1, 0)]
 
 
-def test_facts_by_variation_counts_flags(lake: _Lake) -> None:
+def test_facts_by_variation_counts_marks(lake: _Lake) -> None:
     lake.publish(
         "facts",
         {"variation": "control", "clean": True},
@@ -355,7 +355,7 @@ def test_the_contracts_view_counts_the_facts_of_each_version(lake: _Lake) -> Non
     ]
 
 
-def test_epochs_are_numbered_by_their_first_fact_and_flag_by_flag(lake: _Lake) -> None:
+def test_epochs_are_numbered_per_flag_in_order_of_their_first_fact(lake: _Lake) -> None:
     late, early = keep(lake, route_file("late")), keep(lake, route_file("early"))
     other = keep(lake, flag_file("g"))
     for number, (version, start) in enumerate([(late, NOON + DAY), (early, NOON), (other, NOON)]):
@@ -384,7 +384,7 @@ def test_a_connection_shows_the_facts_from_when_it_was_made(lake: _Lake) -> None
         ("2026_test", '"quoted"', "it's", "表", "select"),
     ],
 )
-def test_a_new_flag_does_not_take_the_view_of_another(lake: _Lake, keys: tuple[str, ...]) -> None:
+def test_a_new_flag_does_not_take_the_view_name_of_another_flag(lake: _Lake, keys: tuple[str, ...]) -> None:
     """The order of the flags does not matter, because a name depends on its key alone."""
     for number, key in enumerate(keys):
         lake.storage.create_once(f"contracts/{number}.yaml", flag_file(key, "m"))
@@ -414,7 +414,7 @@ def test_a_metric_does_not_take_the_column_of_a_fact_or_of_another_metric(lake: 
     assert columns[-5:] == ["metric_Clean", "metric_metric_clean", "metric_epoch", 'a"b', "it's"]
 
 
-def test_metrics_that_differ_in_capital_letters_have_columns_of_new_names(lake: _Lake) -> None:
+def test_metric_names_that_differ_only_in_case_get_distinct_columns(lake: _Lake) -> None:
     """A query for `resolved` must fail once there is `Resolved`, not read the wrong column."""
     lake.storage.create_once("contracts/1.yaml", flag_file("f", "resolved"))
     lake.storage.create_once("contracts/0.yaml", flag_file("f", "Resolved"))
@@ -444,7 +444,7 @@ def test_a_returning_unit_counts_once_with_its_first_window(lake: _Lake) -> None
     assert found == [("u", "a", NOON, 1.0, False, 3, 7)]
 
 
-def test_a_unit_that_had_both_variations_counts_in_the_first(lake: _Lake) -> None:
+def test_a_unit_that_saw_both_variations_counts_in_its_first_variation(lake: _Lake) -> None:
     lake.storage.create_once("contracts/1.yaml", flag_file("f"))
     lake.publish("facts", unit("u", "a", NOON + 1, flags=["crossover"]), unit("u", "b", NOON, flags=["crossover"]))
     assert lake.ask("SELECT variation, crossover FROM units_f") == [("b", True)]
@@ -493,13 +493,13 @@ def test_counts_of_a_unit_without_events_are_zero_and_other_metrics_null(lake: _
     assert lake.ask("SELECT n, x FROM units_f") == [(0, None)]
 
 
-def test_a_damaged_contract_is_named(lake: _Lake) -> None:
+def test_the_error_for_a_damaged_contract_names_the_file(lake: _Lake) -> None:
     lake.storage.create_once("contracts/1.yaml", b"flag: [")
     with pytest.raises(DamagedFile, match=r"contracts/1\.yaml was changed"):
         connect(lake.root)
 
 
-def test_manifests_shows_the_newest_of_each_partition(lake: _Lake) -> None:
+def test_the_manifests_view_shows_the_newest_manifest_of_each_partition(lake: _Lake) -> None:
     segment = segment_of(lake.storage, events({}, {}), stamp())
     lake.commit(1)
     lake.commit(2, watermark=NOON, segments=(segment,), totals={"joined": 7, "late": 1})
@@ -514,7 +514,7 @@ def test_manifests_shows_the_newest_of_each_partition(lake: _Lake) -> None:
     ]
 
 
-def test_committed_files_that_are_not_in_place_are_counted(lake: _Lake) -> None:
+def test_committed_files_that_are_still_unpublished_are_counted(lake: _Lake) -> None:
     (file,) = lake.stage("facts", {})
     lake.commit(files=(file,))
     assert lake.ask("SELECT unpublished FROM manifests") == [(1,)]
@@ -523,7 +523,7 @@ def test_committed_files_that_are_not_in_place_are_counted(lake: _Lake) -> None:
     assert lake.ask("SELECT unpublished FROM manifests") == [(0,)]
 
 
-def test_a_missing_segment_is_damage(lake: _Lake) -> None:
+def test_a_missing_segment_is_reported_as_damage(lake: _Lake) -> None:
     segment = segment_of(lake.storage, events({}), stamp())
     lake.commit(segments=(segment,))
     lake.storage.delete(segment.name)
@@ -568,7 +568,7 @@ def test_segments_apply_a_filter_on_a_column_that_is_not_selected(lake: _Lake) -
     assert rows.to_pylist() == [{"partition": 3}]
 
 
-def test_a_changed_segment_is_damage(lake: _Lake) -> None:
+def test_a_changed_segment_is_reported_as_damage(lake: _Lake) -> None:
     segment = segment_of(lake.storage, events({}), stamp())
     lake.commit(segments=(segment,))
     (lake.root / segment.name).write_bytes(bytes(segment.size))

@@ -42,7 +42,7 @@ def read(folder, name="refunds.csv", value="amount"):
         "numbers for all",
     ],
 )
-def test_csv_is_read_as_people_save_it(tmp_path, text):
+def test_common_csv_dialects_are_read(tmp_path, text):
     for encoding in ("utf-8", "utf-16") if "\ufeff" not in text else ("utf-8",):
         (tmp_path / "refunds.csv").write_text(text, encoding)
         assert read(tmp_path) == EXPECTED
@@ -54,7 +54,7 @@ def test_legacy_spreadsheet_encodings_are_tolerated(tmp_path):
 
 
 def test_a_date_without_a_time_means_the_end_of_that_day(tmp_path):
-    """So a refund on the day of the exposure comes after it."""
+    """A refund on the day of the exposure must count as later than the exposure."""
     (tmp_path / "refunds.csv").write_text(f"{HEAD}\n1001,2026-06-17,1\n")
     pq.write_table(
         pa.table({"customer id": [1001], "refunded at": [date(2026, 6, 17)], "amount": [True]}),
@@ -65,7 +65,7 @@ def test_a_date_without_a_time_means_the_end_of_that_day(tmp_path):
 
 
 def test_a_pattern_reads_all_files(tmp_path):
-    """Whatever their types; empty files and markers do not matter."""
+    """The files may have different types. Empty files and marker files are skipped."""
     times = pa.array([at for _, at, _ in EXPECTED], pa.timestamp("ms"))
     pq.write_table(pa.table({"customer id": [1001.0], "refunded at": times[:1], "amount": [1234.5]}), tmp_path / "a.x")
     pq.write_table(pa.table({"amount": ["2"], "customer id": ["1002"], "refunded at": times[1:]}), tmp_path / "b.x")
@@ -112,8 +112,8 @@ def test_an_unreadable_table_is_reported_in_one_sentence(tmp_path, text, problem
     assert str(error.value) == problem.format(folder=tmp_path)
 
 
-def test_names_stay_text(tmp_path):
-    """Whatever is in the name of a file or a column is no SQL, and no pattern if there is such a file."""
+def test_user_supplied_names_are_escaped_in_sql(tmp_path):
+    """File and column names are never run as SQL. The name of an existing file is never read as a pattern."""
     name = 'it\'s [1] "*".csv'
     (tmp_path / name).write_text('customer id,refunded at,"a\'); DROP ""x"""\n1,2026-06-17T10:15Z,5\n')
     assert read(tmp_path, name, 'a\'); DROP "x"') == [("1", EXPECTED[0][1], 5)]

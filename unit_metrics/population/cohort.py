@@ -85,7 +85,7 @@ class Cohort:
 
     @cached_property
     def stops(self) -> ControlAndCandidate[list[TimeSpan]]:
-        """The times in which each variation got no traffic while other variations did, as after a rollback or a full rollout."""
+        """The spans in which each variation got no traffic while another variation did, as after a rollback."""
         traffic = self.history.traffic
         times = self.history.traffic.slot_times
         all_calls = traffic.by_slot(np.ones(len(traffic.calls), bool))

@@ -66,7 +66,7 @@ class EntryMinutes:
 
 
 def find_periods(control: Integers, candidate: Integers, edits: Iterable[int] = ()) -> list[Period]:
-    """Return the periods, given the ascending entry times of both variations, and the times of edits that start a period."""
+    """Return the periods, given both variations' sorted entry times, and the times of edits that start a period."""
     minutes = EntryMinutes.of(control, candidate)
     counts = np.array([minutes.count(control), minutes.count(candidate)])
 

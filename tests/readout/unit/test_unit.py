@@ -69,7 +69,7 @@ def run(lake: Path, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
     ("unit", "answer", "why"),
     [
         ("clean", "Counts in the readout as control", ""),
-        ("twice", "Counts in the readout as control", "It met another variation later."),
+        ("twice", "Counts in the readout as control", "It was exposed to another variation later."),
         ("fell back", "Counts in the readout as candidate", "A fallback ran"),
         ("too late", "Counts in the readout as control", ""),
         (HOSTILE, "Counts in the readout as control", "Its window of control has no outcome."),
@@ -79,14 +79,16 @@ def run(lake: Path, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
         ("nobody", "Does not count in the readout: it has no exposure, so no variation is known to have run", ""),
     ],
 )
-def test_the_answer_comes_first(path: Callable[[str], PathOfUnit], unit: str, answer: str, why: str) -> None:
+def test_the_output_starts_with_whether_the_unit_counts(
+    path: Callable[[str], PathOfUnit], unit: str, answer: str, why: str
+) -> None:
     (under,) = path(unit).flags
     assert headline(under) == answer
     assert why in under.why
 
 
 def test_every_record_has_its_fate(path: Callable[[str], PathOfUnit]) -> None:
-    """Also one that misspells the flag: the unit is under no other."""
+    """A record with a misspelt flag is listed too, because the unit has only one flag."""
     (under,) = path("clean").flags
     assert [(each.place, each.fate, each.reason) for each in under.records] == [
         ("exposures/0/0", "joined", None),
@@ -97,12 +99,12 @@ def test_every_record_has_its_fate(path: Callable[[str], PathOfUnit]) -> None:
     ]
 
 
-def test_a_metric_names_the_record_that_decided(path: Callable[[str], PathOfUnit]) -> None:
+def test_a_metric_names_the_record_that_gave_its_value(path: Callable[[str], PathOfUnit]) -> None:
     (metric,) = path("clean").flags[0].metrics
     assert (metric.value, metric.is_known, metric.records) == (1.0, True, ["outcomes/0/1"])
 
 
-def test_a_late_record_gives_its_value(path: Callable[[str], PathOfUnit]) -> None:
+def test_a_late_record_counts_for_its_metric(path: Callable[[str], PathOfUnit]) -> None:
     (metric,) = path("too late").flags[0].metrics
     assert (metric.value, metric.records) == (1.0, ["outcomes/0/9"])
 
@@ -112,7 +114,7 @@ def test_a_metric_of_an_open_window_is_not_known(path: Callable[[str], PathOfUni
     assert (metric.value, metric.is_known) == (None, False)
 
 
-def test_metrics_may_differ_in_case_alone(tmp_path: Path) -> None:
+def test_metric_names_may_differ_only_in_case(tmp_path: Path) -> None:
     alike = FLAG + FLAG.splitlines()[-1].replace("resolved:", "Resolved:")
     lab = Lab(contracts=(contract(alike),))
     lab.publish("exposures", exposure("u", 1))
@@ -133,7 +135,7 @@ def test_a_unit_under_two_flags_has_a_timeline_for_each(path: Callable[[str], Pa
     ]
 
 
-def test_a_record_that_names_its_unit_alone_counts_for_each_flag(path: Callable[[str], PathOfUnit]) -> None:
+def test_a_record_without_a_flag_counts_for_each_flag(path: Callable[[str], PathOfUnit]) -> None:
     metrics = [metric for under in path("both").flags for metric in under.metrics]
     assert [(each.name, each.value, each.records) for each in metrics] == [
         ("resolved", 1.0, ["outcomes/0/7"]),
@@ -175,7 +177,7 @@ def test_exposures_link_to_their_traces(
 
 
 @pytest.mark.slow
-def test_an_id_stays_text(lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_unit_id_is_escaped(lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(lake, monkeypatch, HOSTILE) == 0
     assert capsys.readouterr().out.startswith(r"<b>'\x1b[1m\u202e  route")
     shown = unit_page(str(lake), HOSTILE)
@@ -184,7 +186,7 @@ def test_an_id_stays_text(lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: p
 
 
 @pytest.mark.slow
-def test_the_name_of_a_metric_stays_text(
+def test_a_metric_name_is_escaped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lab = Lab(contracts=(contract(FLAG.replace("resolved:", '"spent [/usd]":')),))
@@ -198,7 +200,7 @@ def test_an_unknown_unit_is_an_error_in_one_line(
     lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(lake, monkeypatch, "claen'") == 1
-    assert capsys.readouterr().err == "evidence: the lake has no record of claen'; similar ones: clean\n"
+    assert capsys.readouterr().err == "evidence: the lake has no record of claen'; similar IDs: clean\n"
 
 
 @pytest.mark.slow
@@ -275,7 +277,7 @@ def test_the_output_explains_why_a_canary_customer_does_not_count(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_customer_counts_with_the_unit_that_it_entered_with(tmp_path: Path) -> None:
+def test_a_customer_is_shown_with_its_first_assigned_unit(tmp_path: Path) -> None:
     refunded = {"event": "refund", "kind": "proportion", "aggregate": "happened", "goal": "decrease", "window": "1h"}
     refunded["unit"] = "customer_id"
     play = Play(tmp_path, metrics={"solved": SOLVED, "cost": COST, "refunded": refunded})

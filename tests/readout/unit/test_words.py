@@ -1,4 +1,4 @@
-"""What is said of a unit."""
+"""The texts of `evidence unit`."""
 
 import pytest
 
