@@ -1,6 +1,7 @@
 """The aggregates of metrics. Facts, views, readouts and rollback rules all compute them from this table.
 
-To add one, name it in `Aggregate` and describe it in `_TRAITS`. The audit has its own definitions on purpose.
+To add an aggregate, name it in `Aggregate` and describe it in `_TRAITS`. The audit has its own definitions, so that it
+stays independent. A *reading* is the value that a metric takes from one event.
 """
 
 from collections.abc import Callable, Mapping
@@ -28,7 +29,7 @@ class AggregateReduction(NamedTuple):
     of_ranges: Callable[[_Floats, _Integers, _Integers], _Floats]
     """Takes readings in order of time, and the starts and stops of ranges. Ranges may overlap, but are never empty."""
     trend: Literal["rises", "falls"] | None = None
-    """The direction in which further events move the result, if there is only one."""
+    """The direction in which further events move the result; None if they can move it either way."""
     picks: Literal["first", "last", "max", "min"] | None = None
     """The single reading that is the result; None if the result depends on all readings."""
 

@@ -34,7 +34,8 @@ _EFFECT_BY_FIELD: Final[Mapping[Path, ChangeEffect]] = {
 }
 """The key is the first two steps of a field's path. A change of any other field is additive.
 
-An epoch is about what ran, not about what is measured: metrics are computed from stored events, for all units so far.
+An epoch depends on what ran, not on what is measured. A changed metric needs no new epoch, because metrics are
+recomputed from stored events for all units.
 """
 
 _ATTRIBUTES: Final = ("experiment", "attributes")
@@ -47,21 +48,24 @@ _MAX_VALUE_LENGTH: Final = 60  # characters of a value in a message
 
 @dataclass(frozen=True, slots=True)
 class ContractChange:
-    """One change of one field. `file` and `line` (1-based) are the new file's, or the old one's for a removed field."""
+    """One change of one field.
+
+    `file` and `line` (1-based) refer to the new file, or to the old file if the field was removed.
+    """
 
     effect: ChangeEffect
     flag_key: str
     file: str
     line: int
-    field: str  # dotted
+    field: str  # a dotted path, such as flag.assignment.unit
     what: str
 
 
 def changes(old: ContractBook, new: ContractBook, now_us: int) -> list[ContractChange]:
     """Return what changed from the old contracts to the new ones, worst first, then by file and line.
 
-    Changes of an experiment that is not live at `now_us`, by its old states, are additive: there is no evidence to
-    protect yet, or any more. A flag without states counts as live.
+    If the old file's states say that the experiment is not live at `now_us`, all its changes are additive, because no
+    evidence is being collected. A flag without states counts as live.
     """
     # Workers keep using a flag whose file was deleted, so a removed flag breaks nothing.
     all_changes = [_change_of_whole_flag(contract, "removed") for contract in old if contract.flag_key not in new.flags]
@@ -101,7 +105,7 @@ def versions_of_multi_epoch_flags(contracts: Iterable[Contract]) -> list[str]:
 
 
 def epochs(contracts: Iterable[Contract], first_used: Mapping[str, int]) -> dict[str, int]:
-    """Return the epoch of each version, from 1 on for each flag, in the order in which they were first used.
+    """Return the epoch number of each version. A flag's epochs are numbered from 1, in order of first use.
 
     `first_used` is when the first fact of a version begins (any unit of time); epochs without a fact come last.
     """
@@ -212,7 +216,7 @@ def _walk(block: BaseModel, path: Path) -> Iterator[tuple[Path, Any]]:
                     if isinstance(entry, BaseModel):
                         yield (*field_path, key), True
                         yield from _walk(entry, (*field_path, key))
-                    elif entry or field_path != ("experiment", "allocation"):  # a share of 0 is no share
+                    elif entry or field_path != ("experiment", "allocation"):  # a share of 0 is the same as no entry
                         yield (*field_path, key), entry
             case tuple() if value or info.default is None:
                 plain = [element.model_dump() if isinstance(element, BaseModel) else element for element in value]

@@ -1,4 +1,4 @@
-"""The rules of `evidence contracts check` for one flag file. `docs/flag-files.md` explains each."""
+"""The rules of `evidence contracts check` for one flag file. `docs/flag-files.md` explains each rule."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -61,7 +61,7 @@ RULES: Final[Mapping[str, Severity]] = {
 """An error makes the evidence useless or a rollback impossible. A warning may do so. A note fails no check."""
 
 UNANSWERED_RULE: Final = "{failed: true, cancelled: true, above: 0.05, window: 15m, minimumUnits: 50}"
-"""The recommended rollback rule. It counts cancelled requests, because a client may report a deadline as one."""
+"""The recommended rollback rule. It counts cancelled requests, because a client may report a timeout as cancelled."""
 
 _HOUR: Final = 3_600_000_000  # µs
 _DAY: Final = 24 * _HOUR
@@ -75,9 +75,9 @@ _MAX_WINDOW_BY_UNIT: Final = {
     "workflow": 30 * _DAY,
     "task": 30 * _DAY,
 }
-"""In µs. In a longer window, outcomes hardly belong to the unit any more."""
+"""The longest sensible metric window for each kind of unit, in µs. Later outcomes hardly relate to the unit."""
 _MIN_WINDOW_BY_UNIT: Final = {"user": _HOUR, "account": _DAY, "organization": _DAY, "tenant": _DAY}
-"""In µs. With a shorter window, a returning unit has several facts per day."""
+"""The shortest sensible metric window, in µs. With a shorter window, a returning unit has several facts per day."""
 
 _MIN_RULE_WINDOW: Final = _HOUR // 60
 _TELEMETRY_LOOKBACK_FACTOR: Final = 4
@@ -92,13 +92,13 @@ _PLACEHOLDERS: Final = frozenset({"", "?", "n/a", "none", "nobody", "tbd", "todo
 _REQUIRED_FIELDS: Final = (
     ("unit", "flag.assignment.unit", "add it, such as conversation_id"),
     ("rollback-target", "flag.rollback.defaultVariation", "name the variation that everyone gets after a rollback"),
-    ("primary-metric", "experiment.primaryMetric", "name the metric that decides"),
+    ("primary-metric", "experiment.primaryMetric", "name the metric that the candidate should improve"),
     ("guardrail-metrics", "experiment.guardrailMetrics", "list the metrics that must not get worse"),
-    ("minimum-units", "experiment.minimumUnits", "add the units that each variation needs: see evidence plan"),
+    ("minimum-units", "experiment.minimumUnits", "add the sample size per variation: see evidence plan"),
     ("rollback-rules", "experiment.rollbackWhen", "add the rules for a rollback"),
     ("rollback-plan", "experiment.rollbackAction.immediate", "say how to roll back all traffic"),
     ("rollback-plan", "experiment.rollbackAction.scoped", "say how to roll back one segment"),
-    ("owner", "experiment.owner", "name who decides"),
+    ("owner", "experiment.owner", "name the team or person who decides"),
     ("cleanup", "experiment.cleanup", "say what is removed after the decision"),
     ("decision-date", "experiment.decisionDate", "add it, such as 2026-06-29"),
 )
@@ -156,9 +156,7 @@ def _check_required_fields(contract: Contract) -> Iterator[RuleViolation]:
 
 def _check_routes(contract: Contract) -> Iterator[RuleViolation]:
     if contract.flag.type in {"boolean", "number"} and not any(map(_is_named, contract.variations.values())):
-        problem = (
-            "have no routes, so nobody sees whether the right one ran; write them as {modelRoute: support_model_a}"
-        )
+        problem = "have no routes, so a wrong model goes unnoticed; write them as {modelRoute: support_model_a}"
         yield "route-complete", ("flag", "variations"), problem
         return
     for name, route in contract.variations.items():
@@ -167,7 +165,7 @@ def _check_routes(contract: Contract) -> Iterator[RuleViolation]:
         if "modelRoute" in missing:
             yield "route", path, "has no modelRoute; add it"
         elif missing:
-            yield "route-complete", path, f"has no {' and no '.join(missing)}, so changes of it go unnoticed; add it"
+            yield "route-complete", path, f"has no {' and no '.join(missing)}, so drift goes unnoticed; add it"
         for value in route.parts.values():
             if len(value.split()) > _MAX_WORDS_IN_NAME:
                 yield "prompt", path, "holds a sentence; keep prompts in the service, and name their version here"
@@ -184,7 +182,7 @@ def _check_comparison(contract: Contract) -> Iterator[RuleViolation]:
         problem = f"{target!r} runs what is being tested; name the control or a fallback"
         yield "rollback-target", ("flag", "rollback", "defaultVariation"), problem
     if contract.control is None:
-        problem = "has no variation named control; set experiment.control to the one that the others are compared with"
+        problem = "has no variation named control; set experiment.control to the baseline variation"
         yield "control", ("flag", "variations"), problem
         return
     control = contract.variations[contract.control]
@@ -201,7 +199,10 @@ def _check_comparison(contract: Contract) -> Iterator[RuleViolation]:
 
 
 def _tested_variations(contract: Contract) -> list[str]:
-    """Return the variations with a share, or without an allocation all but the rollback target. Control is left out."""
+    """Return the variations that have a share of the traffic, except control.
+
+    Without an allocation, return all variations except control and the rollback target.
+    """
     allocation = contract.experiment.allocation if contract.experiment else None
     rollback = contract.flag.rollback
     excluded = rollback.default_variation if rollback else None
@@ -218,11 +219,9 @@ def _check_window(contract: Contract) -> Iterator[RuleViolation]:
     window = contract.window_us
     problem = ""
     if window > _MAX_WINDOW_BY_UNIT.get(unit, window):
-        problem = f"is over long before the longest metric window ({format_duration(window)}); use shorter windows"
+        problem = f"is much shorter than the longest metric window ({format_duration(window)}); use shorter windows"
     if window < _MIN_WINDOW_BY_UNIT.get(unit, window):
-        problem = (
-            f"returns after the longest metric window ({format_duration(window)}), and counts again; use longer ones"
-        )
+        problem = f"counts again if it returns after the longest metric window ({format_duration(window)}); lengthen it"
     if problem and contract.fact_metrics:
         yield "unit-window", ("flag", "assignment", "unit"), f"a {unit} {problem}"
 
@@ -232,7 +231,7 @@ def _check_latency_and_cost(contract: Contract) -> Iterator[RuleViolation]:
     names = [part.name for part in parts] + [part.field for part in parts if part.field]
     for pattern, quantity, adjective in ((_LATENCY, "latency", "slower"), (_COST, "cost", "more expensive")):
         if not any(map(pattern.search, names)):
-            problem = f"has none for {quantity}, so {adjective} answers go unnoticed; add one"
+            problem = f"has no metric for {quantity}, so {adjective} answers go unnoticed; add one"
             yield "latency-and-cost", ("experiment", "metrics"), problem
 
 
@@ -241,7 +240,7 @@ def _check_test_design(experiment: Experiment) -> Iterator[RuleViolation]:
     if experiment.primary_metric in experiment.guardrail_metrics:
         yield "primary-metric", (block, "primaryMetric"), "is also in guardrailMetrics; remove it there"
     if sum(share > 0 for share in (experiment.allocation or {}).values()) <= 1:
-        problem = "has no two variations with a share; add it, such as {control: 0.5, candidate: 0.5}"
+        problem = "gives traffic to fewer than two variations; add a split, such as {control: 0.5, candidate: 0.5}"
         yield "allocation", (block, "allocation"), problem
     states = [entry.state for entry in experiment.states]
     if "ab" not in states:
@@ -249,7 +248,11 @@ def _check_test_design(experiment: Experiment) -> Iterator[RuleViolation]:
     elif not {"internal", "canary"} & set(states[: states.index("ab")]):
         yield "states", (block, "states"), "goes straight to ab; add internal or canary before it"
     if experiment.attributes == ():
-        yield "segments", (block, "attributes"), "is empty, so segments cannot be compared; add some"
+        yield (
+            "segments",
+            (block, "attributes"),
+            "is empty, so segments cannot be compared; add attributes, such as plan",
+        )
 
 
 def _check_rollback_rules(experiment: Experiment) -> Iterator[RuleViolation]:
@@ -294,7 +297,7 @@ def _check_rule_limits(contract: Contract, experiment: Experiment) -> Iterator[R
         path = ("experiment", "rollbackWhen", name)
         length = rule.for_ if isinstance(rule, TelemetryRule) else getattr(rule, "window", _MIN_RULE_WINDOW)
         if length < _MIN_RULE_WINDOW:
-            yield "rollback-bounds", path, "looks at less than a minute, when events may be on their way; use 10m"
+            yield "rollback-bounds", path, "covers less than a minute, so its events may not have arrived; use 10m"
         spans, field = (_TELEMETRY_LOOKBACK_FACTOR, "for") if isinstance(rule, TelemetryRule) else (1, "window")
         max_length = (contract.window_us + _HOUR) // spans // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
         if length > max_length:
@@ -317,9 +320,9 @@ def _check_threshold(contract: Contract, rule: RollbackRule) -> Iterator[str]:
             if is_share(metric):
                 yield from _check_share(above) if above is not None else _check_share(1 - (below or 0), "higher")
             elif _is_never_negative(metric) and above is not None and above <= 0:
-                yield f"always fires: every {metric.name} is above 0; set a higher bound"
+                yield f"always fires: every {metric.name} is above 0; set a higher threshold"
             elif _is_never_negative(metric) and below is not None and below <= 0:
-                yield f"never fires: no {metric.name} is below 0; set a higher bound"
+                yield f"never fires: no {metric.name} is below 0; set a higher threshold"
         case GuardrailRule() | TelemetryRule():
             pass
 
@@ -328,7 +331,7 @@ def _check_worse_by(contract: Contract, name: str, margin: Margin, example: str)
     metric = contract.metric(name)
     may_multiply = margin.is_relative and metric.goal == "decrease"  # 1% of escalations can become 3%
     if contract.control is None:
-        yield "never fires: it compares with control; name that in experiment.control"
+        yield "never fires: it compares with control; name the control variation in experiment.control"
     elif len(contract.variations) == 1:
         yield "never fires: there is no variation to compare with control; add one"
     elif margin.amount < 1 or may_multiply:
@@ -351,9 +354,9 @@ def _check_share(allowed: float, direction: str = "lower") -> Iterator[str]:
     `direction` says how to fix a rule that never fires.
     """
     if allowed <= 0:
-        yield "fires at the first unit, which healthy traffic has too; allow some"
+        yield "fires at the first affected unit, even in healthy traffic; allow a small share"
     if allowed >= 1:
-        yield f"never fires: no more than all units can be affected; set a {direction} bound"
+        yield f"never fires: the threshold allows all units to be affected; set a {direction} threshold"
 
 
 def _is_never_negative(metric: Metric | RatioMetric) -> bool:

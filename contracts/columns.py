@@ -21,11 +21,11 @@ NUMBERS: Final = pa.map_(_DICTIONARY, pa.float64())
 
 EVENT: Final = pa.schema(
     [
-        # the place of the record
+        # the record's position in Kafka
         pa.field("kind", _DICTIONARY, nullable=False),  # one of KINDS
         pa.field("topic", _DICTIONARY, nullable=False),
         pa.field("offset", pa.int64(), nullable=False),
-        pa.field("record_time", TIMESTAMP, nullable=False),  # Kafka's own, millisecond resolution
+        pa.field("record_time", TIMESTAMP, nullable=False),  # Kafka's timestamp, in whole milliseconds
         # the join
         pa.field("event_time", TIMESTAMP, nullable=False),
         pa.field("flag_key", _DICTIONARY, nullable=False),

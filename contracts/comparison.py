@@ -18,7 +18,7 @@ class ArmStats:
     count: int
     """Units that have a value; for weighted units, the effective sample size."""
     value: float
-    """Their mean, their quantile, or the ratio of two means."""
+    """The mean or quantile of the units' values, or the ratio of two means."""
     variance: float
     """The variance of one unit; `variance / count` is the square of the standard error."""
 
@@ -57,7 +57,7 @@ def squared_error_margins(
 
 
 def units_needed(kind: str) -> int:
-    """Return how many units with a value each arm needs, so that `half_width` holds.
+    """Return how many units with a value each arm needs for `half_width` to be valid.
 
     The interval of a proportion always holds, but with fewer than 20 units it could not distinguish 0% from 100%.
     `python -m benchmarks.intervals --small` measures the other kinds.

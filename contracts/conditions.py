@@ -14,7 +14,7 @@ from pydantic import AfterValidator, WithJsonSchema
 from contracts.wire_forms import as_number
 
 GUARDRAIL_CONDITION_FIELDS: Final = ("severity", "confirmed")
-"""Fields of the contract that a condition on guardrail events may name, besides `value`. They are columns."""
+"""The standard fields of guardrail events that a condition may name, besides `value`. They are stored as columns."""
 
 BOOLEAN_WORDS: Final = {
     **dict.fromkeys(["true", "t", "yes", "y", "on"], 1.0),
@@ -118,4 +118,4 @@ def _validate(wanted: object) -> object:
 
 
 WhereValue = Annotated[Any, AfterValidator(_validate), WithJsonSchema({"anyOf": [_VALUES, _NEGATION]})]
-"""A field's entry in `where`, as files have it."""
+"""The type of one entry of `where`, as it is written in YAML files."""

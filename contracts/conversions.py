@@ -45,11 +45,11 @@ def as_text(value: object) -> str | None:
 
 
 class IncompleteRecord(Exception):
-    """A record lacks what its event needs."""
+    """A record lacks a field that its event requires."""
 
 
 class AbsentValue(NamedTuple):
-    """Stands for a value that is left out."""
+    """A placeholder for a value that is omitted from the event, with the reason."""
 
     why: Absence
 

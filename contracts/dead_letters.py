@@ -41,13 +41,13 @@ TIMESTAMP_HEADER: Final = "evidence.timestamp"
 """The event time of a copied record (RFC 3339) if its value has none. Replay and rerouting set it."""
 
 ORIGIN_HEADER: Final = "evidence.origin"
-"""The original place of a rerouted record: `topic/partition/offset`."""
+"""The original position of a rerouted record: `topic/partition/offset`."""
 
 REPLAY_COUNT_HEADER: Final = "evidence.dlq.replay_count"
 """How often a record was replayed from a dead-letter topic, as a decimal number; 0 if absent."""
 
 REPLAYED_HEADER: Final = "evidence.dlq.replayed"
-"""The place of the record that the replayed dead letter was made from: `topic/partition/offset`."""
+"""The position of the record that the replayed dead letter was made from: `topic/partition/offset`."""
 
 CHANGED_HEADER: Final = "evidence.changed"
 """What a replay corrected in the record, as JSON: `{"set": {"flagKey": "route"}, "shift": "-3600s"}`."""
@@ -118,7 +118,7 @@ def refuse(record: Record, reason: Reason, stage: Stage, problems: Sequence[Vali
 
 
 def read_problems(details: str) -> list[ValidationProblem]:
-    """Return the problems in the details of a refusal; none if they are not as the worker writes them."""
+    """Parse the `details` of a refusal. Return an empty list if they are not in the worker's format."""
     try:
         return msgspec.json.decode(details, type=list[ValidationProblem])
     except (msgspec.DecodeError, RecursionError):
@@ -146,7 +146,7 @@ def replay_count(headers: Iterable[Header]) -> int:
 class DeadLetter:
     """One record that breaks the contract, with what is wrong with it."""
 
-    topic: str  # with partition and offset: the place of the record
+    topic: str  # with partition and offset: the record's position in Kafka
     partition: int
     offset: int
     reason: Reason
@@ -164,7 +164,7 @@ class DeadLetter:
     cut: tuple[int, str] | None = None  # size and SHA-256 of the value before it was truncated
     flag: str | None = None  # as the record names it, valid or not
     variation: str | None = None
-    generation: int = 1  # of the lake, when the record was read
+    generation: int = 1  # the lake's generation when the record was read
 
     @classmethod
     def from_record(cls, key: bytes | None, value: bytes | None, headers: Headers) -> Self | None:

@@ -41,7 +41,7 @@ def parse_duration(text: str) -> int:
 
 
 def format_duration(microseconds: int) -> str:
-    """Return a duration as a flag file has it, in the largest unit up to days that divides it: 90m, 7d."""
+    """Format a duration for a flag file, in the largest unit (up to days) that gives a whole number: 90m, 7d."""
     unit = next(name for name in ("d", "h", "m", "s", "ms", "us") if microseconds % _UNITS[name] == 0)
     return f"{microseconds // _UNITS[unit]}{unit}"
 

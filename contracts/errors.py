@@ -57,7 +57,7 @@ class WrongLake(LakeError):
 
 
 class Fenced(LakeError):
-    """Another writer committed to this partition; this one must publish nothing more."""
+    """Another writer has committed to this partition, so the current writer must stop publishing."""
 
 
 class UnreadableTable(EvidenceError):
@@ -72,7 +72,7 @@ class TemporaryFilesFailed(StorageUnavailable):
     """The temporary directory cannot be written."""
 
     def __init__(self, why: str) -> None:
-        super().__init__(f"cannot write temporary files: {why}; free space for them, or name a larger disk in TMPDIR")
+        super().__init__(f"cannot write temporary files: {why}; free disk space, or set TMPDIR to a larger disk")
 
 
 class RegistryUnavailable(EvidenceError):
@@ -84,7 +84,7 @@ class OutOfMemory(EvidenceError):
 
 
 class KafkaError(EvidenceError):
-    """The cluster refuses, or cannot be reached."""
+    """The Kafka cluster refuses a request, or cannot be reached."""
 
 
 class KafkaUnavailable(KafkaError):
@@ -121,5 +121,5 @@ def as_disk_full_error(error: BaseException) -> StorageUnavailable | None:
     """Return the error to report if a library's error means a full disk. The lake's storage reports its own errors."""
     signs = ("No space left on device", "Disk quota exceeded", "max_temp_directory_size", "No usable temporary")
     if any(sign in str(error) for sign in signs):
-        return StorageUnavailable("No space left on device; free space for the output, or name a larger disk in TMPDIR")
+        return StorageUnavailable("No space left on device; free space for the output, or set TMPDIR to a larger disk")
     return None

@@ -35,7 +35,10 @@ from contracts.times import MIN_TIME, format_time, parse_time
 
 HEARTBEAT_EVENT: Final = "ai_heartbeat"
 HEARTBEAT_UNIT_PREFIX: Final = "flag:"
-"""An outcome with this name says that a service answers without a flag's assignment. Its unit names the flag."""
+"""A heartbeat is an outcome which says that a service is answering without an assignment from the flag.
+
+Its unit ID is this prefix followed by the flag key.
+"""
 
 Name = Annotated[str, StringConstraints(min_length=1, max_length=MAX_NAME_LENGTH)]
 UnitId = Annotated[str, StringConstraints(min_length=1, max_length=MAX_UNIT_ID_LENGTH)]
@@ -116,16 +119,16 @@ class _Event(BaseModel):
         defer_build=True,  # most commands validate no event
     )
 
-    event: Name = Field(description="What happened, as the service names it.")
+    event: Name = Field(description="The name of the event, chosen by the service.")
     flag_key: Name | None = Field(None, description="The flag that assigned the variation.")
-    experiment_key: Name | None = Field(None, description="The experiment, in place of or beside its flag.")
+    experiment_key: Name | None = Field(None, description="The experiment's key, instead of or in addition to flagKey.")
     unit_id: UnitId = Field(description="The unit that was assigned, and the key of the message.")
     variation: Name | None = Field(
         None, description="The variation the unit was assigned; required with a flag.", validate_default=True
     )
-    timestamp: EventTime | None = Field(None, description="When it happened; without it, the record's time.")
+    timestamp: EventTime | None = Field(None, description="When the event happened. Defaults to the Kafka timestamp.")
     event_id: Annotated[str, StringConstraints(max_length=256)] | None = Field(
-        None, description="Makes a repeated event recognisable; empty is absent."
+        None, description="An ID that is used to remove duplicates. An empty ID counts as absent."
     )
     attributes: dict[Name, str] | None = Field(None, description="Locale, plan, region and the like.")
     segments: tuple[Name, ...] | None = Field(None, description="The segments the unit belongs to.")
@@ -155,7 +158,7 @@ class Exposure(_Event):
     model_config = ConfigDict(json_schema_extra={"anyOf": _WITH_FLAG})
 
     variation: Name = Field(description="The variation the unit was assigned.")
-    assignment_unit: Name = Field(description="What a unit is: conversation, user, account, ...")
+    assignment_unit: Name = Field(description="The kind of unit: conversation, user, account, ...")
     model_route: Name | None = Field(None, description="The model or route that ran; absent if it is not known.")
     prompt_version: Name | None = Field(None, description="The prompt that ran; absent if it is not known.")
     retrieval_profile: Name | None = Field(None, description="The retrieval that ran; absent if it is not known.")
@@ -166,11 +169,11 @@ class Exposure(_Event):
         None, description="Why the flag chose this variation."
     )
     trace_id: Name | None = Field(None, description="The trace of the request, such as OpenTelemetry's 32 digits.")
-    settings: dict[Name, str] | None = Field(None, description="What else ran, such as the reasoning effort.")
+    settings: dict[Name, str] | None = Field(None, description="Other route settings, such as the reasoning effort.")
 
 
 class Outcome(_Event):
-    """A result: each further field is a metric, a boolean or a number."""
+    """A result for a unit. Each additional field is a metric value: a boolean or a number."""
 
     model_config = ConfigDict(extra="allow", json_schema_extra=_WITH_OR_WITHOUT_FLAG | _METRICS_NAMED)
 
@@ -183,7 +186,7 @@ class Outcome(_Event):
 
 
 class Guardrail(_Event):
-    """A check of something that must not go wrong."""
+    """The result of a safety or quality check."""
 
     guardrail: Name = Field(description="The name of the guardrail.")
     value: Number

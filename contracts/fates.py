@@ -12,8 +12,8 @@ Mark = Literal[
     "route_drift",  # an exposure ran another route than the contract's
     "crossover",  # the unit has an overlapping window of another variation
     "assignment_unit_mismatch",  # an exposure names another kind of unit than the contract
-    "excluded_unit",  # an exposure is of an excluded segment, or not of the eligible one
+    "excluded_unit",  # an exposure is in an excluded segment, or outside the eligible segment
     "wrong_state",  # the experiment had not begun, was offline or in cleanup
 ]
 MARKS: Final[tuple[Mark, ...]] = get_args(Mark)
-"""Why a fact is not clean, in the order of its column `flags`."""
+"""The reasons why a fact is not clean, in the order in which the column `flags` lists them."""

@@ -1,6 +1,6 @@
 """The fields of a flag file: a `flag:` block, and an `experiment:` block on it.
 
-The descriptions also appear in `docs/flag-files.md` and in the JSON Schema that editors read. Rules that concern
+The descriptions also appear in `docs/flag-fields.md` and in the JSON Schema that editors read. Rules that concern
 several fields are in `contracts.flag_reader`.
 """
 
@@ -83,23 +83,21 @@ class VariationRoute(_Block):
     """What a variation runs. Exposures that ran something else are marked `route_drift`."""
 
     model_route: Name | None = Field(None, description="Model, or model policy. Without it, any model is accepted.")
-    prompt_version: Name | None = Field(None, description="Version of the prompt. Without it, any is accepted.")
-    retrieval_profile: Name | None = Field(None, description="Retrieval settings. Without it, any are accepted.")
+    prompt_version: Name | None = Field(None, description="Version of the prompt. By default, any version is accepted.")
+    retrieval_profile: Name | None = Field(None, description="Retrieval profile. By default, any profile is accepted.")
     models: tuple[Name, ...] = Field(
         (),
-        description="Models that `modelRoute` stands for, such as `[gpt-4.1]`. Their answers are as planned.",
+        description="Models that `modelRoute` stands for, such as `[gpt-4.1]`. Their answers are not route drift.",
     )
     settings: dict[Name, PlainValue] = Field(
-        {}, description="Anything else that runs, such as `{reasoningEffort: high}`. Exposures state it too."
+        {}, description="Other settings of the route, such as `{reasoningEffort: high}`. Exposures report them too."
     )
 
 
 class Assignment(_Block):
     """Who gets a variation."""
 
-    unit: Name | None = Field(
-        None, description="What gets one variation and keeps it, such as `conversation_id` or `user_id`."
-    )
+    unit: Name | None = Field(None, description="The unit of randomization, such as `conversation_id` or `user_id`.")
     eligible_segment: Name | None = Field(
         None, description="Segment that takes part. Facts of units outside it are marked `excluded_unit`."
     )
@@ -109,7 +107,7 @@ class Assignment(_Block):
 
 
 class RollbackDefault(_Block):
-    """Where a rollback leads."""
+    """The target of a rollback."""
 
     default_variation: VariationName = Field(description="Variation that every unit gets after a rollback.")
 
@@ -135,12 +133,12 @@ class Flag(_Block):
         | Annotated[dict[Name, PlainValue], Field(min_length=1), Tag("[values]")],
         Discriminator(_variations_tag),
     ] = Field(
-        description="The variations by the names that events have, each with the route that it runs, or with the value "
+        description="The variations, named as in events. Each variation has the route that it runs, or the value "
         "that the flag returns. A `string` names its model; `boolean` and `number` name no route, so the pipeline "
-        "cannot tell whether the right one ran."
+        "cannot tell whether the right model ran."
     )
     assignment: Assignment | None = Field(None, description="Who gets a variation.")
-    rollback: RollbackDefault | None = Field(None, description="Where a rollback leads.")
+    rollback: RollbackDefault | None = Field(None, description="The target of a rollback.")
 
 
 class StateEntry(_Block):
@@ -156,18 +154,18 @@ class StateEntry(_Block):
 
 
 _MARGIN: Final = (
-    "The non-inferiority margin, by which it may be worse: `10%` of control, or a number in the metric's own unit, "
+    "The non-inferiority margin: how much worse the metric may be. Write `10%` of control, or an absolute amount, "
     "such as `0.01` for one point of a proportion. "
 )
 
 
 class TableColumns(_Block):
-    """Where a table has what the metric reads. Each row is an event; those without a unit or a time do not count."""
+    """The columns that a metric reads from a table. Each row is an event; rows without a unit or time are ignored."""
 
     unit: Name | None = Field(None, description="Column with the ID of the unit. Required without `trace`.")
     time: Name | None = Field(
         None,
-        description="Column with the time of the event, in UTC without a zone. A day without a time counts as its end. "
+        description="Column with the event time. A time without a zone is UTC, and a date means the end of that day. "
         "Required without `trace`.",
     )
     trace: Name | None = Field(
@@ -192,8 +190,8 @@ class MetricDefinition(_Block):
     )
     table: TablePath | None = Field(
         None,
-        description="In place of `event`: a table of yours, in Parquet or CSV files, such as "
-        "`s3://warehouse/refunds/*.parquet`. A relative path is below the lake.",
+        description="In place of `event`: your own table, in Parquet or CSV files, such as "
+        "`s3://warehouse/refunds/*.parquet`. A relative path starts at the lake's directory.",
     )
     columns: TableColumns | None = Field(None, description="The columns of the table. Required with `table`.")
     field: Name | None = Field(
@@ -201,7 +199,7 @@ class MetricDefinition(_Block):
     )
     where: dict[Name, WhereValue] = Field(
         default_factory=dict,
-        description="Only events or rows count that have this value in a field or column, or one of a list, such as "
+        description="A filter. An event or row counts only if each named field has one of the given values, such as "
         "`{status: [escalated, reopened]}`.",
     )
     kind: MetricKind = Field(
@@ -219,10 +217,11 @@ class MetricDefinition(_Block):
     missing: float | None = Field(
         None,
         description="Value of units without any event, such as `0` for refunds, which most units do not have. Without "
-        "it, they have no value.",
+        "this field, such units have no value.",
     )
     after: WindowLength | None = Field(
-        None, description="Only events from this long after the first exposure count, up to `window`, such as `1d`."
+        None,
+        description="Delay after the first exposure before events count, such as `1d`. Must be shorter than `window`.",
     )
     window: WindowLength = Field(
         description="How long events count after the first exposure, such as `24h`. At most `90d`."
@@ -244,8 +243,8 @@ class MetricDefinition(_Block):
     )
     measured_in: Annotated[str, Field(min_length=1, max_length=12)] | None = Field(
         None,
-        description="What readouts write beside the values, such as `ms` or `EUR`. Without it, the end of the field's "
-        "name says so, as in `latencyMs` or `cost_usd`; `estimatedCost` is in US dollars.",
+        description="Unit of measurement in readouts, such as `ms` or `EUR`. The default is the end of the field's "
+        "name, as in `latencyMs` or `cost_usd`; `estimatedCost` is in US dollars.",
     )
 
 
@@ -253,10 +252,10 @@ class RatioDefinition(_Block):
     """One metric divided by another, over all units of a variation: cost per solved ticket."""
 
     kind: Literal["ratio"] = Field(description="Always `ratio`.")
-    numerator: Name = Field(description="Metric of the file that is divided, such as `cost`.")
-    denominator: Name = Field(description="Metric of the file that it is divided by, such as `solved`.")
+    numerator: Name = Field(description="Name of the metric in the numerator, such as `cost`.")
+    denominator: Name = Field(description="Name of the metric in the denominator, such as `solved`.")
     goal: Goal = Field(description="Which direction is better: `increase` or `decrease`.")
-    margin: MarginField | None = Field(None, description=f"{_MARGIN}The default is that of other metrics.")
+    margin: MarginField | None = Field(None, description=f"{_MARGIN}The default is the same as for other metrics.")
 
 
 def _metric_tag(fields: object) -> str:
@@ -283,13 +282,13 @@ class GuardrailRule(_Block):
 class TelemetryRule(_Block):
     """Roll back when exposures or outcomes stop arriving."""
 
-    for_: WindowLength = Field(alias="for", description="How long they may be missing.")
+    for_: WindowLength = Field(alias="for", description="How long exposures or outcomes may be missing.")
 
 
 RuleWindow = Annotated[WindowLength, Field(description="How far back to look.")]
 RuleUnits = Annotated[
     UnitCount,
-    Field(description="Units needed before the rule applies. With fewer in the window, it looks back further."),
+    Field(description="Units needed before the rule applies. If the window has fewer, the rule looks back further."),
 ]
 
 
@@ -298,7 +297,7 @@ class ComparisonRule(_Block):
 
     metric: Name = Field(description="One of the experiment's metrics.")
     worse_by: MarginField = Field(
-        description="How much worse is too much: `10%` of control, or a number in the metric's own unit, such as "
+        description="How much worse the metric may be: `10%` of control, or a number in the metric's own unit, such as "
         "`0.03` for three points of a proportion."
     )
 
@@ -341,7 +340,9 @@ class SegmentRule(_Block):
         description="Values of the attribute to watch, such as `enterprise`."
     )
     metric: Name = Field(description="One of the experiment's metrics.")
-    worse_by: Annotated[float, Field(gt=0)] = Field(description="Difference to the control that is too much.")
+    worse_by: Annotated[float, Field(gt=0)] = Field(
+        description="How much worse than control the metric may be, in its own unit."
+    )
     minimum_units: UnitCount = Field(1, description="Units needed in the segment before the rule applies.")
 
 
@@ -387,11 +388,13 @@ class GateScore(_Block):
     """A score of the offline evaluation, by the name of its column."""
 
     goal: Goal = Field(description="Which direction is better: `increase` or `decrease`.")
-    margin: MarginField = Field(description="How much worse than control it may be, as for a metric.")
+    margin: MarginField = Field(
+        description="How much worse than control the score may be, written like a metric's margin."
+    )
 
 
 class Experiment(_Block):
-    """What is measured, for how long, who decides, and what stops it."""
+    """The experiment's metrics, schedule, owner and rollback rules."""
 
     key: Name = Field(description="Key of the experiment. Events may name it as `experimentKey`.")
     owner: Text | None = Field(None, description="Team or person that decides. Without it, the flag's owner.")
@@ -399,7 +402,7 @@ class Experiment(_Block):
     hypothesis: Text | None = Field(None, description="What you expect, and why.")
     decision_date: Day | None = Field(
         None,
-        description="Day of the decision, such as `2026-06-29`. If it is fixed in advance, it gets a final analysis.",
+        description="Day of the decision, such as `2026-06-29`. A date that is fixed in advance gets a final analysis.",
     )
     cleanup: Text | None = Field(None, description="What is removed after the decision.")
     offline_gate: dict[Name, GateScore] = Field(
@@ -407,7 +410,7 @@ class Experiment(_Block):
     )
     states: tuple[StateEntry, ...] = Field((), description="When the experiment enters each state.")
     control: VariationName | None = Field(
-        None, description="The variation that the others are compared with. Without it, the one named `control`."
+        None, description="The variation that the others are compared with. The default is `control`."
     )
     allocation: dict[Name, Share] | None = Field(
         None,
@@ -424,10 +427,10 @@ class Experiment(_Block):
         description="Attributes that facts keep, for segments and a balance test. Without the list, facts keep all.",
     )
     metrics: dict[Name, AnyMetric] = Field(default_factory=dict, description="The metrics by name.")
-    primary_metric: Name | None = Field(None, description="The metric that decides.")
+    primary_metric: Name | None = Field(None, description="The metric that the candidate should improve.")
     guardrail_metrics: tuple[Name, ...] = Field((), description="Metrics that must not get worse.")
     rollback_when: dict[Name, RollbackRule] = Field(
-        default_factory=dict, description="When to roll back, by name of the rule. One of seven kinds, as below."
+        default_factory=dict, description="The rollback rules by name. There are seven kinds of rule."
     )
     rollback_action: RollbackAction | None = Field(None, description="What people do to roll back.")
 
@@ -443,7 +446,7 @@ class FlagFile(_Block):
 
 _FIELDS: Final = [field for block in _Block.__subclasses__() for field in block.model_fields.values()]
 FIELD_NAMES: Final = frozenset(str(field.alias) for field in _FIELDS)
-"""Every name that a field can have, in whatever block."""
+"""The names of all fields of all blocks."""
 
 FREE_TEXT_FIELDS: Final = frozenset(str(field.alias) for field in _FIELDS if field.annotation == Text | None)
 """The fields that hold prose for people, such as descriptions."""

@@ -61,7 +61,7 @@ class ParsedFlagFile:
     invalid: Collection[FieldPath]
     errors: Sequence[ContractError]  # the most helpful error first
     mistyped: Sequence[ContractError]
-    """Names with invisible characters. They are listed separately, because a lake may hold old versions with them."""
+    """Errors for names with invisible characters. They are separate, because stored versions may have such names."""
 
     @property
     def all_errors(self) -> Sequence[ContractError]:
@@ -259,7 +259,7 @@ def _check_metric(
     if not named:
         yield (*path, "event"), "is missing; add it"
     if len(named) > 1:
-        yield (*path, named[-1]), f"stands in place of {named[0]}; remove one of them"
+        yield (*path, named[-1]), f"cannot be combined with {named[0]}; remove one of them"
     yield from _check_field(metric, path) if metric.table is None else _check_columns(metric, path)
     yield from _check_kind(metric, path)
     yield from _check_conditions(metric, path)
@@ -274,7 +274,7 @@ def _check_minimum_window(metric: MetricDefinition, path: FieldPath) -> Iterator
     if metric.minimum_window is None:
         return
     if metric.kind == "quantile":
-        yield path, "is not for quantiles; remove it, or use kind: mean"
+        yield path, "cannot be used with quantiles; remove it, or use kind: mean"
     elif metric.aggregate not in {"mean", "each"}:
         yield path, f"needs aggregate: mean or each, because {metric.aggregate} is unknown until the window ends"
     elif metric.minimum_window >= metric.window:
@@ -285,21 +285,21 @@ def _check_minimum_window(metric: MetricDefinition, path: FieldPath) -> Iterator
 
 def _check_field(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
     if metric.columns is not None:
-        yield (*path, "columns"), "is only for table; add the table, or remove it"
+        yield (*path, "columns"), "requires table; add table, or remove columns"
     if metric.field is None and metric.guardrail is None and metric.aggregate not in _FIELDLESS_AGGREGATES:
         yield path, "has no field; add one, or use aggregate: count or aggregate: happened"
     if metric.field is not None and metric.guardrail is not None:
         yield (*path, "field"), "is only for outcomes, as a guardrail has one value; remove it"
     elif metric.field is not None and metric.aggregate == "happened":
-        yield (*path, "field"), "is not for aggregate: happened; remove it, or use aggregate: any with missing: 0"
+        yield (*path, "field"), "conflicts with aggregate: happened; remove it, or use any with missing: 0"
 
 
 def _check_conditions(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
-    """Yield conditions on the contract's own fields, which events do not keep among their values."""
+    """Yield an error for each condition on a standard field, because events do not keep these among their values."""
     if metric.table is None:
         fields = FIELD_READERS["outcome"].keys() | ({"guardrail"} if metric.guardrail else set())
         for name in sorted(fields & metric.where.keys()):
-            yield (*path, "where", name), "is a field of all events; name one of your own, or an attribute"
+            yield (*path, "where", name), "is a standard field of events; filter on a custom field or an attribute"
 
 
 def _check_unit_and_time(metric: MetricDefinition, columns: TableColumns, path: FieldPath) -> Iterator[FieldProblem]:
@@ -310,20 +310,20 @@ def _check_unit_and_time(metric: MetricDefinition, columns: TableColumns, path: 
         elif columns.trace is not None and getattr(columns, name) is not None:
             yield (*path, "columns", name), "is given by the exposure of the trace; remove it"
     if columns.trace is not None and metric.unit is not None:
-        yield (*path, "unit"), "is not for a table of traces, whose exposures give the unit; remove it"
+        yield (*path, "unit"), "cannot be used with columns.trace, because the exposure gives the unit; remove it"
 
 
 def _check_columns(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
     if metric.columns is not None:
         yield from _check_unit_and_time(metric, metric.columns, path)
     if metric.field is not None:
-        yield (*path, "field"), "is only for events; name the column of the table in columns, as value"
+        yield (*path, "field"), "is only for events; name the table's column in columns.value"
     if metric.columns is None:
         yield (*path, "columns"), "is missing; add it, such as {unit: customer, time: refunded_at, value: amount}"
     elif metric.columns.value is None and metric.aggregate not in _FIELDLESS_AGGREGATES:
         yield (*path, "columns"), "has no value; add one, or use aggregate: count or aggregate: happened"
     elif metric.columns.value is not None and metric.aggregate == "happened":
-        problem = "is not for aggregate: happened; remove it, or use aggregate: any with missing: 0"
+        problem = "conflicts with aggregate: happened; remove it, or use any with missing: 0"
         yield (*path, "columns", "value"), problem
 
 
@@ -336,7 +336,7 @@ def _check_kind(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProb
     if metric.missing is not None and metric.aggregate in _FIELDLESS_AGGREGATES and metric.missing != 0:
         yield (*path, "missing"), f"is always 0 for aggregate: {metric.aggregate}; remove it"
     elif metric.missing is not None and metric.aggregate == "each":
-        yield (*path, "missing"), "is not for aggregate: each, which compares calls; remove it"
+        yield (*path, "missing"), "conflicts with aggregate: each, which compares calls; remove it"
     elif metric.kind == "proportion" and metric.missing not in {None, 0, 1}:
         yield (*path, "missing"), "must be 0 (no) or 1 (yes) for a proportion"
     if metric.kind == "quantile" and metric.quantile is None:
@@ -361,7 +361,7 @@ def _check_ratio(
     parts = map(experiment.metrics.get, (ratio.numerator, ratio.denominator))
     units = {part.unit for part in parts if isinstance(part, MetricDefinition)}
     if len(units) > 1:
-        yield (*path, "denominator"), "has another unit than the numerator; give both metrics the same unit"
+        yield (*path, "denominator"), "has a different unit from the numerator; give both metrics the same unit"
 
 
 def _check_references(experiment: Experiment, metrics: Collection[str]) -> Iterator[FieldProblem]:
@@ -375,7 +375,7 @@ def _check_references(experiment: Experiment, metrics: Collection[str]) -> Itera
         seen: set[str] = set()
         for index, name in enumerate(names):
             if name in seen:
-                yield (block, field, index), f"{name!r} is there twice; remove one"
+                yield (block, field, index), f"{name!r} is listed twice; remove one"
             seen.add(name)
     yield from _check_rules(experiment, metrics)
 
@@ -404,7 +404,7 @@ def _check_threshold_metric(path: FieldPath, name: str, experiment: Experiment) 
         case MetricDefinition(table=str()):
             reason = "reads a table"
         case MetricDefinition(after=int()):
-            reason = "has after"
+            reason = "sets the field after"
         case _:
             return
     yield path, f"{name!r} {reason}, so it cannot have a threshold; use a rule with worseBy"

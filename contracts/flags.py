@@ -69,7 +69,7 @@ UNUSED_STATES: Final[frozenset[State | None]] = frozenset({None, "offline", "cle
 """Facts that begin in these states are marked `wrong_state`; None is before the first state."""
 
 Role = Literal["primary", "guardrail", "other"]
-"""What a metric is for: it decides, it must not get worse, or it is only reported."""
+"""A metric's role: it should improve (primary), must not get worse (guardrail), or is only reported (other)."""
 
 MetricSource = Literal["outcome", "guardrail", "table"]
 
@@ -84,7 +84,7 @@ class Route:
     prompt_version: str | None = None
     retrieval_profile: str | None = None
     models: tuple[str, ...] = field(default=(), compare=False)
-    """The models that `model_route` stands for. Listing them does not make it another route."""
+    """The models that `model_route` stands for. They are ignored when routes are compared."""
     settings: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     @classmethod
@@ -114,7 +114,7 @@ class Route:
         }
 
     def with_values_of(self, other: "Route") -> "Route":
-        """Return this route with the other's value for each of their `conflicts`."""
+        """Return a copy of this route that takes the value of `other` wherever the two routes conflict."""
         conflicts = self.conflicts(other)
         dimensions = {name: getattr(other, name) for name in ROUTE_DIMENSIONS if name in conflicts}
         settings = {name: other.settings.get(name, value) for name, value in self.settings.items()}
@@ -128,7 +128,7 @@ class Route:
         return "|".join(map(model_name_pattern, names)) or None
 
     def accepts_model(self, model: str) -> bool:
-        """Return whether an answer from this model is as planned."""
+        """Return whether this model belongs to the route."""
         pattern = self.model_pattern
         return pattern is None or re.fullmatch(pattern, model) is not None
 
@@ -175,7 +175,7 @@ class Metric:
     reads: MetricSource = "outcome"
     missing: float | None = None
     """The value of a unit without any event; None if it has no value."""
-    margin: Margin | None = None  # as the flag file names it
+    margin: Margin | None = None  # None if the flag file sets no margin
     unit: str | None = None
     """The attribute of exposures that names the metric's unit, such as `customer_id`; None for the assigned unit."""
     table: Table | None = None
@@ -196,7 +196,7 @@ class Metric:
 
     @property
     def min_event_age(self) -> int:
-        """How long after the window's start an event counts at the earliest, in µs."""
+        """The earliest time at which an event counts, relative to the window's start, in µs."""
         return self.after_us or -ALLOWED_EARLINESS
 
     @property
@@ -222,7 +222,7 @@ class RatioMetric:
 
     @property
     def parts(self) -> tuple[Metric, ...]:
-        """The metrics that it is computed from."""
+        """The numerator and the denominator."""
         return self.numerator, self.denominator
 
     @property
@@ -296,7 +296,7 @@ class Contract:
 
     @property
     def named_fields(self) -> frozenset[str]:
-        """The fields of events that conditions name. Outcomes and guardrails keep their texts among the attributes."""
+        """The event fields that `where` conditions use. Their text values are stored among an event's attributes."""
         parts = (part for metric in self.all_metrics for part in metric.parts if part.table is None)
         return frozenset(condition.field for part in parts for condition in part.where)
 

@@ -8,7 +8,7 @@ MAX_RECORD_DEPTH: Final = 200  # set by pydantic's JSON parser
 
 MAX_FLAG_FILE_BYTES: Final = 256 * 1024  # a hundred times a usual flag file, and still parsed within seconds
 MAX_FLAG_FILE_DEPTH: Final = 32  # a flag file needs six levels
-MAX_FLAG_FILE_VALUES: Final = 100_000  # including those that aliases repeat
+MAX_FLAG_FILE_VALUES: Final = 100_000  # including the values that YAML aliases repeat
 
 MAX_LINE_LENGTH: Final = 2 * 1024 * 1024  # characters in a line or a quoted cell of a text file
 MAX_TABLE_COLUMNS: Final = 16_384  # as in Excel

@@ -1,7 +1,7 @@
 """Applies the entries of a source file to records, or to rows of a file, and gives events. Pure.
 
-Events get single values only. So a path that leads to a whole object, such as a prompt, publishes nothing. Reasons and
-counts name fields and paths, never a value.
+Only scalar values are copied to events, so a path that leads to a whole object, such as a prompt, publishes nothing.
+Error messages and counts name fields and paths, but never include a value.
 """
 
 import hashlib
@@ -50,13 +50,13 @@ class MappedEvent(NamedTuple):
     kind: Kind
     fields: dict[str, Any]
     given_id: str = ""
-    """The ID as the record has it."""
+    """The event ID before any suffix is added."""
     unreadable: Sequence[tuple["MappedField", Absence]] = ()
     """Fields that are left out although the record has a value."""
 
     @property
     def name(self) -> str | None:
-        """The name by which metrics select it."""
+        """The name by which metrics select this event."""
         return self.fields.get("guardrail" if self.kind == "guardrail" else "event")
 
     @property
@@ -70,7 +70,7 @@ class MappedEvent(NamedTuple):
 
 
 class LostEvent(NamedTuple):
-    """What is known of an event that a record should have given. None stands for any value."""
+    """The known properties of an event that a record failed to produce. None means unknown, so it matches any value."""
 
     kind: Kind | None = None
     name: str | None = None
@@ -87,7 +87,7 @@ class MappedRecord(NamedTuple):
 
     events: list[MappedEvent]
     problem: str | None
-    """Why an entry that matches gives no event."""
+    """Why a matching entry produced no event."""
     lost: tuple[LostEvent, ...] = ()
 
 
@@ -208,7 +208,7 @@ class CompiledEntry:
         return self.has_changes and self._is_of_table(record)
 
     def build(self, record: Fields, record_id: str, *, is_match: bool) -> tuple[MappedEvent, str | None]:
-        """Return the event, and why it is incomplete. A change of a row that does not match gives a deletion."""
+        """Return the event, and a problem if it is incomplete. A changed row that does not match becomes a deletion."""
         fields, absences, fault = self._read(record)
         if not is_match:
             if "timestamp" in fields and to_microseconds(fields["timestamp"]) < MIN_TIME:
@@ -271,7 +271,8 @@ class CompiledEntry:
 def mark_unreadable(event: MappedEvent) -> str | None:
     """Mark an outcome's values that are not numbers. Return a problem if a value has an unusable type.
 
-    Text is no fault by itself, since conditions read it. Only a flag file tells whether a metric needs a number.
+    A text value is not an error, because conditions can read it. Only the flag file says whether a metric needs a
+    number.
     """
     if event.kind != "outcome":
         return None

@@ -16,7 +16,7 @@ class Margin:
     """How much worse than control a metric may be."""
 
     amount: float
-    """Above 0. A tenth of control is 0.1 if the margin is relative; one point of a proportion is 0.01 if it is not."""
+    """Always positive: 0.1 for a relative margin of 10%, or 0.01 for an absolute margin of one percentage point."""
     is_relative: bool
 
     @classmethod
@@ -47,12 +47,12 @@ class Margin:
         return f"the margin {self} allows any loss of a share; for a {points:g}-point margin, write {points / 100:g}"
 
     def __str__(self) -> str:
-        """Return the margin as a flag file has it."""
+        """Return the margin as it is written in a flag file."""
         return f"{self.amount * 100:g}%" if self.is_relative else f"{self.amount:g}"
 
 
 DEFAULT_MARGIN: Final = Margin(0.1, is_relative=True)
-"""The margin of a guardrail metric that has none in its flag file."""
+"""The margin of a guardrail metric whose flag file sets no margin."""
 
 MarginField = Annotated[
     Margin,

@@ -13,7 +13,7 @@ _VENDOR: Final = (
     "|groq|meta|mistral|ollama|openai|openrouter|qwen|xai)"
 )
 _GATEWAYS: Final = f"(?:[^/]+/)*(?:{_VENDOR}:)?"
-"""Any path, or a known vendor: colons also occur inside names, as in `llama3:8b`."""
+"""Matches a gateway prefix: any path, or a known vendor and a colon. Other colons belong to the name: `llama3:8b`."""
 
 _REGION: Final = r"(?:[a-z]+(?:-gov)?\.)?"
 _BEDROCK: Final = rf"{_REGION}(?:[a-z]+|ai21)\."
@@ -34,7 +34,7 @@ _LATEST: Final = "[-@:]latest|@default"
 _CAPACITY: Final = "(?::[0-9]+k?)*"  # the rest of -v1:0:200k
 _REVISION: Final = f"-v[0-9]+:[0-9]+{_CAPACITY}"
 _BEDROCK_REVISION: Final = f"-(?:v[0-9]+|[0-9]+:[0-9]+){_CAPACITY}"
-"""Only behind Bedrock's prefix is `-v1` a revision: `deepseek-v3` and `deepseek-v4` are different models."""
+"""`-v1` is a revision only after Bedrock's prefix, because `deepseek-v3` and `deepseek-v4` are different models."""
 
 _MODEL: Final = f"(.+?)(?:[-@]({_SNAPSHOT})|{_LATEST})?"
 _BEDROCK_NAME: Final = re.compile(f"({_GATEWAYS}{_BEDROCK})(?=[a-z]){_MODEL}({_BEDROCK_REVISION})?", re.DOTALL)

@@ -57,7 +57,7 @@ def fnv1a_partition(key: bytes, partitions: int) -> int:
 
 
 def partitioner_of(key: bytes, partition: int, partitions: int) -> Literal["crc32", "fnv1a", "unknown"]:
-    """Return the partitioner other than murmur2 that puts the key there; CRC-32 if both do."""
+    """Return which partitioner other than murmur2 puts the key in this partition. CRC-32 is tried first."""
     if crc32_partition(key, partitions) == partition:
         return "crc32"
     if fnv1a_partition(key, partitions) == partition:

@@ -37,13 +37,13 @@ class WeightedDistribution:
         return np.asarray(part.values[places.clip(max=len(part.values) - 1)])
 
     def limits(self, quantile: float, effective_size: float, errors: "Floats") -> "Floats":
-        """Return the confidence limits of a quantile at so many standard errors; at 0, the quantile itself.
+        """Return the confidence limits of a quantile at `errors` standard errors. 0 gives the quantile itself.
 
-        They are order statistics, so they follow a long tail, and a jump between few distinct values such as ratings.
+        The limits are order statistics, so they stay valid for long tails and for discrete values such as ratings.
         """
         shares = quantile + errors * np.sqrt(quantile * (1 - quantile) / effective_size)
 
-        # The rank of a tail quantile is skewed (Cornish-Fisher); only the side that this widens is corrected.
+        # The rank of a tail quantile is skewed. Apply the Cornish-Fisher correction only where it widens the interval.
         skew = np.maximum(errors**2 - 1, 0) * (1 - 2 * quantile) / 6 / effective_size
         shares += np.where(skew * errors > 0, skew, 0)
         return self.quantiles(shares.clip(0, 1))

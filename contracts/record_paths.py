@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 Fields = Mapping[str, Any]
-"""A record as its format was decoded, or a row of a file."""
+"""A decoded record, or a row of a file."""
 
 Finder = Callable[[Fields], Any]
 
@@ -23,7 +23,7 @@ TYPE_FIELD: Final = "$type"
 """The field of an Avro record or a Protobuf message that has the name of its type."""
 
 UNSET_SUFFIX: Final = "$unset"
-"""Appended to the name of a Protobuf field, it asks whether the field only has its default value."""
+"""A suffix for the path of a Protobuf field. The resulting path is true if the field only has its default value."""
 
 _MAX_DEPTH: Final = 12  # levels that `list_paths` shows
 _TYPES: Final = (
@@ -86,7 +86,7 @@ def elements_of(value: object) -> list[Any]:
 
 
 def list_paths(value: object, path: tuple[str, ...] = ()) -> Iterator[tuple[str, str]]:
-    """Yield each path that has a value, with the name of its type. The first element of a list stands for all."""
+    """Yield each path that has a value, with the name of its type. Only the first element of a list is inspected."""
     value = _parse_if_json(value)
     if isinstance(value, Mapping) and value and len(path) < _MAX_DEPTH:
         for key, part in value.items():

@@ -20,20 +20,20 @@ class TruncatedValue(bytes):
     """Size and SHA-256 of the whole value."""
 
     def __new__(cls, start: bytes, size: int, sha256: str) -> Self:
-        """Return the bytes `start` of a value of that size and SHA-256."""
+        """Wrap `start`, the first bytes of a value. `size` and `sha256` describe the whole value."""
         cut = super().__new__(cls, start)
         cut.whole = (size, sha256)
         return cut
 
 
 class Record(NamedTuple):
-    """A Kafka record. Most come as aiokafka's own class, which has the same attributes; that saves a copy."""
+    """A Kafka record. To avoid a copy, most records stay in aiokafka's own class, which has the same attributes."""
 
     offset: int
     timestamp: int
     """Milliseconds since the epoch; -1 for none. It may be any 64-bit number, so use `contracts.times.record_time`."""
     timestamp_type: int
-    """0: the producer's clock; 1: the broker's, at the append."""
+    """0 for CreateTime (the producer's clock), 1 for LogAppendTime (the broker's clock)."""
     key: bytes | None
     value: bytes | None
     headers: Headers = ()

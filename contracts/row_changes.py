@@ -20,7 +20,7 @@ _PLACEHOLDER_FORMS: Final = (
     {_PLACEHOLDER: _PLACEHOLDER},
     f'{{"{_PLACEHOLDER}":"{_PLACEHOLDER}"}}',
 )
-"""As text, bytes, an array, and an hstore."""
+"""The placeholder as it appears in columns of type text, bytes, array and hstore."""
 
 _SOURCE_FIELDS: Final = ("name", "db", "schema", "table", "collection")
 _FLATTENED_FIELDS: Final = ("__db", "__schema", "__table", "__source_db", "__source_schema", "__source_table")
@@ -51,7 +51,8 @@ class TableIdentity:
     """Identifies the table of a change, in the same way for all changes of a row."""
 
     def __init__(self, entry: EventEntry) -> None:
-        # A tombstone has only a topic and a key. Where tombstones delete rows, nothing else may identify the table.
+        # A tombstone has only a topic and a key. So if tombstones delete rows, the table of every change must be
+        # identified from its topic and key alone.
         self._has_id_in_key = any(path.startswith("$key") for path in paths_of(entry.fields["eventId"]))
         self._needs_tombstones = self._has_id_in_key and not (entry.changes and entry.changes.deleted_when)
 

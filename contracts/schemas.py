@@ -25,7 +25,7 @@ _DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 _BASE: Final = "urn:evidence:schema:"
 
 _ROUTE_DESCRIPTION: Final = (
-    "What really ran. Another value than a variation's is no error: the fact is marked route_drift."
+    "What really ran. A value that differs from the variation's route is accepted, but the fact is marked route_drift."
 )
 
 
@@ -85,7 +85,7 @@ def source_file_schema() -> Schema:
 
 
 def _ways_to_name(contract: Contract) -> list[Schema]:
-    """Return the ways in which an event names a contract: by its flag, or by its experiment, with the flag or not."""
+    """Return a schema for each way to name a contract: by flag key, or by experiment key with an optional flag key."""
     names = {"variation": {"enum": list(contract.variations)}}
     by_flag = {"flagKey": {"const": contract.flag_key}, "experimentKey": {"type": "null"}, **names}
     ways: list[Schema] = [{"required": ["flagKey", "variation"], "properties": by_flag}]

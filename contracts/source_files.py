@@ -86,14 +86,16 @@ class Conversion(_Block):
     """A value of the record, converted."""
 
     from_: Annotated[_OnePath | _Paths, Discriminator(_shape)] = Field(
-        alias="from", description="A path, or a list of paths of which the first with a value counts."
+        alias="from", description="A path, or a list of paths. The first path that has a value is used."
     )
     map: dict[str, Constant | None] | None = Field(
-        None, description="Replaces each value. Other values are unreadable."
+        None, description="A lookup table of replacement values. Values that it does not list are unreadable."
     )
     otherwise: Constant | None = Field(None, description="Replaces the values that `map` lacks.")
     times: float | None = Field(None, description="Multiplies a number, such as 0.01 for cents.")
-    scale: int | None = Field(None, ge=0, le=100, description="Reads a decimal in Base64 with so many decimal places.")
+    scale: int | None = Field(
+        None, ge=0, le=100, description="Reads a decimal in Base64 with this number of decimal places."
+    )
     zone: Annotated[str, AfterValidator(_validate_zone)] | None = Field(
         None, description="For `timestamp`: the time zone of times that have none, such as `UTC`."
     )
@@ -124,12 +126,12 @@ class EventEntry(_Block):
 
     kind: Kind = Field(description="The kind of event.")
     where: dict[RecordPath, WhereValue] = Field(
-        {}, description="By path: the value that it must have, or a list of values. `null` stands for no value."
+        {}, description="A filter: the required value, or a list of values, for each path. `null` means no value."
     )
     set: dict[Name, Constant] = Field(
         {}, description="Constant fields of the event. For a field that `fields` names too, this is its default."
     )
-    fields: dict[Name, FieldOrigin] = Field({}, description="By field of the event: its path in the record.")
+    fields: dict[Name, FieldOrigin] = Field({}, description="The path in the record for each field of the event.")
     changes: Changes | None = Field(None, description="For change data capture: the last version of a row counts.")
 
     @property
@@ -148,7 +150,7 @@ class EventEntry(_Block):
 
 
 class SourceFile(_Block):
-    """What the records of some topics mean."""
+    """How the records of one or more topics are mapped to events."""
 
     topic: Annotated[
         Annotated[TopicName, Tag("[one]")] | Annotated[tuple[TopicName, ...], Field(min_length=1), Tag("[list]")],
@@ -254,13 +256,13 @@ def _check_conversions(entry: EventEntry) -> Iterator[FieldProblem]:
         if not isinstance(origin, Conversion):
             continue
         if origin.otherwise is not None and origin.map is None:
-            yield ("fields", name, "otherwise"), "is only for map; a default for absent values goes into set"
+            yield ("fields", name, "otherwise"), "requires map; put a default for absent values under set"
         if origin.zone is not None and name != "timestamp":
             yield ("fields", name, "zone"), "is only for timestamp; remove it"
         if origin.scale is not None and (origin.map is not None or name == "timestamp"):
-            yield ("fields", name, "scale"), "is not for map or timestamp; remove it"
+            yield ("fields", name, "scale"), "cannot be used with map or timestamp; remove it"
         if origin.times is not None and (origin.map is not None or name == "timestamp"):
-            yield ("fields", name, "times"), "is not for map or timestamp, whose unit is detected; remove it"
+            yield ("fields", name, "times"), "cannot be used with map or timestamp; remove it"
 
 
 def _check_required_fields(entry: EventEntry) -> Iterator[FieldProblem]:

@@ -4,8 +4,8 @@
 protobuf), leave out `false` (Go, protobuf), write `null` for what is absent (Java), and add fields of their own.
 A value with only one plausible meaning is converted.
 
-An unreadable value refuses the event if its field says who was assigned what, or what happened. In metrics, attributes,
-segments and the reason, it is ignored instead, and reported as an *odd field*.
+An unreadable value in an essential field, such as the unit, the variation or the time, makes the event invalid. In
+metrics, attributes, segments and the reason, such a value is ignored instead, and reported as an *odd field*.
 """
 
 import math
@@ -104,16 +104,16 @@ def canonical_field(kind: Kind, name: str, value: Json) -> str | None:
 
 
 def read_extra_field(kind: Kind, name: str, value: Json, odd: list[OddField]) -> bool | float | None:
-    """Return the value of a field that is not the contract's, if it is a metric; otherwise add it to the odd fields."""
+    """Return the value of a custom field if it is a metric; otherwise add the field to `odd`."""
     if kind != "outcome":
-        odd.append(_make_odd_field(name, f"no field of {kind}s", as_text(value)))
+        odd.append(_make_odd_field(name, f"not a field of {kind}s", as_text(value)))
         return None
     if value is None or value == "":
         return None
     number = as_number(value)
     if isinstance(number, _NUMBER_TYPES) and abs(number) <= _MAX_FLOAT and 0 < len(name) <= MAX_NAME_LENGTH:
         return number
-    odd.append(_make_odd_field(name, "no number or boolean, so no metric", value))
+    odd.append(_make_odd_field(name, "not a number or boolean, so not a metric", value))
     return None
 
 
@@ -220,7 +220,7 @@ def _as_time(value: Json) -> Json:
 def _read_text_map(field: str, value: Json, odd: list[OddField]) -> dict[str, str] | None:
     if not isinstance(value, dict):
         if value not in (None, "", []):  # PHP writes an empty object as a list
-            odd.append(OddField(field, "no object"))
+            odd.append(OddField(field, "not an object"))
         return None
     texts = {}
     for name, entry in value.items():
@@ -228,7 +228,7 @@ def _read_text_map(field: str, value: Json, odd: list[OddField]) -> dict[str, st
         if isinstance(text, str) and 0 < len(name) <= MAX_NAME_LENGTH:
             texts[name] = text
         elif text is not None:
-            odd.append(OddField(f"{field}.{name}", "no text"))
+            odd.append(OddField(f"{field}.{name}", "not text"))
     return texts
 
 
@@ -237,7 +237,7 @@ def _read_segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
     texts = [as_text(element) for element in elements if element not in (None, "", {})]
     names = tuple(text for text in texts if isinstance(text, str) and len(text) <= MAX_NAME_LENGTH)
     if len(names) < len(texts):
-        odd.append(OddField("segments", "not only texts of up to 256 characters"))
+        odd.append(OddField("segments", "not a list of texts of up to 256 characters"))
     return names if names or isinstance(value, list) else None
 
 
@@ -246,7 +246,7 @@ def _read_cancelled(value: Json, odd: list[OddField]) -> bool | None:
     answer = _as_boolean(value)
     if answer is None or isinstance(answer, bool):
         return answer
-    odd.append(OddField("cancelled", "no boolean"))
+    odd.append(OddField("cancelled", "not a boolean"))
     return None
 
 
@@ -257,7 +257,7 @@ def _text_reader(max_length: int, name: str) -> FieldReader:
         text = _optional_text(value)
         if text is None or (isinstance(text, str) and len(text) <= max_length):
             return text
-        odd.append(OddField(name, f"no text of up to {max_length:,} characters"))
+        odd.append(OddField(name, f"not text of up to {max_length:,} characters"))
         return None
 
     return read
@@ -296,7 +296,7 @@ _DISTINCTIVE_FIELDS: Final[Mapping[Kind, frozenset[str]]] = {
     "exposure": frozenset({"assignmentUnit", "modelRoute", "promptVersion", "retrievalProfile"}),
     "guardrail": frozenset({"guardrail", "value", "severity"}),
 }
-"""Fields that only events of these kinds must have."""
+"""The fields by which an exposure or a guardrail is recognised in the outcomes topic."""
 _FIELDS_BY_NORMALISED_NAME: Final[Mapping[Kind, Mapping[str, str]]] = {
     kind: {_normalise_name(name): name for name in readers} for kind, readers in FIELD_READERS.items()
 }

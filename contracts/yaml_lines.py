@@ -26,7 +26,7 @@ class YamlFile:
     """The content of a YAML file, and the line of each part."""
 
     def __init__(self, file: str, content: Any) -> None:  # noqa: ANN401 - whatever YAML holds
-        """Keep the content as ruamel.yaml returns it, with its marks."""
+        """Store the content as ruamel.yaml returns it, including its line numbers."""
         self.file = file
         self.content = content
 
@@ -78,7 +78,7 @@ def read_yaml(text: str, file: str) -> YamlFile:
         raise ContractError(file, 1, "file", "is empty; write a flag: block")
     if _has_too_many_values(content):
         raise ContractError(
-            file, 1, "file", f"has more than {MAX_FLAG_FILE_VALUES:,} values with its aliases; repeat less"
+            file, 1, "file", f"has more than {MAX_FLAG_FILE_VALUES:,} values with its aliases; use fewer aliases"
         )
     return YamlFile(file, content)
 

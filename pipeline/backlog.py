@@ -1,7 +1,7 @@
-"""Delays the first close after a change of the partition count, until the backlog has reached its units.
+"""Delays the first close after a change of the partition count, until the backlog is in its new partitions.
 
-The backlog is what was unread at the change. Its records are in the partitions of the old count, so workers copy them
-to the end of their new partitions. A partition that closed windows before reading these copies would find them late.
+The backlog is the records that were unread at the change. They are partitioned by the old count, so workers copy them
+to the end of their new partitions. If a partition closed windows before reading these copies, the copies would be late.
 """
 
 from collections.abc import Callable, Mapping

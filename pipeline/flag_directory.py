@@ -83,9 +83,9 @@ def read_flag_files(directory: Path, sources: FlagOrigins = MappingProxyType({})
     return FlagFiles(ContractBook(flags.values()), errors)
 
 
-@lru_cache(maxsize=4_096)  # a worker reads its files every few seconds, wrong ones too
+@lru_cache(maxsize=4_096)  # a worker rereads all its files, including invalid files, every few seconds
 def _parse_contract(file: str, text: str) -> Contract | ContractError:
-    """Return the contract in a flag file, or what is wrong with the file: raised errors would not be cached."""
+    """Return the contract in a flag file, or its error. The error is returned, not raised, so that it is cached."""
     try:
         (contract,) = read_contracts({file: text})
     except ContractError as error:
@@ -101,7 +101,7 @@ def read_flag_texts(paths: Sequence[Path], *, may_be_empty: bool = False) -> dic
     files = dict.fromkeys(file for path in paths for file in _list_files(path))
     if not files and not may_be_empty:
         raise SettingsError(
-            f"{', '.join(map(str, paths))}: no flag file (*.yaml) is there; add one, or name another directory"
+            f"{', '.join(map(str, paths))}: no flag file (*.yaml) found; add one, or name another directory"
         )
     return {str(file): _read_text(file) for file in files}
 

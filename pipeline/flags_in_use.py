@@ -34,7 +34,7 @@ class FlagsInUse:
         self._book = ContractBook()
         self._in_use: Mapping[
             str, tuple[ContractRelease, str | None]
-        ] = {}  # by flag key: with the version of the own file
+        ] = {}  # by flag key: the release in use, and the version of the local file
         self._problems: Sequence[str] = ()
 
     @property
@@ -67,7 +67,7 @@ class FlagsInUse:
         try:
             self._log_new_problems(self._update())
         except StorageUnavailable as error:
-            self._log_new_problems([f"changed flag files have to wait: {error}"])
+            self._log_new_problems([f"cannot apply changed flag files yet: {error}"])
         return None if self._book == before else self._book
 
     def _update(self) -> list[str]:
@@ -77,7 +77,7 @@ class FlagsInUse:
         try:
             self._local_files = read_flag_files(self._directory, _sources(self._store, _latest_releases(releases)))
         except SettingsError as error:
-            problems.append(f"{error}; the contracts read before stay in force")
+            problems.append(f"{error}; the previous flag files stay in use")
         for contract in self._local_files.contracts:
             while (changed_at := self._release_time(contract, releases)) is not None:
                 self._store.save(contract)
@@ -122,11 +122,11 @@ class FlagsInUse:
             if before.get(flag) == (release, local_version):
                 continue
             if local_version is None and _file_name(release) not in {Path(file).name for file in self.invalid_files}:
-                log.info("flag %s: there is no file for it here; using %s", flag, release.source)
+                log.info("flag %s: this worker has no file for it; using %s", flag, release.source)
             elif local_version not in {None, release.version}:
                 log.warning(
-                    "flag %s: %s is not used, because %s was changed later (%s) and holds for all workers; "
-                    "give all workers the same file, or touch this one to use it",
+                    "flag %s: %s is not used, because %s was changed later (%s) and applies to all workers; "
+                    "give all workers the same file, or touch the local file to use it",
                     flag,
                     files[flag].file,
                     release.source,
@@ -182,7 +182,7 @@ def _latest_releases(releases: Sequence[ContractRelease]) -> dict[str, ContractR
 
 
 def _book_of(store: ContractStore, latest: Mapping[str, ContractRelease]) -> ContractBook:
-    """Return the latest version of each flag; of several flags with one experiment key only the newest stays."""
+    """Return the latest version of each flag. If flags share an experiment key, only the newest flag is kept."""
     contracts: dict[object, Contract] = {}
     for contract in (store.load(release.version) for release in latest.values()):
         contracts.setdefault(contract.experiment_key or (contract.flag_key,), contract)
@@ -202,5 +202,5 @@ def _describe_fallback(file: str, latest: Mapping[str, ContractRelease]) -> str:
     """Describe which version is used instead of an invalid file."""
     flags = sorted(flag for flag, release in latest.items() if _file_name(release) == Path(file).name)
     if not flags:
-        return "the lake has no valid version of it, so records of a flag that only this file describes are refused"
+        return "the lake has no valid version of this file, so the records of its flag are refused"
     return f"{', '.join(flags)}: the last valid version stays in use"

@@ -25,7 +25,7 @@ from pipeline.runtime.settings import Settings
 log = logging.getLogger(__name__)
 
 STALL_TIMEOUT: Final = 5_000_000
-"""After so many µs without a fetch, a worker counts as stalled. Even idle topics are reported every two seconds."""
+"""After this many µs without a fetch, a worker counts as stalled. Even idle topics are reported every two seconds."""
 
 _INTERVAL: Final = 2_000_000
 _LOOK_BACK: Final = 2_000  # records per partition

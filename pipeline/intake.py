@@ -1,4 +1,4 @@
-"""The reading loop: passes each fetch to its partition, part by part, and waits while partitions hold too much.
+"""The reading loop: passes each fetch to its partition in parts, and waits while the buffers are full.
 
 For `--stop-at-end` it also knows the end of the input: the end offsets found at the start, and the copies made since.
 """
@@ -31,7 +31,7 @@ class FetchIntake:
     metrics: WorkerMetrics
     clock: Clock
     read_at: int = 0
-    """Monotonic µs at which something was read last."""
+    """The time of the last read, in monotonic µs."""
     stopped: bool = False
     """Ignore all further fetches."""
     _copy_ends: dict[tuple[str, int], int] = field(default_factory=dict)
@@ -68,7 +68,7 @@ class FetchIntake:
             del part  # frees its memory before the next one is unpacked
 
     async def _wait_for_memory(self) -> None:
-        """Let the event loop do other work, and wait for checkpoints while the partitions hold as much as they may."""
+        """Yield to the event loop, then wait for checkpoints as long as the buffers are at their limit."""
         await asyncio.sleep(0)
         while self.limits.are_reached(self.partitions.owned.values()) and not self.stopped:
             for owned in self.partitions.owned.values():
@@ -103,7 +103,7 @@ class FetchIntake:
         if self._count_unread(progress):
             return False
         await asyncio.to_thread(flush)
-        if self._count_unread(progress):  # copies
+        if self._count_unread(progress):  # the flush may have added rerouted copies
             return False
         self._mark_end_of_input()
         return True

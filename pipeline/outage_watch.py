@@ -1,7 +1,8 @@
 """Brings checkpoints and the evaluation of rules forward while a worker suspects an outage.
 
-Workers need no coordination for this: each sees the outage in its own units, and all look right after a window of the
-rules has ended. So a suspicion costs at most one checkpoint per partition every 20 seconds, until the signal is raised.
+Workers need no coordination for this. Each worker sees the outage in its own units, and all workers check right after a
+rule window ends. So a suspicion costs at most one checkpoint per partition every 20 seconds, until the signal is
+raised.
 """
 
 import logging
@@ -22,7 +23,7 @@ _CHECKPOINT_DELAY: Final = 2_000_000
 
 @dataclass(slots=True)
 class OutageWatch:
-    """Looks at the sample once per window. Times are wall-clock µs."""
+    """Checks the sample of exposures for an outage, once per rule window. Times are wall-clock µs."""
 
     known_signals: Callable[[], Iterable[Signal]]
     on_suspicion: Callable[[int, Collection[str]], None]

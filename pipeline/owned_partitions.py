@@ -80,7 +80,7 @@ class OwnedPartition:
     running: asyncio.Task[None] | None = None
     """The checkpoint or compaction that runs now."""
     unsaved: PartitionBuffer | None = None
-    """What the running checkpoint makes durable."""
+    """The buffer that the running checkpoint is writing."""
     checkpoint_error: str = ""
     """Why the running checkpoint fails."""
 
@@ -114,11 +114,11 @@ class OwnedPartitions:
     new_id: Callable[[], str]
     """Returns a new writer ID, like `CheckpointWriter.new_id`."""
     owned: dict[int, OwnedPartition] = field(default_factory=dict)
-    """By number."""
+    """The owned partitions, by partition number."""
     has_assignment: bool = False
     """Whether Kafka has sent an assignment yet, even an empty one."""
     taking_over_since: int | None = None
-    """Monotonic µs."""
+    """When the current takeover began, in monotonic µs; None if no takeover is running."""
     _relay_progress: RelayProgress | None = None
     _generation: int | None = None
     _tombstones: TombstoneStore | None = None
@@ -156,22 +156,22 @@ class OwnedPartitions:
                 del self.owned[number]
             states = await asyncio.to_thread(topic_offsets, self.settings)
             partition_count(states)
-            for owned in self.owned.values():  # before the next check: a recreated topic also splits partitions
+            for owned in self.owned.values():  # checked first, because a recreated topic would also fail the next check
                 check_continuity(owned.base, states, self.lake_id)
             split = {n for n in numbers if any(TP(topic, n) not in assigned for topic in topics)}
             if split:
                 raise TopicsUnfit(
                     f"partitions {sorted(split)} of {', '.join(topics)} went to different workers; "
-                    "see that all workers of the group run this software"
+                    "make sure that all workers of the group run this software"
                 )
             await self.refresh_tombstones()
             missing = sorted(numbers)
             while missing:
                 recoveries = [self._resume_partition(number, states) for number in missing]
                 for error in await asyncio.gather(*recoveries, return_exceptions=True):
-                    if error is not None:  # of the first partition, so that the same topics give the same error
+                    if error is not None:  # always the lowest partition's error, so that the message is reproducible
                         raise error
-                missing = sorted(numbers - self.owned.keys())  # fenced while the others were recovered
+                missing = sorted(numbers - self.owned.keys())  # partitions that were fenced during the recovery
             self.has_assignment = True
             return {
                 TP(topic, n): offset for n in numbers for topic, offset in self.owned[n].partition.next_offsets.items()
@@ -231,14 +231,15 @@ class OwnedPartitions:
             return  # an outage: the consumer waits for its end
         for number, owned in self.owned.items():
             check_continuity(owned.base, states, self.lake_id)
-            for topic, fetches in owned.fetches.items():  # they do not report it while reading waits for memory
+            for topic, fetches in owned.fetches.items():  # no fetch updates the end offset while reading is paused
                 fetches.end = max(fetches.end, states[topic].end[number])
 
     async def refresh_tombstones(self) -> None:
         """Read the IDs that were forgotten since the last call."""
         if self._tombstones is None:
             tombstones = await asyncio.to_thread(TombstoneStore, self.storage, self.lake_id)
-            self._tombstones = self._tombstones or tombstones  # partitions may hold that of a faster call
+            # Keep the store of a concurrent call, which partitions may already use.
+            self._tombstones = self._tombstones or tombstones
         else:
             await asyncio.to_thread(self._tombstones.refresh)
 

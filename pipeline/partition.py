@@ -38,12 +38,12 @@ if TYPE_CHECKING:
 DECODE_BYTES: Final = 2**20
 """A worker's `PartitionOptions.decode_bytes`: about 2,000 records, for which the fixed cost no longer matters."""
 
-_RECORD_BYTES: Final = 200  # that a record takes in memory, besides its content
+_RECORD_BYTES: Final = 200  # the memory overhead of a record, in addition to its content
 
 
 @dataclass(frozen=True, slots=True)
 class PartitionOptions:
-    """How partitions are read; the same for all of a worker."""
+    """How partitions are read. All partitions of a worker share these options."""
 
     dead_letters: DeadLetterFactory
     partitions: int
@@ -51,15 +51,15 @@ class PartitionOptions:
     reroute: bool
     """Whether a misplaced record is copied to its right partition; otherwise it becomes a dead letter."""
     out_of_orderness: int
-    """µs."""
+    """How far the watermark lags behind the newest event time, in µs."""
     idle_timeout: int
-    """µs."""
+    """How long all topics must be idle before the watermark follows the clock, in µs."""
     on_guardrails: Callable[[pa.RecordBatch, int], bool] = lambda _events, _partition: False
     """Called with guardrail events as they are read; returns whether they need a checkpoint at once."""
     on_exposures: Callable[[pa.RecordBatch], None] = lambda _events: None
     """Called with exposures as they are decoded."""
     decode_bytes: int = 0
-    """How many bytes of a topic's records are enough to decode them."""
+    """A topic's pending records are decoded once they reach this many bytes."""
 
 
 @dataclass(slots=True)
@@ -92,7 +92,7 @@ class PartitionReader:
         """Continue where `manifest` ends."""
         self.number = manifest.partition
         self.decoder = decoder
-        """Reads the next records."""
+        """The decoder for further records. It is replaced when flag files change."""
         self.next_offsets = {topic.name: topic.next_offset for topic in manifest.topics.values()}
         self.suppression = suppression or SuppressionRules()
         self.suppression.follow(manifest)
@@ -116,7 +116,7 @@ class PartitionReader:
 
     @property
     def undecoded_since(self) -> int | None:
-        """Since when the oldest record waits to be decoded, in monotonic µs; None if none waits."""
+        """When the oldest undecoded record arrived, in monotonic µs; None if all records are decoded."""
         return next((undecoded.since for undecoded in self._undecoded.values()), None)
 
     def age(self, mono: int) -> int:
@@ -172,7 +172,7 @@ class PartitionReader:
         self._watermark.advance_to(watermark)
 
     def _note_end(self, topic: str, mono: int) -> None:
-        if topic not in self._undecoded:  # the watermark must not pass records that wait
+        if topic not in self._undecoded:  # the watermark must not pass undecoded records
             self._watermark.mark_at_end(topic, mono)
 
     def _move_offset(self, topic: str, fetched: FetchPart, mono: int) -> None:

@@ -43,7 +43,10 @@ def start_problems(
 def known_start_problems(
     settings: Settings, storage: Storage, topics: Mapping[str, TopicOffsets], contracts: Iterable[Contract]
 ) -> list[EvidenceError]:
-    """Return the `start_problems`, except unanswered checks: a command may have fewer permissions than workers."""
+    """Return the `start_problems`, except checks that Kafka did not answer.
+
+    A command may have fewer permissions than workers.
+    """
     problems = start_problems(settings, storage, topics, contracts)
     return [problem for problem in problems if type(problem) is not KafkaUnavailable]
 
@@ -51,7 +54,7 @@ def known_start_problems(
 def truncated_partitions(
     settings: Settings, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]
 ) -> dict[tuple[str, int], int]:
-    """Return the lake's next offset by topic and partition, where the topic now ends before it."""
+    """Return the lake's next offset for each topic and partition that now ends before that offset."""
     suspects = {}
     for manifest in manifests:
         for saved in manifest.topics.values():
@@ -62,7 +65,7 @@ def truncated_partitions(
                 and saved.next_offset > topic.end.get(manifest.partition, 2**63)
             ):
                 suspects[saved.name, manifest.partition] = saved.next_offset
-    # Only a fetch is proof: workers may have read on since the ends were listed.
+    # Confirm with a fetch, because workers may have read further since the end offsets were listed.
     return {place: suspects[place] for place in sorted(out_of_range(settings, suspects))}
 
 

@@ -41,11 +41,11 @@ class RelayLossRecorder:
         except EvidenceError as error:
             if str(error) != self._warning:
                 self._warning = str(error)
-                log.warning("readouts lack the relay's newest dead letters: %s", error)
+                log.warning("cannot count the relay's newest dead letters for readouts: %s", error)
 
     def _update(self, sources: set[str]) -> None:
         retried, ends = waiting_offsets(self._settings)
-        # A retry clears its letters one call later, when checkpoints have its events.
+        # After a retry, wait for one more call before clearing its dead letters, so that its events are in the lake.
         earlier = self._retried
         self._retried = retried
         if earlier is not None and earlier != retried:

@@ -32,7 +32,7 @@ _MAX_INTERVAL: Final = MINUTE
 """Window rules are evaluated at least this often, whatever they cost."""
 
 _WINDOW_CPU_SHARE: Final = 0.015
-"""The share of a core that window rules aim at, by pausing after each turn."""
+"""The target CPU usage of window rules, as a share of one core. The pause after each evaluation enforces it."""
 
 _POLL_INTERVAL: Final = 1_500_000
 _MAX_CHECKPOINT_WAIT: Final = 12_000_000
@@ -86,7 +86,7 @@ class RuleScheduler:
         self._is_needed = True
 
     def expedite(self, window_end: int, flags: Collection[str]) -> None:
-        """Evaluate the window with this end, in µs, as soon as its events are in the lake; these flags first."""
+        """Evaluate the window that ends at `window_end` (µs) as soon as its events are in the lake, `flags` first."""
         if not self._responsible_since:
             return
         mono = self._clock.mono()
@@ -138,7 +138,8 @@ class RuleScheduler:
 
     def _record_progress(self) -> None:
         if self._evaluator.read_through is not None:
-            self._recorded_at = max(self._clock.now(), self._recorded_at + 1)  # it names the record
+            # Must be unique, because it is the file's name.
+            self._recorded_at = max(self._clock.now(), self._recorded_at + 1)
             write_progress(self._storage, self._progress(), self._recorded_at)
 
     def _awaited_window(self) -> int:
@@ -190,5 +191,5 @@ class RuleScheduler:
 
 
 def _pause_since(thread_time_ns: int, share: float) -> int:
-    """Return the pause in µs that brings this thread's CPU time since then down to a share of a core."""
+    """Return the pause in µs that limits this thread's CPU usage since `thread_time_ns` to `share` of a core."""
     return round((time.thread_time_ns() - thread_time_ns) / 1_000 / share)

@@ -73,7 +73,7 @@ class CheckpointScheduler:
     _tasks: set[asyncio.Task[None]] = field(default_factory=set)
     _stopping: bool = False
     _busy_with_chores: bool = False
-    _chores_at: int = 0  # monotonic µs: no chore of any partition before
+    _chores_at: int = 0  # the earliest time for the next chore of any partition, in monotonic µs
 
     def start_due(self) -> None:
         """Start each checkpoint and compaction that is due; call it a few times a second.
@@ -170,7 +170,7 @@ class CheckpointScheduler:
         # A worker that owns all partitions has made all copies of the backlog itself, and has read them.
         owns_all = len(self.partitions.owned) == self.partitions.options.partitions
         if not owns_all and not self.backlog.allows_close(owned.base, owned.partition.next_offsets):
-            log.warning("partition %d: closing no windows, other workers still reroute records", owned.base.partition)
+            log.warning("partition %d: not closing windows while other workers reroute records", owned.base.partition)
             closes = "nothing"
         await self._checkpoint(owned, closes)
 
@@ -234,7 +234,7 @@ class CheckpointScheduler:
             # Retention comes first, because expired files need no compaction.
             has_expired = await self._try_chore(owned, "retention", self.expire)
             if has_expired or await self._try_chore(owned, "compaction", self.compact):
-                owned.chores_at = 0  # there may be more
+                owned.chores_at = 0  # more work may remain
         finally:
             duration = self.clock.mono() - started_at
             self._busy_with_chores = False
@@ -245,7 +245,7 @@ class CheckpointScheduler:
         with tolerate_failure(self.metrics, step, owned.partition.number):
             try:
                 return await self._do_chore(owned, chore)
-            except StorageUnavailable:  # again soon, since queries may fail until all files are replaced
+            except StorageUnavailable:  # retry soon, because queries may fail until all files are replaced
                 owned.chores_at = self.clock.mono() + round(RETRY_S * 1_000_000)
                 raise
         return False
@@ -264,7 +264,7 @@ class CheckpointScheduler:
         if new_files := len(manifest.unpublished_files()):
             summary = f"{len(manifest.replaced)} files became {new_files}"
         else:
-            summary = f"rows that were too old are deleted, with {len(manifest.replaced)} files"
+            summary = f"deleted expired rows and {len(manifest.replaced)} files"
         _log_commit(manifest, summary, self.clock.mono() - started_at)
         return True
 

@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 LAKE_TIMEOUT: Final = 3_000_000
 """How long a severe issue waits to be recorded before it is published, in µs."""
 
-_CHECK_INTERVAL: Final = 20_000_000  # µs between two looks at the signals of other workers
+_CHECK_INTERVAL: Final = 20_000_000  # µs between checks of other workers' signals
 _RETRY_INTERVAL: Final = 5_000_000
 _ACK_TIMEOUT_S: Final = 10.0
 _ANY_PARTITION: Final = -1
@@ -44,7 +44,7 @@ _MessageKey = tuple[str, int | None]
 class _PendingIssue(NamedTuple):
     signal: Signal
     noticed_at: int
-    """Monotonic µs."""
+    """When this worker noticed the issue, in monotonic µs."""
 
 
 class SignalPublisher:
@@ -53,7 +53,7 @@ class SignalPublisher:
     def __init__(
         self, settings: Settings, store: SignalStore, clock: Clock, on_change: Callable[[Signal], None] = lambda _: None
     ) -> None:
-        """`on_change` is called with each signal when it changes, and again later."""
+        """`on_change` is called whenever a signal changes, and with every known signal at each periodic check."""
         self.store = store
         self._settings = settings
         self._clock = clock
@@ -67,10 +67,10 @@ class SignalPublisher:
         self._abandoned: set[_MessageKey] = set()
         """The messages that were unpublished at the last check.
 
-        Their own worker normally sends them before the next.
+        The worker that created them normally sends them before the next check.
         """
 
-        self._lock = threading.RLock()  # for all that follows; never held during a request
+        self._lock = threading.RLock()  # guards the attributes below; never held during a request
         self._reported: dict[SignalScope, int] = {}
         """When a severe issue was last reported, in µs."""
         self._unrecorded: dict[str, _PendingIssue] = {}  # by ID, oldest first
@@ -91,7 +91,8 @@ class SignalPublisher:
         is_urgent = False
         for signal in severe_issues(self._contracts, [events], partition):
             with self._lock:
-                if signal.time - self._reported.get(signal.scope, 0) > MINUTE:  # a restart takes longer to recognise
+                # Once a minute is enough, because detecting a restarted variation takes longer.
+                if signal.time - self._reported.get(signal.scope, 0) > MINUTE:
                     self._reported[signal.scope] = signal.time
                     self._unrecorded[signal.id] = _PendingIssue(signal, self._clock.mono())
                     is_urgent = True
@@ -103,7 +104,7 @@ class SignalPublisher:
         If the worker dies before the commit, the next one reads the events again, and finds the signals raised.
         """
         if issues := [*severe_issues(self._contracts, events, partition)]:
-            self._record_issues()  # first, since they may be published already
+            self._record_issues()  # record pending issues first, because they may already be published
             self.publish(signal for signal in issues if self.store.add(signal))
 
     def publish(self, signals: Iterable[Signal]) -> None:
@@ -113,7 +114,8 @@ class SignalPublisher:
             if signal.ended is not None:
                 log.info("rollback signal %s of %s, %s has ended", signal.id, signal.flag_key, signal.rule)
                 with self._lock:
-                    self._ended.add(signal.id)  # the lake tells whether its beginning must be published first
+                    # The next sync queues the end, after the signal itself if that is unsent.
+                    self._ended.add(signal.id)
                 self._needs_sync = True
             elif self._enqueue(signal):
                 log.warning("rollback signal %s of %s, %s: %s", signal.id, signal.flag_key, signal.rule, signal.summary)
@@ -139,7 +141,7 @@ class SignalPublisher:
             await asyncio.to_thread(self._sync_with_lake, is_check=False)
 
     def _publish_overdue(self, noticed_by: int) -> None:
-        """Publish the first unrecorded issue of each harm that has no signal, as far as this worker knows."""
+        """Publish the issues that the lake has not recorded in time: the first per scope, unless a signal covers it."""
         with self._lock:
             first: dict[SignalScope, Signal] = {}
             for signal, noticed_at in self._unrecorded.values():
@@ -189,7 +191,8 @@ class SignalPublisher:
         if is_check:
             self._checked_at = self._clock.mono()
             self._abandoned = set(unsent)
-            for signal in self.store.known():  # the worker that raised one may have died before the next scrape
+            # For metrics: the worker that raised a signal may have died before a scrape.
+            for signal in self.store.known():
                 self._on_change(signal)
 
     def _is_published(self, signal: Signal) -> bool:
@@ -226,7 +229,7 @@ class SignalPublisher:
                     self._delivered.add(_message_key(signal))
                     self._needs_sync = True
         if problem:
-            log.error("rollback signals are sent again later: %s: %s; run: evidence topics check", topic, problem)
+            log.error("cannot send rollback signals to %s, retrying: %s; run: evidence topics check", topic, problem)
             self._kafka_job.due_at = self._clock.mono() + _RETRY_INTERVAL
 
 

@@ -1,6 +1,6 @@
 """Which records a partition drops on arrival, because the lake has them already or has deleted them on purpose.
 
-The account counts their offsets as `removed`. Live traffic is newer than every cutoff, and takes no lookups.
+Their offsets get the fate `removed`. Live traffic is newer than every cutoff, so it needs no lookups.
 """
 
 from bisect import bisect_right
@@ -50,7 +50,7 @@ class SuppressionRules:
         return self.tombstones.cutoff(identifier)
 
     def are_expired(self, events: pa.RecordBatch) -> Booleans:
-        """Return which events belong to days that retention has deleted of their flag."""
+        """Return which events belong to days that retention has already deleted for their flag."""
         if not self._expired_before:
             return np.zeros(len(events), np.bool_)
         limits = DictionaryColumn.encode(events["flag_key"]).map_to_integers(
@@ -59,7 +59,7 @@ class SuppressionRules:
         return to_microseconds(events["event_time"]) < limits
 
     def are_forgotten(self, events: pa.RecordBatch) -> Booleans:
-        """Return which events `evidence forget` has removed, or would have if the lake had had them."""
+        """Return which events are covered by an earlier `evidence forget`, whether or not the lake had them then."""
         is_forgotten = np.zeros(len(events), np.bool_)
         if self.tombstones is None or self.tombstones.latest == NOT_FORGOTTEN:
             return is_forgotten

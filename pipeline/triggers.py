@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from pipeline.owned_partitions import OwnedPartition
 
 PAUSE_FACTOR: Final = 10
-"""A close, or compaction, waits ten times as long as the last one took, so that they take at most 10 % of the time."""
+"""After a close or a compaction, wait ten times its duration, so that such work takes under 10% of the time."""
 
 CHECKPOINT_BYTES: Final = 24 * 2**20
 """The maximum bytes per checkpoint. Larger checkpoints save no CPU time, and each new page of memory costs 3 µs."""
@@ -28,7 +28,7 @@ class BufferLimits:
 
     rows: int
     size: int
-    """Bytes; with few partitions the limit is `CHECKPOINT_BYTES` for each buffer, if that is less."""
+    """The limit in bytes. Each buffer is also limited to `CHECKPOINT_BYTES`."""
 
     def are_reached(self, partitions: Collection["OwnedPartition"]) -> bool:
         """Return whether reading must wait for a checkpoint."""

@@ -37,7 +37,7 @@ from unit_metrics.warehouse.observations import add_table_rows
 Json = dict[str, Any]
 
 _BATCH_ROWS: Final = 250_000  # events that are in memory with all their columns
-_SEARCH_LOOKS: Final = 100  # per alternative margin; each look tests all open cohorts, so a few looks are enough
+_SEARCH_LOOKS: Final = 100  # looks per alternative margin; a few are enough, since each look tests all open cohorts
 _MAX_CHART_POINTS: Final = 240
 
 _FLAG_EVENTS_SQL: Final = """
@@ -95,7 +95,7 @@ def read_history(
 ) -> BacktestEvents:
     """Read the events that the rules of a flag need from `since` to `until`, in µs.
 
-    `version` is that of the flag's latest contract in the lake.
+    `version` is the version of the flag's latest contract in the lake.
     """
     flag_key = detectors[0].contract.flag_key
     storage = open_storage(str(lake))
@@ -167,7 +167,7 @@ def _backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
     all_series = history.series_of(detector)
     has_fired = any(series.fires.any() for series in all_series)
     changes = find_signal_changes(detector, *history.input_of(detector), {}) if has_fired else ()
-    signals = {signal.id: signal for signal in changes}  # as they were in the end
+    signals = {signal.id: signal for signal in changes}  # keeps the final state of each signal
     units = max((int(series.units.max()) for series in all_series), default=0)
 
     worst = min if scale.worse == "below" else max
@@ -200,7 +200,7 @@ def _backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
 
 
 def _downsample(until: Integers, values: Floats, worst: Callable[..., Any]) -> list[Json]:
-    """Return few enough points for a chart, each the worst of some consecutive values."""
+    """Downsample a curve for a chart. Each point is the worst value of a group of consecutive values."""
     points = []
     for rows in np.array_split(np.arange(len(values)), min(_MAX_CHART_POINTS, len(values))):
         finite_rows = rows[np.isfinite(values[rows])].tolist()

@@ -55,7 +55,8 @@ def explain_signal(lake: str | Path, signal: Signal) -> dict[str, Any]:
 
 def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> dict[str, Any]:
     bound = signal.evidence.bound
-    if bound is not None and detector.bound is not None:  # the file may have another bound today, or kind of rule
+    # The flag file's threshold or kind of rule may have changed since the signal.
+    if bound is not None and detector.bound is not None:
         detector = detector.with_rule(**{detector.bound_field: bound})
     length = min(signal.evidence.until - signal.evidence.since, DAY)
     since = signal.time - _WINDOWS_BEFORE * length

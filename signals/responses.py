@@ -68,7 +68,7 @@ class RollbackReader:
 
 
 def write_presence(storage: Storage, presence: ResponderPresence) -> None:
-    """Replace the record of the responder's mode, so that a dry run does not hide a responder that changes flags."""
+    """Write the responder's presence. Each mode has its own file, so a dry run cannot hide a real responder."""
     storage.replace(f"{_RESPONDERS}/{presence.mode}.json", msgspec.json.encode(presence))
 
 

@@ -50,7 +50,7 @@ def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: int)
 
 
 def read_progress(storage: Storage) -> list[RuleProgress]:
-    """Return the newest readable record; it is empty if no worker has written one."""
+    """Return the newest readable progress record, or an empty list if no worker has written any."""
     for name in reversed(storage.list(_DIRECTORY)):
         with suppress(FileNotFoundError, ValueError):
             return msgspec.json.decode(storage.read(name), type=list[RuleProgress])

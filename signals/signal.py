@@ -48,7 +48,7 @@ class _Part(BaseModel):
 
 
 class OffsetRange(_Part):
-    """Some records of a partition."""
+    """A range of offsets in one partition."""
 
     topic: str
     partition: int
@@ -62,7 +62,7 @@ class Evidence(_Part):
     since: Time = Field(description="When the window begins.")
     until: Time = Field(description="When the window ends, excluded.")
     numbers: Mapping[str, float] = Field(description="What was counted or measured, by name.")
-    bound: float | None = Field(None, description="The bound that the flag file sets.")
+    bound: float | None = Field(None, description="The threshold that the flag file sets.")
     offsets: tuple[OffsetRange, ...] = Field((), description="Where the events of the window are in their topics.")
 
 
@@ -70,19 +70,19 @@ class Action(_Part):
     """What people should do, according to the flag file."""
 
     immediate: str | None = Field(None, description="How to roll back all traffic.")
-    scoped: str | None = Field(None, description="How to take one segment out, and which, if the signal has one.")
+    scoped: str | None = Field(None, description="How to roll back one segment. Names the signal's segment, if any.")
     aftercare: str | None = Field(None, description="What to do afterwards.")
 
 
 class Signal(_Part):
     """A rule of a flag file that has fired, for as long as the harm lasts."""
 
-    id: str = Field(description="The same for a signal that is sent again, and when it has ended.")
+    id: str = Field(description="The signal's ID. It stays the same when the signal is resent or ends.")
     flag_key: str
     experiment_key: str | None = None
     rule: str = Field(description="The name of the rule in the flag file.")
     kind: RuleKind
-    variation: str | None = Field(None, description="The variation that does harm; absent if it is not one alone.")
+    variation: str | None = Field(None, description="The harmful variation; absent if the whole flag is affected.")
     segment: str | None = Field(None, description="The segment that is harmed, such as `plan=enterprise`.")
     time: Time = Field(description="When the rule fired, in event time.")
     ended: Time | None = Field(None, description="When the harm was over; absent as long as it continues.")

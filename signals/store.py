@@ -4,8 +4,8 @@ The signals of a scope are numbered, and each number is a file that is created o
 workers die or find the same harm at the same time. The end of a signal is a second file. An empty marker file beside
 each of the two says that it was published; a file without a marker is published again.
 
-A severe issue holds its release even after its signal has ended, until someone acknowledges it. The worker that ends
-the signal marks it as held, so signals that were ended by versions before 0.2.0 need no acknowledgement.
+A severe issue blocks its release even after its signal has ended, until someone acknowledges it. The worker that ends
+the signal writes a `.held` marker. Versions before 0.2.0 wrote no marker, so their signals need no acknowledgement.
 """
 
 import hashlib
@@ -34,14 +34,14 @@ _HELD: Final = ".held"
 _ACKNOWLEDGED: Final = ".acknowledged"
 
 _TAGGED: Final = re.compile(rf"{_DIRECTORY}/([0-9a-f]+)_")
-"""Names begin with the tag of their flag since 0.2.0, so that a reader can skip those of other flags."""
+"""Since 0.2.0, file names begin with the tag of their flag, so that a reader can skip the files of other flags."""
 
 _LEGACY_DURATION: Final = DAY
 """The assumed duration of a signal whose file is named by its ID. Earlier versions wrote these daily, with no end."""
 
 
 class Acknowledgement(BaseModel, frozen=True):
-    """A person's statement that a severe issue no longer holds its release."""
+    """A person's statement that a severe issue no longer blocks its release."""
 
     time: Time
     why: str
@@ -100,13 +100,14 @@ class SignalStore:
     def add(self, signal: Signal) -> bool:
         """Store a new signal, unless a known signal covers the same harm. Return whether this call stored it."""
         while True:
-            name = self._next_name(signal.scope)  # first, so that a thread that is faster from here on takes this name
+            # Choose the name before the check, so that two racing threads collide on the same file.
+            name = self._next_name(signal.scope)
             if self.covers(signal):
                 return False
             if self._storage.create_once(name + _SUFFIX, signal.to_bytes()):
                 self._files[name] = signal
                 return True
-            self._read([name + _SUFFIX])  # of a worker that was faster
+            self._read([name + _SUFFIX])  # another worker created this file first
 
     def end(self, signal: Signal) -> bool:
         """Store the end of a signal. Return False if the signal is unknown, or its end was already stored."""
@@ -123,7 +124,7 @@ class SignalStore:
         return is_new
 
     def record(self, signal: Signal) -> bool:
-        """Raise a signal, or end it; return whether this call did."""
+        """Store a new signal or its end. Return False if it was already stored."""
         return self.add(signal) if signal.ended is None else self.end(signal)
 
     def unsent(self) -> list[Signal]:
@@ -165,7 +166,7 @@ class SignalStore:
             acknowledgement = Acknowledgement.model_validate_json(self._storage.read(latest))
         except ValidationError as error:
             raise DamagedFile(f"{latest} was changed after it was written; delete it and acknowledge again") from error
-        # A signal ends within a minute after its reports have been quiet.
+        # A signal ends at most QUIET_PERIOD plus one minute after its last report.
         is_reported_again = signal.ended is not None and signal.ended - QUIET_PERIOD - MINUTE > acknowledgement.time
         return None if is_reported_again else acknowledgement
 
@@ -209,4 +210,6 @@ class SignalStore:
                 # Later versions may add fields.
                 self._files[key] = Signal.model_validate_json(self._storage.read(name), extra="ignore")
             except ValidationError as error:
-                raise DamagedFile(f"{name} was changed after it was written; delete it to raise it again") from error
+                raise DamagedFile(
+                    f"{name} was changed after it was written; delete it to raise its signal again"
+                ) from error

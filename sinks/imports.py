@@ -17,11 +17,11 @@ class ImportFindings(msgspec.Struct, frozen=True):
     open_questions: Sequence[str] = ()
     """The figures rest on guessed answers to these questions, so there is no verdict and no recommendation."""
     unused_columns: Sequence[str] = ()
-    """Columns that differ between the variations, and that nothing reads. No variation is expanded."""
+    """Columns that differ between the variations but that no metric reads. They block the advice to expand."""
     commands: Sequence[str] = ()
     """Import commands, one for each possible answer to the first finding."""
     single_look: bool = False
-    """Whether the test gets a final analysis. Importing further rows is a second look at the data, which ends that."""
+    """Whether the test gets a final analysis. A later import of more rows is a second look, which rules this out."""
 
 
 class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,7 +34,7 @@ class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
     span: tuple[int, int]
     """The first and last event time, in µs."""
     began_lake: bool = False
-    """Whether the lake was empty. If the first import says so, all its events come from recorded files."""
+    """Whether the lake was empty before this import. If so, all events of the lake come from recorded imports."""
     findings: ImportFindings
 
 
@@ -58,7 +58,8 @@ def write_import(storage: Storage, record: ImportRecord) -> None:
 def import_findings(storage: Storage, flag_key: str) -> ImportFindings | None:
     """Return what the imports of a flag left open; None if it was not imported. An imported test gains no units."""
     records = [record for record in read_imports(storage) if flag_key in record.flags]
-    parts = {frozenset(record.files.values()): record.findings for record in records}.values()  # each file's newest
+    # Keeps the newest findings for each set of files.
+    parts = {frozenset(record.files.values()): record.findings for record in records}.values()
     if not parts:
         return None
 

@@ -66,7 +66,7 @@ class TableSelection:
     flag: str | None = None
     """Only files that may have rows of this flag."""
     since: int = 0
-    """Only files of the day of this time in µs, and of later days."""
+    """A time in µs. Only the files of that day and of later days are selected."""
 
 
 def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int = 0, since: int = 0) -> LakeSnapshot:
@@ -165,7 +165,7 @@ def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
             if name in named and not storage.exists(name):
                 others = f" ({len(names) - 1:,} more are missing)" if len(names) > 1 else ""
                 return DamagedFile(
-                    f"{name} is missing, manifest {manifest.seq} names it{others}; {damaged_file_fix(name)}"
+                    f"{name} is missing, although manifest {manifest.seq} names it{others}; {damaged_file_fix(name)}"
                 )
     return FilesReplaced(f"{names[0]} was replaced; table files were merged while the query ran, run it again")
 

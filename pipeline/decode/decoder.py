@@ -159,7 +159,7 @@ class BatchDecoder:
         return DecodedBatch(events, refusals, odd_by_offset)
 
     def _keep_quoted_fields(self, kind: Kind, record: Record, event: Struct, names: Sequence[str]) -> None:
-        """Add these fields to an outcome's attributes if they are text. Few flags need it, so it parses again."""
+        """Add these fields to an outcome's attributes if they are text. This parses the record again, but is rare."""
         if kind == "outcome" and names and record.value:
             envelope = open_envelope(kind, record.value, record.headers, self.book) or EnvelopeContent(record.value)
             fields = from_json(envelope.text)
@@ -178,7 +178,7 @@ class BatchDecoder:
             texts = [None if text and len(text) > max_bytes else text for text in texts]
         if pc.any(pc.less(pc.binary_slice(values, 0, 1), _NO_MAGIC_BYTE)).as_py():
             texts = [text and (strip_registry_framing(text) or text) for text in texts]
-        if any(headers):  # a CloudEvent that only headers mark may look like a plain event
+        if any(headers):  # the value of a CloudEvent in binary mode may look like a plain event
             texts = [
                 None if record_headers and has_cloudevent_headers(record_headers) else text
                 for record_headers, text in zip(headers, texts, strict=True)
@@ -233,7 +233,7 @@ class BatchDecoder:
         try:
             if (parsed := self._read_envelope(kind, record)) is not None:
                 return parsed
-        except Exception:  # noqa: BLE001, S110 - any type, which means: let the model judge
+        except Exception:  # noqa: BLE001, S110 - after any error, the validator decides
             pass
         verdict = self._validator.validate(kind, record, now_us)
         if isinstance(verdict, RecordRefusal):
@@ -242,7 +242,8 @@ class BatchDecoder:
         reader = self._readers[kind]
         reader.learn(verdict.as_sent)
         fields = from_json(verdict.envelope.text)
-        self._spellings[kind].learn(None if SPEC_VERSION in fields else fields)  # it would read envelopes as events
+        # A spelling with `specversion` would read CloudEvent envelopes as events.
+        self._spellings[kind].learn(None if SPEC_VERSION in fields else fields)
         return _fill_from_envelope(reader.to_struct(verdict.event), verdict.envelope), verdict.odd
 
     def _read_envelope(self, kind: Kind, record: Record) -> _ParsedEvent | None:
@@ -334,7 +335,7 @@ def _fill_from_envelope(event: Struct, envelope: EnvelopeContent) -> Struct:
     """Give the event the ID and time of its envelope, unless it has its own. Return the event."""
     event.event_id = event.event_id or envelope.event_id
     if event.timestamp is None or event.timestamp in UNSET_TIMES:
-        # Only an event's own time may be unset or Unix time. 0 is too early, and so is refused.
+        # An envelope's time, unlike an event's, must not be unset or a Unix time. Setting 0 gets the record refused.
         is_allowed = envelope.time is None or (":" in envelope.time and envelope.time not in UNSET_TIMES)
         event.timestamp = envelope.time if is_allowed else 0
     return event

@@ -1,4 +1,4 @@
-"""Opens the envelopes that events come in; `docs/publishing.md` describes them for service developers.
+"""Opens the envelopes that events come in; `docs/envelopes.md` describes them for service developers.
 
 - **Schema registries** put a schema ID before the value. What follows may be a CloudEvent.
 - **CloudEvents 1.0**: in binary mode, attributes are headers `ce_*` and the event is the value. In structured mode, the
@@ -34,7 +34,7 @@ NO_FLAGS: Final = ContractBook()
 
 
 class EnvelopeContent(msgspec.Struct, frozen=True, gc=False):
-    """The event in an envelope, as JSON; and the ID and RFC 3339 time that count if the event has none itself."""
+    """The event in an envelope, as JSON, with the envelope's ID and RFC 3339 time as defaults for the event."""
 
     text: bytes
     event_id: str | None = None
@@ -42,7 +42,7 @@ class EnvelopeContent(msgspec.Struct, frozen=True, gc=False):
 
 
 class InvalidRecord(Exception):
-    """A record without a valid event; `args` are those of its refusal."""
+    """A record has no valid event. `args` holds the reason, the stage and the problems for `refuse`."""
 
     def __init__(self, reason: Reason, *problems: ValidationProblem) -> None:
         is_unreadable = reason in {"tombstone", "too_large", "not_json", "bad_framing"}
@@ -108,7 +108,7 @@ _encode_json: Final = msgspec.json.Encoder().encode
 def has_cloudevent_headers(headers: Headers) -> bool:
     """Return whether headers say that the record is a CloudEvent, whatever its value looks like."""
     content_type: bytes | None = None
-    for name, value in headers:  # a loop: records with other headers, such as a trace, come here too
+    for name, value in headers:  # a plain loop for speed, since every record with any header is checked
         if name == _VERSION_HEADER:
             return True
         if name == _CONTENT_TYPE:
@@ -222,13 +222,13 @@ _ROUTE: Final = (*ROUTE_DIMENSIONS.values(),)
 _ASSIGNMENT: Final = ("flagKey", "experimentKey", "variation")
 _EXPOSURE_PROPERTIES: Final = ("assignmentUnit", *_ROUTE, "fallbackUsed", "failed", "cancelled", "reason")
 _BY_USER: Final = {"assignmentUnit": "user"}  # unless a property says otherwise
-_MAX_NAME_LENGTH: Final = 200  # characters of a value that is no variation, in the message that says so
+_MAX_NAME_LENGTH: Final = 200  # characters of an unknown variation that an error message repeats
 
 FIELD_PROPERTIES: Final = (*_EXPOSURE_PROPERTIES, *_ASSIGNMENT)
 """The custom properties that stand for fields of the contract. All others are attributes."""
 
 INSIGHT_MARK: Final = b'"keyId"'
-"""Every insight contains it."""
+"""Bytes that every FeatBit insight contains; a quick test before parsing."""
 
 
 def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> EnvelopeContent | None:
@@ -276,7 +276,7 @@ def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> EnvelopeConte
 
 
 def _missing_fields(fields: Sequence[tuple[str, str]]) -> InvalidRecord:
-    """Return the error of an event without some fields: their names, and where the producer should put them."""
+    """Return the error for missing fields. Each pair has a field's name, and where the producer should put it."""
     problems = [problem("missing", (field,), f"Field required; put it into {location}") for field, location in fields]
     return InvalidRecord("schema_violation", *problems)
 
@@ -317,7 +317,7 @@ def _to_exposure(evaluation: Mapping[str, Json], properties: Mapping[str, Json])
     if missing:
         raise _missing_fields(missing)
     if evaluation.get("sendToExperiment") is False:
-        text = "Input should be true: an evaluation outside of experiments is no exposure"
+        text = "Input should be true: an evaluation outside of experiments is not an exposure"
         raise invalid_field("schema_violation", ("variations", 0, "sendToExperiment"), text, "featbit")
     call_fields = {name: properties[name] for name in _EXPOSURE_PROPERTIES if name in properties}
     return (
@@ -328,7 +328,7 @@ def _to_exposure(evaluation: Mapping[str, Json], properties: Mapping[str, Json])
 def _to_outcome(metric: Mapping[str, Json], properties: Mapping[str, Json]) -> dict[str, Json]:
     assignment = {name: properties[name] for name in _ASSIGNMENT if name in properties}
     missing = [("event", "eventName")] * (metric.get("eventName") is None)
-    if assignment:  # else it names its unit alone
+    if assignment:  # otherwise the outcome names only its unit
         missing += [("flagKey", "the user's custom property flagKey")] * assignment.keys().isdisjoint(_ASSIGNMENT[:2])
         missing += [("variation", "the user's custom property variation")] * ("variation" not in assignment)
     if missing:
@@ -337,11 +337,11 @@ def _to_outcome(metric: Mapping[str, Json], properties: Mapping[str, Json]) -> d
     return {"event": metric["eventName"], **assignment, **measured}
 
 
-_serving: Final = lru_cache(maxsize=256)(variations_serving)  # it parses the value again for each variation
+_serving: Final = lru_cache(maxsize=256)(variations_serving)  # cached, because it parses the value once per variation
 
 
 def _resolve_variation(value: Json, contract: Contract | None) -> Json:
-    """Return the name of the variation that serves the value; the value itself if it is a name, or if none does.
+    """Return the name of the variation that serves the value. A variation's name or an unknown value is passed through.
 
     Raises InvalidRecord if several variations serve it.
     """
@@ -349,6 +349,6 @@ def _resolve_variation(value: Json, contract: Contract | None) -> Json:
         return value[:_MAX_NAME_LENGTH] if isinstance(value, str) else value
     names = _serving(contract, value)
     if len(names) > 1:
-        text = f"Input is what {' and '.join(names)} serve; name one in the user's custom property variation"
+        text = f"Input is served by {' and '.join(names)}; name one in the user's custom property variation"
         raise invalid_field("schema_violation", ("variations", 0, "variation", "value"), text, "featbit")
     return names[0] if names else value[:_MAX_NAME_LENGTH]

@@ -291,14 +291,15 @@ def _list_offsets(cells: Sequence[Sized | None], non_null_cells: Sequence[Sized]
 
 
 def _uniform_map_column(names: tuple[str, ...], numbers: npt.NDArray[np.float64]) -> pa.MapArray:
-    """Return maps with the same names, from their numbers row by row."""
+    """Return a column of maps that all have the keys `names`. `numbers` has their values, row by row."""
     ends = pa.array(np.arange(0, len(numbers) + 1, len(names), dtype=np.int32))
     return pa.MapArray.from_arrays(ends, _repeat_names(names, len(numbers)), pa.array(numbers))
 
 
 def _repeat_names(names: tuple[str, ...], count: int) -> pa.DictionaryArray:
     """Return a column that repeats the names."""
-    return _cycle(names, 1 << count.bit_length())[:count]  # batches differ in length
+    # Rounded up to a power of two, so that batches share a cached array.
+    return _cycle(names, 1 << count.bit_length())[:count]
 
 
 @lru_cache(maxsize=64)

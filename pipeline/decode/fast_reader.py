@@ -21,8 +21,9 @@ from contracts.times import format_time
 
 Struct = Any  # a struct made at run time: fields of the model in snake_case, and `metric_0`, `metric_1`, ...
 
-_MAX_VALUES: Final = 256  # learned for one field; with more, any text is read, which takes 0.03 µs longer
-_MAX_METRICS: Final = 64  # learned beside those in flag files; the model reads outcomes with others
+# Values learned per field; beyond this, the field accepts any text, which takes 0.03 µs longer.
+_MAX_VALUES: Final = 256
+_MAX_METRICS: Final = 64  # learned in addition to the flag files' metrics; further metrics need the pydantic model
 
 _LEARNED_FIELDS: Final = (
     "event",
@@ -153,7 +154,7 @@ def _to_msgspec_type(hint: Any) -> Any:  # noqa: ANN401 -- types are values here
     elif origin is Annotated:
         msgspec_type = Annotated[_to_msgspec_type(arguments[0]), _length_constraint(*arguments[1:])]
     elif origin in (Union, UnionType):
-        msgspec_type = Union[tuple(map(_to_msgspec_type, arguments))]  # noqa: UP007 -- of as many as there are
+        msgspec_type = Union[tuple(map(_to_msgspec_type, arguments))]  # noqa: UP007 -- the number of members varies
     elif origin is dict:
         msgspec_type = dict[_to_msgspec_type(arguments[0]), _to_msgspec_type(arguments[1])]  # type: ignore[misc]
     elif origin is tuple and arguments[1:] == (...,):

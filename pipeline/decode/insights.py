@@ -18,7 +18,7 @@ from pipeline.decode.fast_reader import FastReader
 from pipeline.decode.spellings import SpelledEvent
 
 _MAX_TEMPLATES: Final = 1_000
-_MAX_TEMPLATE_BYTES: Final = 2**14  # bytes of an insight; its texts stay in memory
+_MAX_TEMPLATE_BYTES: Final = 2**14  # a larger insight is not used as a template, because its texts would stay in memory
 
 
 # An insight as FeatBit's SDKs send it. Insights with other fields or types get full validation.

@@ -66,7 +66,8 @@ class ProducerSpelling:
                 if not _is_same(readers[standard_name](value, []), value):
                     converted_fields.add(standard_name)
             elif not _is_same(read_extra_field(kind, name, value, []), value) or value is None:
-                if canonical_field(kind, name, None) is not None:  # with other values, it has another meaning
+                # With a non-numeric value, this name means a standard field.
+                if canonical_field(kind, name, None) is not None:
                     return None
                 converted_fields.add(name)
         if kind == "exposure" and sent.get(names.get("fallbackUsed", "")) is None:
@@ -115,7 +116,7 @@ class SpellingReader:
 
     def _add(self, new: ProducerSpelling) -> None:
         if not new.converted_fields and all(standard_name == name for standard_name, name in new.names.items()):
-            return  # as services should send it
+            return  # the standard form needs no spelling
         for index, known in enumerate(self._spellings):
             if (merged := known.merge(new)) is not None:
                 self._spellings[index] = merged
@@ -125,7 +126,7 @@ class SpellingReader:
 
 
 def _is_same(standard: Json, sent: Json) -> bool:
-    """Return whether a struct reads the given value as the standard one: 1 is 1.0, but not `true`."""
+    """Return whether a sent value equals its standard form without conversion. 1 equals 1.0, but not `true`."""
     if isinstance(standard, tuple):
         standard = [*standard]
     return standard == sent and isinstance(standard, bool) == isinstance(sent, bool)
@@ -151,7 +152,7 @@ def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Call
         else:
             fields[name] = StructField(known.attribute, Any, None)
             steps.append((known.attribute, partial(_read_metric, name)))
-    # The readers of the contract's fields return what they cannot read as it is.
+    # The readers of standard fields pass unreadable values through, so their results must be validated afterwards.
     is_checked = spelling.converted_fields.isdisjoint(
         readers.keys() - _FAST_FIELD_READERS.keys()
     ) and renamed.isdisjoint(reader.metrics)

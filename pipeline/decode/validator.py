@@ -25,7 +25,7 @@ from contracts.wire_forms import OddField, read_event, standardize
 from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, invalid_field, open_envelope
 
 LOG_APPEND_TIME: Final = 1
-"""Kafka's type of a record time that was set by the broker's clock; 0 is the producer's."""
+"""Kafka's timestamp type LogAppendTime: the broker set the record's time. Type 0 means that the producer set it."""
 
 _IDENTIFYING_FIELDS: Final = ("flagKey", "experimentKey", "variation", "unitId")
 _MAX_NAME_LENGTH: Final = 200  # characters; names from refused records are copied to headers
@@ -66,7 +66,7 @@ class RecordValidator:
         value = record.value
         max_bytes = self.max_value_bytes
         if value is None:
-            raise invalid_field("tombstone", (), "Input should have a value; a record without one deletes nothing")
+            raise invalid_field("tombstone", (), "Input should have a value; Kafka tombstones do not delete events")
         if len(value) > max_bytes:
             size = value.whole[0] if isinstance(value, TruncatedValue) else len(value)
             raise invalid_field("too_large", (), f"Input should have at most {max_bytes} bytes, it has {size}")
@@ -78,7 +78,7 @@ class RecordValidator:
             raise invalid_field(
                 "schema_violation",
                 ("timestamp",),
-                "Field required, as the time of the envelope or record is not in or after the year 2000",
+                "Field required, because the time of the envelope or record is invalid or before the year 2000",
                 "missing",
             )
         assigned = resolve_assignment(self.book, event.flag_key, event.experiment_key, event.variation)
@@ -135,7 +135,7 @@ def copied_time(headers: Headers) -> int | None:
 
 
 def _event_time(event: Event, envelope: EnvelopeContent, record: Record) -> int:
-    """Return the time that counts, in µs: the event's own, else its envelope's, else a copy's, else the record's."""
+    """Return the event time in µs. Try the event, its envelope, the header of a copy, and the record, in this order."""
     if event.timestamp is not None:
         return event.timestamp
     if envelope.time is not None:
@@ -154,7 +154,7 @@ def _parse_time_or_zero(text: str) -> int:
 
 
 class RecordNames(NamedTuple):
-    """The names as the record has them, valid or not; None where it has none."""
+    """The identifying fields of a record, whether valid or not. A missing field is None."""
 
     flag: str | None = None
     variation: str | None = None
@@ -191,7 +191,7 @@ def extract_fields(record: Record, book: ContractBook = NO_FLAGS) -> Mapping[str
             if envelope := open_envelope(kind, value, record.headers, book):
                 body = _parse_object(envelope.text)
             break
-    fields, _ = standardize("exposure", body)  # it has all fields that say whose a record is
+    fields, _ = standardize("exposure", body)  # exposures have all the identifying fields
     return fields
 
 

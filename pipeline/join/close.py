@@ -84,18 +84,18 @@ class CloseResult:
     is_waiting: Booleans
     """By row ID: the new events that remain open.
 
-    Later closes may also be given decided events, since they recognise these by their time or by the closed window that
-    contains them.
+    Decided events may stay in their segments, because a later close recognises them by their time or by the closed
+    window that contains them.
     """
     must_drop: Booleans
-    """By row ID: decided events that a later close would not recognise as decided, and so must not be given."""
+    """By row ID: decided events that must be removed from segments, because a later close would treat them as open."""
     horizons: Mapping[str, Horizon]
     past_events: Mapping[str, int]
     """By flag: later closes need no event up to this time."""
     past_windows: Mapping[str, int]
     """By flag: later closes need no closed window that ended by this time."""
     dead_letters: Iterator[pa.Table]
-    """Yields rows of `DEAD_LETTERS`, once, for as long as the sources can be read."""
+    """Yields rows of `DEAD_LETTERS` lazily. Iterate only once, and while the source files still exist."""
 
 
 def close(
@@ -149,7 +149,7 @@ def _close_units(inputs: CloseInput, part: ClosePart, write: WriteRows, piece_by
 
 
 def _find_exposures_to_drop(inputs: CloseInput, is_late: Booleans, horizons: Mapping[str, Horizon]) -> Booleans:
-    """Return which of the late events are exposures after all decided times.
+    """Return which late events are exposures that are newer than their flag's `decided_through`.
 
     Later closes recognise a decided event by its time, or by the closed window that contains it. A late exposure is in
     no window, so it would open a window if a later close saw it again.
@@ -197,7 +197,8 @@ def _write_events_and_facts(
             "window_start": pa.array(start[fact], TIMESTAMP),
             "attributes": kept_attributes(events.contract.take(event), rows["attributes"], is_result),
             "mismatched": pa.array(is_mismatched),
-            "values": pa.MapArray.from_arrays(values.offsets, values.keys, values.items),  # none instead of null
+            # An empty map instead of null.
+            "values": pa.MapArray.from_arrays(values.offsets, values.keys, values.items),
         }
         write("events", build_table(rows, computed, EVENTS))
 

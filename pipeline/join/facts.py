@@ -30,9 +30,9 @@ from unit_metrics.unit_values.eligibility import find_excluded, is_other_unit
 _ROUTE: Final = ("assignment_unit", *ROUTE_COLUMNS)
 _EXPOSURE_COLUMNS: Final = ["event_time", "variation", "segments", "fallback_used", "failed", "cancelled", *_ROUTE]
 FACT_EVENT_COLUMNS: Final = sorted({"kind", *_EXPOSURE_COLUMNS, *OUTCOME_COLUMNS})
-"""The columns that facts need of their events."""
+"""The event columns that are needed to compute facts."""
 OPENER_COLUMNS: Final = sorted({"flag_key", "unit_id", "variation", "contract_version", "attributes", *_ROUTE})
-"""The columns that facts need of the exposures that opened their windows."""
+"""The columns that a fact copies from the exposure that opened its window."""
 
 CountColumn = Literal["exposures", "fallbacks", "failures", "outcomes", "guardrails"]
 
@@ -51,12 +51,12 @@ class FactBuilder:
 
         names: tuple[CountColumn | Mark, ...] = (*get_args(CountColumn), *MARKS)
         self._counts = {name: np.zeros(len(start), np.int64) for name in names}
-        # These two depend on the window alone, all others on its events.
+        # These two marks depend only on the window. All other marks depend on its events.
         self._counts["crossover"] += crosses
         self._counts["wrong_state"] += self._state.where(_is_wrong_state)
 
     def add(self, events: pa.Table, fact: Integers, rank: Integers, is_mismatched: Booleans) -> None:
-        """Add joined events: the fact of each, its rank among all events, and whether it names another variation."""
+        """Add joined events. The arrays give each event's fact, its rank, and whether it names another variation."""
         kind = DictionaryColumn.encode(events["kind"])
         is_exposure = kind.where("exposure".__eq__)
         is_outcome = kind.where("outcome".__eq__)
@@ -147,7 +147,10 @@ def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> Dict
 def kept_attributes(
     contract: DictionaryColumn, attributes: pa.ChunkedArray, is_result: Booleans | None = None
 ) -> pa.MapArray:
-    """Return the attributes that the contracts keep. Outcomes and guardrails, `is_result`, also keep named fields."""
+    """Return the attributes that the contracts keep.
+
+    Outcomes and guardrails, which `is_result` marks, also keep the fields that `where` conditions use.
+    """
     keys, values, row = map_entries(attributes)
     named = contract.take(row).zip_with(DictionaryColumn.encode(keys))
     keep = named.where(lambda contract, key: contract.attributes is None or key in contract.attributes)

@@ -1,4 +1,4 @@
-"""The fate of each event: which metric window it falls to, and whether it joins, waits or comes too late.
+"""The fate of each event: which metric window it belongs to, and whether it joins, waits or comes too late.
 
 `decide_fates` applies the rules of docs/joining.md to all units at once, on arrays with one entry per event or per
 window. Units are numbered, and so are *assignments*: pairs of a unit and a variation. Times are µs since the epoch, and
@@ -40,7 +40,7 @@ class JoinEvents:
     rank: Integers
     """The event's position by time. Ties within one unit and kind are ordered by their bytes, then by offset."""
     copy: Integers
-    """A number that duplicates share, of which only the first counts in a window; -1 if there is no duplicate."""
+    """A number that all duplicates of an event share, or -1. Only the first duplicate in a window counts."""
     kind: DictionaryColumn
     flag: DictionaryColumn
     variation: DictionaryColumn
@@ -54,7 +54,7 @@ class EventFates:
     fate: npt.NDArray[np.int8]
     """The fate of each event, as an index of `FATES`."""
     window: Integers
-    """The window that each event falls to, -1 without one."""
+    """The window that each event belongs to; -1 if it has no window."""
     is_mismatched: Booleans
     """Whether the event's window belongs to another variation."""
     windows: JoinWindows
@@ -82,11 +82,11 @@ def decide_fates(inputs: CloseInput, events: JoinEvents, closed: JoinWindows) ->
     is_mismatched = (window >= 0) & (np.append(windows.assignment, -1)[window] != events.assignment)
     closes = ~is_closed & (windows.end <= inputs.due_through)
     joined = np.flatnonzero(~is_past & np.append(closes, [False])[window])
-    # An event without a window waits until every exposure that could still give it one would be late.
+    # An event without a window waits until any exposure that could open a window for it would be late.
     longest_window = events.flag.map_to_integers(inputs.longest_window)
     last_end = events.time + inputs.allowed_earliness + longest_window
     expired = np.flatnonzero(~is_past & (window < 0) & (last_end <= inputs.due_through))
-    # The reason looks back for one window length, so it does not depend on how long closed windows are remembered.
+    # Look back only one window length, so that the reason does not depend on how long closed windows are kept.
     since = events.time[expired] - longest_window[expired]
     follows_window = windows.any_ended(events.unit[expired], since, events.time[expired])
 
@@ -105,7 +105,7 @@ def _is_past(
     inputs: CloseInput, events: JoinEvents, closed: JoinWindows, is_new: Booleans, is_exposure: Booleans
 ) -> Booleans:
     """Return which events lie in an already decided time, or are exposures that a closed window excludes."""
-    # A new exposure is late sooner: it could open a window for an outcome that was decided without it.
+    # A new exposure becomes late earlier than other events, or it could open a window for an already decided outcome.
     late_through = events.flag.map_to_integers(inputs.late_through) + is_exposure * inputs.allowed_earliness
     is_past: Booleans = events.time <= np.where(
         is_new, late_through, events.flag.map_to_integers(inputs.decided_through)
@@ -135,13 +135,13 @@ def _open_windows(events: JoinEvents, exposures: Integers) -> JoinWindows:
 
 
 def _next_best_window(inputs: CloseInput, events: JoinEvents, unmatched: Integers, windows: JoinWindows) -> Integers:
-    """Return the window of outcomes and guardrails that no window of their own variation contains, -1 without one."""
+    """Find a window for outcomes and guardrails that are in no window of their own variation; -1 if there is none."""
     unit = events.unit[unmatched]
     assignment = events.assignment[unmatched]
     time = events.time[unmatched]
     # A service may evaluate the flag again for the outcome, and name another variation. The fact gets a mark for it.
     window = windows.of_unit(unit, time)
-    # Or it stamps the outcome a little before its exposure.
+    # A service may also give the outcome a timestamp slightly before its exposure.
     early = np.flatnonzero(window < 0)
     window[early] = windows.upcoming(
         unit[early], assignment[early], time[early], within=inputs.allowed_earliness, since=inputs.strict_through
@@ -181,7 +181,8 @@ def read_events(
     rank, copy = rank_events(time, unit[:count] * len(KINDS) + kind.codes, inputs.sources, row_ids, piece_bytes)
     if rows["event_id"].null_count < count:
         ids = rows["event_id"].combine_chunks().dictionary_encode().indices.fill_null(-1).to_numpy().astype(np.int64)
-        # Only the first event of a kind and ID counts. The numbers of other copies are less than `count`.
+        # Events with the same kind and ID are duplicates. Adding `count` avoids the numbers that `rank_events`
+        # assigned.
         copy = np.where(ids < 0, copy, count + ids * len(KINDS) + kind.codes)
     events = JoinEvents(
         row_ids=row_ids,
@@ -206,9 +207,9 @@ def _number_units(rows: pa.Table) -> tuple[Integers, Integers]:
     flag = DictionaryColumn.encode(rows["flag_key"])
     variation = DictionaryColumn.encode(rows["variation"])
     unit = ids * np.int64(len(flag.values)) + flag.codes
-    if len(flag.values) > 1:  # without gaps again, since others allocate arrays by the highest number
+    if len(flag.values) > 1:  # renumber without gaps, because later code sizes arrays by the highest number
         unit = pa.array(unit).dictionary_encode().indices.to_numpy().astype(np.int64)
-    # Sorted, so that of two windows that start at once the same one comes first in every run.
+    # Sort the variations, so that two windows with the same start have the same order in every run.
     names = {name: number for number, name in enumerate(sorted(variation.values))}
     return unit, unit * len(names) + variation.map_to_integers(names.__getitem__)
 
@@ -228,7 +229,7 @@ def rank_events(
     places = np.flatnonzero(equals_neighbour(time[order]))
     rows = order[places]
     rank[rows] = places[_run_starts(time[rows])]
-    # To read the bytes of all events would take longer than the rest of the close, and few have the same time and unit.
+    # Read raw values only for the few events with the same time and unit. Reading all values would dominate the close.
     tied = rows = _break_ties(rank, rows, unit_and_kind[rows])
     # One block of each value is compared at a time, so that no value is held whole.
     block = max(4 * piece_bytes // max(len(rows), 1), _MIN_BLOCK_BYTES)
@@ -249,7 +250,8 @@ def rank_events(
 
 def _break_ties(rank: Integers, rows: Integers, key: Integers) -> Integers:
     """Order rows of equal rank by a further key, updating `rank`. Return the rows that are still tied, ascending."""
-    # Both keys as one number are sorted in half the time. Keys are no larger than a few times the number of events.
+    # Combining both keys into one number halves the sorting time. Each key is at most a few times the number of events,
+    # so the result cannot overflow.
     key = rank[rows] * (key.max(initial=0) + 1) + key
     order = np.argsort(key)
     rows = rows[order]

@@ -29,12 +29,12 @@ from sinks.formats.arrays import (
 from unit_metrics.unit_values.aggregating import Numbers, aggregate_groups
 
 OUTCOME_COLUMNS: Final = ["event", "event_time", "checksum", "values", "attributes"]
-"""The columns that metrics need of outcomes."""
+"""The outcome columns that are needed to compute metrics."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Fields:
-    """The numeric fields of some outcomes, one entry for each."""
+    """The numeric fields of some outcomes, as parallel arrays with one entry per field."""
 
     outcome: Integers
     name: DictionaryColumn
@@ -94,7 +94,7 @@ class FactMetrics:
             positions = np.array([reader.position for reader in readers], np.int64)
             lengths = np.array([reader.window_us for reader in readers], np.int64)
 
-            # A fact's window is that of its longest metric, so shorter ones skip the later outcomes.
+            # A fact's window is as long as its longest metric's, so metrics with shorter windows skip later outcomes.
             counts = since_start < lengths[source.codes]
             for number, reader in enumerate(readers):
                 if reader.after_us or reader.where:
@@ -113,7 +113,7 @@ class FactMetrics:
         """The metrics of each window by name. A metric without readings is absent."""
         readings = self._take_readings()
 
-        # Units without outcomes leave many cells empty, so only the others get a slot in the result.
+        # Units without outcomes leave many cells empty, so only cells with readings get a slot in the result.
         has_readings = np.zeros(self._cells.count, np.bool_)
         has_readings[readings.cell] = True
         filled_cells = np.flatnonzero(has_readings)
@@ -128,7 +128,7 @@ class FactMetrics:
         return pa.MapArray.from_arrays(list_offsets(window, len(self._start)), names, pa.array(values))
 
     def _take_readings(self) -> _Readings:
-        """Return all readings by event time, those of one time by checksum, and free their pieces.
+        """Return all readings, sorted by event time and then by checksum, and free the stored pieces.
 
         `first` and `last` need this order, and sums in another order would differ in their last digits between runs.
         """
@@ -146,7 +146,7 @@ class FactMetrics:
 class _Cells:
     """Numbers the cells: window after window, and within a window by the name of the metric.
 
-    Sorting by name makes equal facts equal bytes, whatever the order in the flag file.
+    Sorting by name gives equal facts identical bytes, whatever the order of the metrics in the flag file.
     """
 
     def __init__(self, contract: DictionaryColumn) -> None:

@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from sinks.committing.manifest import Horizon
 
 RowIds: TypeAlias = Integers
-"""Rows of several sources, numbered from 0 through one source after another."""
+"""Row numbers that start at 0 and continue across several sources."""
 
 END_OF_TIME: Final = 2**62
-"""µs; still far from an overflow when a window is added to it."""
+"""A time after all events, in µs. Adding a window's length to it does not overflow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class CloseInput:
     horizons: Mapping[str, "Horizon"]
     """The horizon of every flag, by flag key."""
     contracts: Mapping[str, "Contract"]
-    """Every version that the events name; none of their windows is longer than the horizon's."""
+    """Every contract version that the events refer to. No version's window exceeds its flag's `longest_window`."""
     old: Sequence[SegmentReader]
     """The events that earlier closes left undecided, and some that they decided."""
     new: Sequence[SegmentReader]
@@ -54,7 +54,7 @@ class CloseInput:
     """Whether the input is complete, so that all windows close."""
     allowed_earliness: int = ALLOWED_EARLINESS
     strict_through: int = 0
-    """Only windows that end later take early events; see `Manifest.strict_through`."""
+    """Only windows that end after this time accept early events; see `Manifest.strict_through`."""
     generation: int = 1
 
     @property
@@ -138,7 +138,7 @@ def rows_where(
 def pieces_at(
     sources: Sequence[SegmentReader], row_ids: RowIds, columns: Sequence[str], size: int
 ) -> Iterator[tuple[slice, pa.Table]]:
-    """Yield the rows with these ascending IDs, about `size` bytes at a time, and which of the IDs they have."""
+    """Yield the rows with these ascending IDs in pieces of about `size` bytes, each with its slice of `row_ids`."""
     first = 0
     for rows in coalesce_tables(_read_by_id(sources, row_ids, columns), len(row_ids), size):
         yield slice(first, first + len(rows)), rows
@@ -146,7 +146,7 @@ def pieces_at(
 
 
 def rows_at(sources: Sequence[SegmentReader], row_ids: RowIds, columns: Sequence[str]) -> pa.Table:
-    """Return some columns, of few bytes each, of the rows with these ascending IDs."""
+    """Return the rows with these ascending IDs as one table. Use it only for small columns."""
     schema = {field.name: field for field in (*RESIDUE, *SEGMENT)}
     empty = pa.schema([schema[name] for name in columns]).empty_table()
     return pa.concat_tables([empty, *_read_by_id(sources, row_ids, columns)]).unify_dictionaries()

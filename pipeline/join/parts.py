@@ -64,21 +64,21 @@ def split_into_parts(inputs: CloseInput, memory: int, free: Callable[[], int]) -
     count = hash_range_count(max(events / PART_EVENTS, events * event_bytes / memory))
     part_of_event = _assign_parts(inputs.sources, selection.events, count)
     part_of_window = _assign_parts(inputs.residue, selection.closed_windows, count)
-    del selection  # a byte for each open event
+    del selection  # frees one byte per open event
 
     for number in sorted(set(pc.unique(part_of_event).to_pylist()) - {count}):
         row_ids = np.flatnonzero(part_of_event == number)
         needed = len(row_ids) * event_bytes
         if needed > memory and needed > free():
             raise OutOfMemory(
-                f"partition {inputs.partition}: to close a unit with up to {len(row_ids):,} events takes "
+                f"partition {inputs.partition}: closing a unit with up to {len(row_ids):,} events takes "
                 f"{needed / 1e9:.1f} GB, {free() / 1e9:.1f} GB are free; give the worker more memory"
             )
         yield ClosePart(row_ids, rows_at(inputs.residue, np.flatnonzero(part_of_window == number), RESIDUE.names))
 
 
 def free_memory(machine: Path = Path("/proc/meminfo"), container: Path = Path("/sys/fs/cgroup")) -> int:
-    """Return the bytes that can still be allocated: of the machine, or of the container if that has fewer.
+    """Return the free memory in bytes: the machine's or the container's, whichever is less.
 
     Without these files, as on systems other than Linux, there is no bound.
     """
@@ -94,7 +94,7 @@ def free_memory(machine: Path = Path("/proc/meminfo"), container: Path = Path("/
 
 
 def _count_id_bytes(sources: Sequence[SegmentReader], is_selected: Booleans) -> int:
-    """Return the size of the selected events' IDs. The rest of an event always takes about the same in a part."""
+    """Return the total size of the selected events' IDs, which are the only fields whose size in a part varies."""
     return sum(ids.nbytes for _, ids in rows_where(sources, is_selected, ["unit_id", "event_id"]))
 
 
@@ -128,13 +128,13 @@ def _select_units(inputs: CloseInput) -> _Selection:
 
 
 def _find_due_events(inputs: CloseInput) -> Booleans:
-    """Return which events are late, expire now, or may close a window; time alone tells, so few columns are read."""
+    """Return which events are late, expire now, or may close a window. This needs only their flag and time."""
     shortest_window: dict[str, int] = {}
     for contract in inputs.contracts.values():
         shortest_window[contract.flag_key] = min(
             contract.window_us, shortest_window.get(contract.flag_key, contract.window_us)
         )
-    # The window of an exposure can only end by now if the shortest one does. An outcome expires later than that.
+    # No event is due before its flag's shortest window could have ended. Outcomes expire even later than that.
     through = {
         flag: max(
             inputs.late_through(flag) + inputs.allowed_earliness, inputs.due_through - shortest_window.get(flag, 0)

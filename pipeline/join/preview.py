@@ -19,17 +19,17 @@ _PIECE_BYTES: Final = 32 * 2**20
 
 @dataclass(frozen=True, slots=True)
 class JoinPreview:
-    """What the join makes of each event."""
+    """The result of the join for each event."""
 
     is_duplicate: Booleans
     is_mismatched: Booleans
-    """Whether it falls into the window of another variation."""
+    """Whether the event falls into a window of another variation."""
     crosses: Booleans
-    """Whether its window overlaps one of another variation."""
+    """Whether the event's window overlaps a window of another variation."""
 
 
 def preview_join(events: pa.Table, contracts: Iterable[Contract]) -> JoinPreview:
-    """Join at least one row of `EVENT`, as if there were no other events and none were late."""
+    """Join a non-empty table of `EVENT` rows, as if there were no other events and no event were late."""
     versions = {contract.version: contract for contract in contracts}
     inputs = CloseInput(
         partition=0,
@@ -45,5 +45,5 @@ def preview_join(events: pa.Table, contracts: Iterable[Contract]) -> JoinPreview
         everything=True,
     )
     fates = decide_fates(inputs, *read_events(inputs, np.arange(len(events)), RESIDUE.empty_table(), _PIECE_BYTES))
-    crosses = np.append(fates.windows.crossing(), [False])  # the window of an event without one is -1
+    crosses = np.append(fates.windows.crossing(), [False])  # an event without a window has the index -1
     return JoinPreview(fates.fate == FATES.index("duplicate"), fates.is_mismatched, crosses[fates.window])

@@ -18,11 +18,11 @@ gone, and holds the watermark.
 class JointWatermark:
     """The time up to which no earlier event is expected on any of the topics.
 
-    Each topic has a newest event time. The watermark is, less `out_of_orderness`:
+    Each topic has a newest event time. The watermark is the following time, minus `out_of_orderness`:
 
     - while some topics are not at their end: the earliest of these topics' newest event times;
     - while all topics are at their end: the latest of all newest event times;
-    - after all were at their end for `idle_timeout`: where it was, plus the time that has passed since.
+    - once all topics have been at their end for `idle_timeout`: the last such time, plus the time elapsed since.
 
     It never goes back. It is None before the first event, unless a manifest restored it.
     """
@@ -51,7 +51,7 @@ class JointWatermark:
         self._end_at[topic] = now
 
     def advance_to(self, time: int) -> None:
-        """Move the watermark to a time, unless it is further."""
+        """Advance the watermark to `time`, unless it is already later."""
         self._watermark = time if self._watermark is None else max(self._watermark, time)
 
     def advance(self, now: int) -> int | None:

@@ -14,7 +14,7 @@ from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_st
 class GroupedInstants:
     """Instants in groups, such as the starts of the windows of each unit.
 
-    A group and an instant are one number, so that a single sorted array answers for all groups at once.
+    Each pair of group and instant is encoded as one number, so that one sorted array can be searched for all groups.
     """
 
     def __init__(self, group: Integers, instant: Integers) -> None:
@@ -28,7 +28,8 @@ class GroupedInstants:
             last = int(instant.max())
         self._width = last - self._first + 2
         self._sorted_instants = None
-        # Keys must fit 64 bits. With months of a million units they would not, so instants become their ranks.
+        # Keys must fit into 64 bits. A million units over several months would overflow, so use the instants' ranks
+        # then.
         if (self._groups + 1) * self._width >= 2**63:
             self._sorted_instants = np.sort(instant)
             self._width = len(instant) + 1
@@ -79,22 +80,22 @@ class JoinWindows:
         return JoinWindows.sorted(*(np.concatenate([getattr(self, name), getattr(others, name)]) for name in names))
 
     def of_assignment(self, assignment: Integers, time: Integers) -> Integers:
-        """Return the window of the assignment that holds each time, -1 without one."""
+        """Return for each time the assignment's window that contains it, or -1."""
         if not len(self):
             return np.full(len(assignment), -1)
-        # Windows of one assignment do not overlap, so only the last one that has started by then can hold the time. It
-        # may be one of an earlier assignment, or none.
+        # Windows of one assignment do not overlap, so only the last window that has started can contain the time. The
+        # search may also return a window of an earlier assignment, or -1.
         latest = GroupedInstants(self.assignment, self.start).count_before(assignment, time + 1) - 1
         return np.where((latest >= 0) & (self.assignment[latest] == assignment) & (time < self.end[latest]), latest, -1)
 
     def of_unit(self, unit: Integers, time: Integers) -> Integers:
-        """Return the first window of the unit, by start and assignment, that holds each time, -1 without one."""
+        """Return for each time the unit's first window (by start, then assignment) that contains it, or -1."""
         windows = self._windows_of_units(unit)
         if not len(windows):
             return np.full(len(unit), -1)
         windows = windows[np.lexsort((self.start[windows], self.unit[windows]))]
         ends = GroupedInstants(self.unit[windows], self.end[windows])
-        # The latest end so far. The window that first takes it beyond a time is the first that can hold this time.
+        # Take the running maximum of the ends. The first window at which it exceeds a time is the first candidate.
         latest_end = np.maximum.accumulate(ends.key(self.unit[windows], self.end[windows]))
         first = np.append(windows, -1)[np.searchsorted(latest_end, ends.key(unit, time + 1))]
         return np.where((first >= 0) & (self.unit[first] == unit) & (self.start[first] <= time), first, -1)
@@ -105,8 +106,8 @@ class JoinWindows:
         Prefers a window of the same assignment to the unit's first window. No window of the unit may already contain
         the time. Only windows that last at least `within` and end after `since` count.
         """
-        # A shorter window could close before another variation's opens that is in reach of the same event. Then the
-        # order of arrival would decide which of them takes it.
+        # Shorter windows are excluded. Such a window could close before a window of another variation opens that could
+        # take the same event, and the result would then depend on the order of arrival.
         windows = self._windows_of_units(unit)
         windows = windows[(self.end[windows] - self.start[windows] >= within) & (self.end[windows] > since)]
         earlier = self.at(windows)
@@ -121,7 +122,7 @@ class JoinWindows:
         return ends.count_before(unit, through + 1) > ends.count_before(unit, after + 1)
 
     def crossing(self) -> Booleans:
-        """Return which windows overlap one of another variation of their unit."""
+        """Return which windows overlap a window of another variation of their unit."""
         is_crossing = np.zeros(len(self), np.bool_)
         shared_rows = np.flatnonzero(equals_neighbour(self.unit))
         unit = self.unit[shared_rows]
@@ -136,7 +137,7 @@ class JoinWindows:
         return is_crossing
 
     def _windows_of_units(self, unit: Integers) -> Integers:
-        """Return the windows of these units: few, where most units have a single window."""
+        """Return the indices of the windows that belong to these units."""
         is_wanted = np.zeros(max(unit.max(initial=0), self.unit.max(initial=0)) + 1, np.bool_)
         is_wanted[unit] = True
         return np.flatnonzero(is_wanted[self.unit])

@@ -30,7 +30,7 @@ class BackgroundTasks:
         self._expected: dict[Service, set[str]] = {}
 
     def check(self) -> None:
-        """Raise the error that has ended reading, if one has. Call it in the app's event loop."""
+        """Raise an error if reading has stopped. Call this in the app's event loop."""
         if not self._app.started:
             return
         if self._app.crashed:
@@ -70,7 +70,7 @@ def _check_client(consumer: Any) -> None:  # noqa: ANN401 - aiokafka is untyped
     coordinator = consumer._coordinator  # noqa: SLF001
     if coordinator is None:  # not started yet
         return
-    if (error := coordinator._pending_exception) is not None:  # noqa: SLF001 - it waits until somebody takes it
+    if (error := coordinator._pending_exception) is not None:  # noqa: SLF001 - set until it is retrieved
         raise explain_refusal(error)
     tasks = (consumer._client._sync_task, consumer._fetcher._fetch_task, coordinator._coordination_task)  # noqa: SLF001
     for task in tasks:

@@ -37,13 +37,13 @@ from pipeline.runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
 from pipeline.runtime.settings import Settings
 
 STREAM_BUFFER: Final = 16
-"""Fetches that wait to be read, each up to 1 MiB. More would only take memory."""
+"""How many fetches, of up to 1 MiB each, may wait to be read. A longer queue would only use more memory."""
 
 FETCH_WAIT_MS: Final = 500
-"""How long the broker may wait for new records before it answers: the resolution of `at_end`, and of a stop."""
+"""How long the broker may wait for new records before it responds. `at_end` and a stop can be delayed by this long."""
 
 FETCH_BYTES: Final = 2**19
-"""How much the broker waits for in live traffic. A response costs about 3 ms, however few records it has."""
+"""The bytes that the broker waits for in live traffic. A response costs about 3 ms, however few records it has."""
 
 REQUEST_MS: Final = 90_000
 """The timeout of a fetch, and of a request to join the group, which waits for the rebalance: see `MAX_SESSION`."""
@@ -134,8 +134,8 @@ def make_app(
 class _Report:
     """The last report of a partition: its next offset, and the time of the response (ms).
 
-    `state` is aiokafka's state of the partition. Each assignment has a new one, which starts at the group's committed
-    offset.
+    `state` is aiokafka's state of the partition. Each assignment creates a new state, which starts at the group's
+    committed offset.
     """
 
     next_offset: int
@@ -206,7 +206,7 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
             return None
         state = assignment.state_value(tp)
         last = self._reported[tp]
-        if state is not last.state:  # assigned again and not sought yet: the batches may overlap or leave a gap
+        if state is not last.state:  # reassigned without a seek yet, so the batches may overlap or leave a gap
             self._seek(consumer, tp, last.next_offset)
             return None
         if not state.has_valid_position:
@@ -280,8 +280,8 @@ class WholeFetchConsumer(driver.Consumer):  # type: ignore[misc]
                     ConsumerMessage(
                         tp.topic,
                         tp.partition,
-                        offset=fetch.next_offset,  # Faust drops a message with a lower one than the message before,
-                        generation_id=generation,  # and those of another generation
+                        offset=fetch.next_offset,  # Faust drops a message whose offset is below the previous one's
+                        generation_id=generation,  # Faust drops messages of another group generation
                         value=fetch,
                         timestamp=0.0,
                         timestamp_type=0,

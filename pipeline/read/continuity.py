@@ -1,4 +1,4 @@
-"""Checks that the topics and the consumer group still continue what the lake has.
+"""Checks that the topics and the consumer group still match the offsets and IDs stored in the lake.
 
 To a consumer a topic looks the same after it was recreated or truncated, lost unread records to retention, or got more
 partitions. Reading on would silently lose or duplicate records, so each of these is an error that says what to do.
@@ -35,7 +35,7 @@ def partition_count(states: Mapping[str, TopicOffsets]) -> int:
     counts = {topic: state.partitions for topic, state in states.items()}
     if len(set(counts.values())) > 1:
         listing = ", ".join(f"{topic} {count}" for topic, count in counts.items())
-        raise TopicsUnfit(f"partition counts differ ({listing}); give all three the same, then {_REMEDY}")
+        raise TopicsUnfit(f"partition counts differ ({listing}); give all three topics the same count, then {_REMEDY}")
     return next(iter(counts.values()))
 
 
@@ -88,7 +88,7 @@ def lost_offsets_error(topic: str, partition: int, next_offset: int, first: int,
     if next_offset < first:
         cause = "the records between were deleted unread (retention, or delete-records)"
     else:
-        cause = f"the topic was cut short by {next_offset - end} records"
+        cause = f"the topic was truncated by {next_offset - end} records"
     return OffsetsLost(
         f"{topic} [{partition}] holds offsets {first} to {end}, but {next_offset} is next: {cause}; {_REMEDY}"
     )
@@ -116,7 +116,7 @@ def check_group(settings: Settings, lake_id: str, partitions: int) -> None:
 
 
 def committed_topics(settings: Settings, groups: Iterable[str], partitions: Mapping[str, int]) -> dict[str, set[str]]:
-    """Return by group the topics in which it has committed offsets, except those of workers.
+    """Return the topics in which each group has committed offsets, ignoring the commits of workers.
 
     `partitions` has the partition count of each topic of interest. Runs an event loop of its own.
     """

@@ -9,9 +9,9 @@ import pyarrow as pa
 
 _LIBC: Final = ctypes.CDLL(None)
 
-_TRIM_THRESHOLD: Final = -1, 2**31 - 1  # bytes free at the top of the heap before they are returned: never
+_TRIM_THRESHOLD: Final = -1, 2**31 - 1  # so high that free memory is never returned automatically
 _MMAP_THRESHOLD: Final = -3, 32 * 2**20  # the largest that glibc accepts: smaller buffers come from the heap
-_ARENA_MAX: Final = -8, 1  # heaps: by default each thread has its own, which keeps what the thread needed at its peak
+_ARENA_MAX: Final = -8, 1  # one heap; by default, each thread has its own heap that stays at its peak size
 
 
 def retain_freed_memory() -> None:

@@ -33,7 +33,7 @@ class HttpServer:
         self._timeout_s = timeout_s
         self._server: asyncio.Server | None = None
         self._deadlines: dict[asyncio.Transport, asyncio.TimerHandle] = {}
-        """By connection, oldest first; cancelled while its request is handled."""
+        """The timeout of each connection, oldest first. A timeout is cancelled while its request is handled."""
         self._has_warned = False
 
     async def start(self, host: str, port: int) -> list[tuple[str, int]]:

@@ -17,7 +17,7 @@ from pydantic import SecretStr
 
 from pipeline.runtime.settings import Settings
 
-# At INFO, these libraries log more than changes of the worker's state.
+# At level INFO, these libraries log routine details, so they are limited to warnings.
 VERBOSE_LOGGERS: Final = ("faust", "mode", "aiokafka", "asyncio", "pipeline.read.consumer")
 
 LIBRARIES: Final = ("faust", "mode", "aiokafka", "asyncio")
@@ -112,11 +112,12 @@ class _Formatter(logging.Formatter):
             return self.formatException(record.exc_info)
         name = type(error).__name__
         text = str(error)
-        return text if text.startswith(name) else f"{name}: {text}".removesuffix(": ")  # aiokafka's begin with it
+        # Aiokafka's messages already begin with the exception's name.
+        return text if text.startswith(name) else f"{name}: {text}".removesuffix(": ")
 
 
 def _is_lost_connection(record: logging.LogRecord, error: BaseException) -> bool:
-    """Return whether a library logs an error of its connections, in which no code of ours has a part."""
+    """Return whether a library is logging a connection error, or another error that does not involve our code."""
     if record.name.split(".")[0] not in LIBRARIES or logging.getLogger().isEnabledFor(logging.DEBUG):
         return False
     if isinstance(error, OSError | TimeoutError) or type(error).__module__.split(".")[0] == "aiokafka":

@@ -63,7 +63,7 @@ def _validate_topic(value: str) -> str:
 
 def _validate_session(value: int) -> int:
     if value > MAX_SESSION:
-        raise ValueError("partitions of a dead worker would wait that long; set at most 90s")
+        raise ValueError("too long for a dead worker's partitions to wait; set at most 90s")
     return value
 
 
@@ -78,7 +78,7 @@ def _parse_brokers(value: str) -> str:
 
 def _validate_trace_url(value: str) -> str:
     if not value.startswith(("https://", "http://")) or "{traceId}" not in value:
-        raise ValueError("not the address of a trace; write https://traces.example.com/trace/{traceId}")
+        raise ValueError("not a URL template for traces; write https://traces.example.com/trace/{traceId}")
     return value
 
 
@@ -145,12 +145,12 @@ class Settings(BaseModel):
     )
     max_future: Duration = _setting("10m", "How far ahead of the clock an event time may be")
     max_value_bytes: Size = _setting("1MiB", "Size limit of a record's value", le=MAX_VALUE_BYTES)
-    max_buffered_rows: int = _setting(1_000_000, "Events in memory at which reading waits for a checkpoint", gt=0)
+    max_buffered_rows: int = _setting(1_000_000, "Events in memory before reading pauses for a checkpoint", gt=0)
     max_buffered_bytes: Size = _setting(
-        "1GiB", "Bytes of events in memory at which reading waits for a checkpoint; at most 48 MiB per partition"
+        "1GiB", "Bytes of events in memory before reading pauses for a checkpoint; at most 48 MiB per partition"
     )
     close_rows: int = _setting(
-        500_000, "Close windows earlier if they have this many events, and half of all open ones", gt=0
+        500_000, "Close windows early once this many events, and at least half of all open events, are due", gt=0
     )
     memory_limit: Size = _setting(
         "1GB", "Memory limit of one close or compaction; a close rarely takes more than 200 MB"
@@ -197,7 +197,7 @@ class Settings(BaseModel):
     kafka_token_url: Annotated[str, Field(pattern=r"^https?://\S+$")] | None = _setting(
         None, "For OAUTHBEARER: token endpoint of an OpenID provider"
     )
-    kafka_token_scope: str | None = _setting(None, "OAuth scope to request from that provider")
+    kafka_token_scope: str | None = _setting(None, "OAuth scope to request from the OpenID provider")
     kafka_token_command: str | None = _setting(
         None, "For OAUTHBEARER: command that prints a token, or the JSON response of a token endpoint"
     )
@@ -207,32 +207,34 @@ class Settings(BaseModel):
     )
     kafka_ssl_cert: Path | None = _setting(None, "PEM file with the client's certificate")
     kafka_ssl_key: Path | None = _setting(None, "PEM file with the client's private key")
-    kafka_ssl_key_password: SecretStr | None = _setting(None, "Password of that key")
+    kafka_ssl_key_password: SecretStr | None = _setting(None, "Password of the client's private key")
 
     schema_registry_url: Annotated[str, AfterValidator(_validate_registry_url)] | None = _setting(
         None, "URL of the schema registry of Avro and Protobuf sources, without credentials"
     )
     schema_registry_username: str | None = _setting(None, "User name or API key for the registry")
-    schema_registry_password: SecretStr | None = _setting(None, "Password or API secret; without a user name, a token")
+    schema_registry_password: SecretStr | None = _setting(
+        None, "Password or API secret for the registry; a token if no user name is set"
+    )
     schema_registry_ssl_ca: Path | None = _setting(None, "PEM file with the certificate authorities of the registry")
     schema_registry_ssl_cert: Path | None = _setting(None, "PEM file with the client's certificate for the registry")
-    schema_registry_ssl_key: Path | None = _setting(None, "PEM file with the private key of that certificate")
-    schema_registry_ssl_key_password: SecretStr | None = _setting(None, "Password of that key")
+    schema_registry_ssl_key: Path | None = _setting(None, "PEM file with the client's private key for the registry")
+    schema_registry_ssl_key_password: SecretStr | None = _setting(None, "Password of the private key for the registry")
 
     @model_validator(mode="after")
     def _check_consistency(self) -> Self:
         if len(set(self.topics)) < len(self.topics):
-            raise ValueError(f"{PREFIX}EXPOSURES_TOPIC, _OUTCOMES_TOPIC and _GUARDRAILS_TOPIC must be three topics")
+            raise ValueError(f"{PREFIX}EXPOSURES_TOPIC, _OUTCOMES_TOPIC and _GUARDRAILS_TOPIC must all differ")
         uses_tokens = self.kafka_sasl_mechanism == "OAUTHBEARER"
         sources = sum(map(bool, (self.kafka_msk_region, self.kafka_token_url, self.kafka_token_command)))
         if uses_tokens and sources != 1:
             raise ValueError(
-                "EVIDENCE_KAFKA_SASL_MECHANISM=OAUTHBEARER takes tokens from one place; "
+                "EVIDENCE_KAFKA_SASL_MECHANISM=OAUTHBEARER needs exactly one source of tokens; "
                 "set EVIDENCE_KAFKA_MSK_REGION, EVIDENCE_KAFKA_TOKEN_URL or EVIDENCE_KAFKA_TOKEN_COMMAND"
             )
         if not uses_tokens and (sources or self.kafka_token_scope or self.kafka_token_extensions):
             raise ValueError(
-                "tokens need EVIDENCE_KAFKA_SASL_MECHANISM=OAUTHBEARER; set it, or remove the settings of tokens"
+                "tokens need EVIDENCE_KAFKA_SASL_MECHANISM=OAUTHBEARER; set it, or remove the token settings"
             )
         protocol = f"{PREFIX}KAFKA_SECURITY_PROTOCOL={self.kafka_security_protocol}"
         authenticated = self.kafka_security_protocol.startswith("SASL_")
@@ -253,7 +255,7 @@ class Settings(BaseModel):
         longest = max(contracts, key=lambda contract: contract.window_us, default=None)
         for name in ("keep_events", "keep_facts"):
             retention = getattr(self, name)
-            # A day on top, since the last row of a day is deleted with the first one.
+            # Add a day, because retention deletes a whole day as soon as its first row expires.
             if (
                 retention is not None
                 and longest
@@ -336,7 +338,7 @@ def load(**overrides: object) -> Settings:
     variables = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
     for name in sorted(variables.keys() - known):
         suggestions = difflib.get_close_matches(name, known, n=1)
-        hint = f"did you mean {suggestions[0]}?" if suggestions else f"the known ones are {', '.join(known)}"
+        hint = f"did you mean {suggestions[0]}?" if suggestions else f"the settings are {', '.join(known)}"
         raise SettingsError(f"{name} is not a setting; {hint}")
     arguments: dict[str, object] = {
         name.removeprefix(PREFIX).lower(): value for name, value in variables.items() if value

@@ -33,7 +33,7 @@ RENEW_AT: Final = 0.75
 """The part of a token's life after which the next one is fetched; librdkafka asks for it at 0.8."""
 
 UNKNOWN_LIFE_S: Final = 300.0
-"""How long a token is used that does not say when it expires."""
+"""The assumed lifetime of a token that has no expiry time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +148,7 @@ def _from_command(command: str) -> AccessToken:
         )
         if process.returncode == 0:
             return _parse_token(process.stdout)
-        cause = f"it ends with exit code {process.returncode}: {_last_line(process.stderr) or 'it says nothing'}"
+        cause = f"it ends with exit code {process.returncode}: {_last_line(process.stderr) or 'no error output'}"
     except subprocess.TimeoutExpired:
         cause = f"it takes more than {TOKEN_TIMEOUT_S:.0f} s"
     except (OSError, ValueError) as error:

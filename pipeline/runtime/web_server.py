@@ -45,5 +45,5 @@ class WebServer:
     async def _answer(self, request: web.Request) -> web.Response:
         if request.path in self._pages:
             return self._pages[request.path]()
-        paths = f"there are {', '.join(self._pages)}\n"
+        paths = f"available paths: {', '.join(self._pages)}\n"
         return web.Response(body=paths.encode(), status=HTTPStatus.NOT_FOUND, content_type="text/plain")

@@ -17,10 +17,10 @@ if TYPE_CHECKING:  # commands import this module, too
     from pipeline.owned_partitions import OwnedPartition
 
 MAX_FETCH_SILENCE: Final = 60_000_000
-"""µs. Each topic is fetched twice a second, and a failover of a broker takes less than this."""
+"""The longest time without a fetch, in µs. Topics are fetched twice a second, and a broker failover is shorter."""
 
 MAX_TAKEOVER_TIME: Final = 30_000_000
-"""µs. Taking over all partitions takes a second, in a bucket a few."""
+"""The longest acceptable takeover, in µs. A takeover normally needs a second, or a few seconds with a bucket."""
 
 _OVERDUE_INTERVALS: Final = 5
 _MIN_OVERDUE: Final = 10_000_000  # µs; closing windows and slow disks take seconds, however short the interval is
@@ -101,7 +101,7 @@ def why_not_ready(worker: WorkerState) -> Iterator[NotReady]:
     """Yield why the worker is not ready; nothing if it is."""
     if worker.taking_over_for > MAX_TAKEOVER_TIME:
         seconds = worker.taking_over_for // 1_000_000
-        message = f"partitions have been taken over for {seconds} s; check that the lake's disk or bucket answers"
+        message = f"still taking over partitions after {seconds} s; check that the lake's disk or bucket answers"
         yield NotReady("unassigned", None, message)
     elif not worker.assigned:
         yield NotReady("unassigned", None, "Kafka has assigned no partitions yet; check that the brokers are up")
@@ -110,7 +110,7 @@ def why_not_ready(worker: WorkerState) -> Iterator[NotReady]:
         waiting = owned.waiting_for(worker.mono)
         if waiting > overdue_after(worker.checkpoint_interval):
             cause = (
-                owned.checkpoint_error or worker.unacknowledged_why or "its checkpoint takes long; see the worker's log"
+                owned.checkpoint_error or worker.unacknowledged_why or "its checkpoint is slow; see the worker's log"
             )
             message = f"partition {number}: nothing was written to the lake for {waiting // 1_000_000} s: {cause}"
             yield NotReady("not_durable", number, message)

@@ -90,7 +90,7 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
     ),
     "evidence_state_bytes": PrometheusMetric("gauge", ("partition",), "Size of the files that the next close reads."),
     "evidence_buffered_bytes": PrometheusMetric(
-        "gauge", ("partition",), "Events in memory; EVIDENCE_MAX_BUFFERED_BYTES limits them."
+        "gauge", ("partition",), "Size of the events in memory, limited by EVIDENCE_MAX_BUFFERED_BYTES."
     ),
     "evidence_lake_free_bytes": PrometheusMetric("gauge", (), "Free space on the lake's disk."),
     "evidence_lake_size_bytes": PrometheusMetric("gauge", (), "Size of the lake's disk."),
@@ -112,15 +112,15 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_rollback_signal_end_timestamp_seconds": PrometheusMetric(
         "gauge",
         ("flag_key", "rule", "variation", "segment", "severity"),
-        "When that signal last ended, or 0; it is open while this is earlier than when it was raised.",
+        "When a rollback signal last ended, or 0. The signal is open if it was raised after this time.",
     ),
 }
 
 OTHER: Final = "other"
-"""Stands for names from records that no flag file has: each value of a label costs Prometheus memory."""
+"""The label value for names that no flag file defines. Each distinct label value costs Prometheus memory."""
 
 _MAX_ODD_FIELD_SERIES: Final = 500
-"""Odd fields that have series of their own; their names and those of events come from records, too."""
+"""The limit on series for odd fields. Their labels come from records, so their number is otherwise unbounded."""
 
 _BUCKETS: Final = {
     "evidence_checkpoint_duration_seconds": (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300),
@@ -170,7 +170,7 @@ class WorkerMetrics(Collector):
         """Return the page of a scrape; call it in the worker's event loop."""
         return generate_latest(self._registry)
 
-    # what happens
+    # Recording counts and signals
 
     def count(self, name: str, *labels: str, by: float = 1) -> None:
         """Increase a counter."""
@@ -180,7 +180,7 @@ class WorkerMetrics(Collector):
     def record_signal(self, signal: Signal) -> None:
         """Record the state of a rollback signal, whichever worker raised or ended it.
 
-        Only the latest times are kept. So alerts can take the greatest of all workers, dead ones included.
+        Only the latest times are kept, so alerts can take the maximum over all workers, including dead workers.
         """
         labels = signal.flag_key, signal.rule, signal.variation or "", signal.segment or "", signal.severity
         with self._signals_lock:
@@ -233,7 +233,7 @@ class WorkerMetrics(Collector):
     # the state at a scrape
 
     def describe(self) -> Iterable[Metric]:
-        """Return nothing; without this, registering would ask for the state of a worker that is not complete yet."""
+        """Return nothing. Otherwise the registry would call `collect` before the worker is fully set up."""
         return ()
 
     def collect(self) -> Iterator[Metric]:

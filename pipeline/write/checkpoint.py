@@ -37,7 +37,7 @@ from sinks.formats.parquet import FileOrigin
 from sinks.storage import Storage
 
 CloseMode = Literal["nothing", "due", "everything"]
-"""Which windows a checkpoint closes: `due` are those that the watermark has passed."""
+"""Which windows a checkpoint closes. `due` means the windows that the watermark has passed."""
 
 STEPS: Final = ("stage", "flush", *COMMIT_STEPS)
 """The steps that `CheckpointWriter.checkpoint` reports to `on_step`."""
@@ -55,7 +55,7 @@ class CheckpointWriter:
     _: KW_ONLY
     send: Callable[[OutgoingRecord], None]
     flush: Callable[[], None]
-    """Returns when brokers have all that was sent."""
+    """Blocks until the brokers have acknowledged every record that was sent."""
     clock: Callable[[], int]
     """Returns wall-clock µs."""
     new_id: Callable[[], str]
@@ -101,7 +101,7 @@ class CheckpointWriter:
         staging = StagedCheckpoint(self.storage, self.contracts, base, unsaved, stamp, self.tolerated)
         watermark = None if closes == "nothing" else unsaved.watermark
         if closes == "everything" and watermark is None and (unsaved.events or base.segments):
-            watermark = 0  # an empty topic may leave the watermark unknown; all windows close all the same
+            watermark = 0  # an empty topic can leave the watermark unknown, but all windows must still close
         with detect_fencing(self.storage, base):
             if watermark is None:
                 staging.write_events()

@@ -18,7 +18,10 @@ _CLOSE_MESSAGES: Final = {
 }
 
 CUT_BYTES: Final = 65_536
-"""How much of its value a dead letter keeps after a broker has refused its size; then a quarter each time."""
+"""The bytes of its value that a dead letter keeps if a broker refuses its size.
+
+Each further refusal keeps a quarter.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,11 +29,11 @@ class PartitionBuffer:
     """Everything that a partition has read since the last checkpoint. It grows until the partition freezes it."""
 
     next_offsets: dict[str, int] = field(default_factory=dict)
-    """By topic, at the freeze."""
+    """The next offset of each topic, set when the buffer is frozen."""
     watermark: int | None = None
-    """At the freeze."""
+    """The watermark, set when the buffer is frozen."""
     unread: int = 0
-    """Offsets that the topics have after `next_offsets`, as far as known."""
+    """The consumer lag: the known number of offsets after `next_offsets`."""
     events: list[pa.RecordBatch] = field(default_factory=list)
     unit_events: list[pa.RecordBatch] = field(default_factory=list)
     """The events that name a unit but no flag."""
@@ -53,6 +53,6 @@ class PartitionBuffer:
     is_urgent: bool = False
     """Whether it has an event that cannot wait for the next checkpoint."""
     misplaced: Counter[str] = field(default_factory=Counter)
-    """By partitioner: records that it put into the wrong partition."""
+    """The number of misplaced records, by the partitioner that placed them."""
     odd_fields: Counter[tuple[str, str, str]] = field(default_factory=Counter)
     """Counts of ignored or missing fields of accepted events, by flag, event and field."""

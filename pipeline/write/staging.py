@@ -60,16 +60,16 @@ _WriteFile: TypeAlias = Callable[..., _F | None]
 """`write_segment` or `write_residue`."""
 
 MaintenanceStep = Literal["merge", "archive", "retention", "compaction"]
-"""The steps that no record waits for."""
+"""The steps that may fail without delaying any record."""
 
 FailureHandler: TypeAlias = Callable[[MaintenanceStep, int], AbstractContextManager[None]]
-"""Returns the context of a step in a partition. If that suppresses an error, the step is left for later."""
+"""Returns a context manager for a step and a partition. If it suppresses an error, the step is retried later."""
 
 _SIZE_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70, 1_000_000: 10}
 """Maps the row limit of each size class to the number of its files that triggers a merge. Larger files stay.
 
-Files with whole batches are read as fast as one large file. They are merged only to bound the number of open files,
-since that takes 0.7 µs per event.
+Files with full batches are read as fast as one large file, and merging takes 0.7 µs per event. So such files are merged
+only to limit the number of open files.
 """
 
 _CHUNK_ROWS: Final = 8_000
@@ -113,7 +113,8 @@ class StagedCheckpoint:
         """By kind of file: numbers for the parts of this checkpoint."""
 
         expected_events = sum(segment.rows for segment in base.segments) + unsaved.rows + unsaved.unread
-        self._write_segment = partial(write_segment, ranges=ceil(expected_events / PART_EVENTS))  # the parts of a close
+        # One hash range for each part of a later close.
+        self._write_segment = partial(write_segment, ranges=ceil(expected_events / PART_EVENTS))
 
         self._contracts = contracts
         self._uses = dict(base.contracts)
@@ -126,7 +127,7 @@ class StagedCheckpoint:
         self._segments += self._write_file(self._write_segment, _as_tables(self._unsaved.events))
 
     def write_close(self, watermark: int, allowed_lateness: int, memory: int, *, everything: bool) -> None:
-        """Close up to the watermark, and write what that decides, a part at a time, and what it leaves open."""
+        """Close the windows up to the watermark. Write the decided rows in parts, then the events that stay open."""
         base = self._base
         new = [segment for segment in base.segments if base.is_new(segment)]
         old = [segment for segment in base.segments if not base.is_new(segment)]
@@ -146,7 +147,7 @@ class StagedCheckpoint:
             generation=base.generation,
         )
 
-        self._residue = []  # `_write` adds the windows that close now, and the last line the older ones
+        self._residue = []  # `_write` adds the windows that close now; older windows are added at the end
         tables = TableWriter(self._storage, self._stamp, min(round(memory * _WAITING_SHARE), _WAITING_BYTES))
         closed = close(inputs, partial(self._write, tables), memory)
         self._files += tables.finish()
@@ -219,7 +220,7 @@ class StagedCheckpoint:
     def _keep_open_events(
         self, inputs: CloseInput, closed: CloseResult, old: Sequence[SegmentRef], new: Sequence[SegmentRef]
     ) -> None:
-        """Keep the segments that later closes need, and write the open events of all others as a new one."""
+        """Keep the segments that later closes need, and move the other segments' open events to a new segment."""
         retained = [*old]
         is_rewritten = closed.is_waiting.copy()
         for segment, span in zip(
@@ -285,7 +286,7 @@ class StagedCheckpoint:
 
 
 def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
-    """Return the events as one table; none without events. Only the small batches of live traffic are copied."""
+    """Return a list with one table of all events, or an empty list. Only small batches are copied."""
     batches = (pa.Table.from_batches([batch]) for batch in events)
     chunks = [group.combine_chunks() for group in coalesce_tables(batches, _CHUNK_ROWS, _CHUNK_BYTES)]
     return [pa.concat_tables(chunks).unify_dictionaries()] if chunks else []
@@ -295,10 +296,10 @@ def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
 
 
 def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], list[list[_F]]]:
-    """Return the files that stay as they are, and groups to merge into one: enough files of about the same size.
+    """Return the files to keep unchanged, and the groups of similarly sized files to merge.
 
-    Files without a row after the `past` time of its flag are in neither. A partition then has at most 96 small files
-    and one for each million open events, and an event is rewritten at most four times.
+    Files whose rows have all expired according to `past` are omitted. A partition then has at most 96 small files, plus
+    one file per million open events, and an event is rewritten at most four times.
     """
     classes = defaultdict[int, list[_F]](list)
     for file in files:

@@ -1,4 +1,6 @@
-"""Evaluates the rules that compare with control: every five minutes of event time, and segments and tables hourly.
+"""Evaluates the rules that compare with control, every five minutes of event time.
+
+Segment rules, and rules on warehouse tables, are evaluated hourly.
 
 The events of the last days are in memory, and are read again after a restart. The evidence from older units is
 summarised in eight numbers per rule and candidate, which are stored in the lake.
@@ -66,16 +68,16 @@ class ComparisonEvaluator:
         self._versions: dict[str, Contract] = {}
         self._records: dict[SignalScope, _Record] = {}
         self._last_looks: dict[ControlComparisonDetector[Any], int] = {}
-        """When each rule last looked, in µs; 0 before its first look."""
+        """When each rule was last evaluated, in µs; 0 before its first evaluation."""
         self.evaluated: Mapping[tuple[str, RuleGroup], int] = {
             (progress.flag, progress.rules): progress.evaluated_through
             for progress in read_progress(storage)
             if progress.rules == "segment" and progress.evaluated_through is not None
         }
-        """By flag and kind of rule: the event time up to which they were evaluated, in µs. Never changed in place."""
+        """The event time in µs up to which rules were evaluated, by flag and kind of rule. Never changed in place."""
 
     def evaluate(self, contracts: Sequence[Contract], until: int) -> Iterator[Signal]:
-        """Read new events and take the looks that are due; yield the signals that this raises or ends.
+        """Read new events and evaluate the rules that are due; yield the signals that begin or end.
 
         All partitions are read up to `until`, in µs. Raises StorageUnavailable or FileNotFoundError; retry later.
         """
@@ -145,7 +147,7 @@ class ComparisonEvaluator:
         self._last_looks[detector] = look
 
     def _note_progress(self, until: int) -> None:
-        """Advance each flag and kind of rule whose rules have no look due."""
+        """Advance `evaluated` for each flag and kind of rule that has no evaluation pending."""
         is_due: dict[tuple[str, RuleGroup], bool] = {}
         for detector, last_look in self._last_looks.items():
             key = detector.contract.flag_key, kind_of_rule(detector.rule)
@@ -156,7 +158,8 @@ class ComparisonEvaluator:
             if not is_behind:
                 evaluated[flag, rules] = until // HOUR * HOUR if rules == "segment" else until
             elif rules == "window":
-                evaluated.setdefault((flag, rules), until)  # from here on, it holds back the flag's other rules
+                # The flag's reported progress stays here until this rule catches up.
+                evaluated.setdefault((flag, rules), until)
         self.evaluated = evaluated
 
     def _read_records(self, detector: WorseByDetector, look: int) -> dict[SignalScope, _Record]:
@@ -199,7 +202,7 @@ class ComparisonEvaluator:
         except FileNotFoundError:
             return None
         except msgspec.DecodeError:
-            log.warning("%s is damaged; the rule %s of %s begins anew", _state_path(scope), scope.rule, scope.flag_key)
+            log.warning("%s is damaged; the rule %s of %s starts over", _state_path(scope), scope.rule, scope.flag_key)
             return None
         self._records[scope] = record
         return record
@@ -215,6 +218,6 @@ def _state_path(scope: SignalScope) -> str:
 
 
 def _latest_due_look(detector: ControlComparisonDetector[Any], until: int) -> int:
-    """Return the time of a rule's latest look. Tables are read whole, so only once an hour."""
+    """Return when a rule's latest evaluation was due. Warehouse tables are read in full, so their rules run hourly."""
     interval = HOUR if detector.reads_warehouse else detector.interval
     return until // interval * interval

@@ -28,7 +28,7 @@ _TABLES: Final = ("events", "unjoined", UNIT_EVENTS_SOURCE)
 _DICTIONARY_COLUMNS: Final = [column.name for column in EVENT if pa.types.is_dictionary(column.type)]
 
 _BATCH_ROWS: Final = 250_000
-"""Events that are in memory with all their columns. Smaller batches take longer, since each has a cost per rule."""
+"""How many events are in memory with all their columns. Smaller batches are slower: each batch has a cost per rule."""
 
 _POSITION_SCHEMA: Final = pa.schema([("topic", pa.string()), ("offset", pa.int64())])
 
@@ -67,12 +67,12 @@ class ReadPosition:
 
 @dataclass(slots=True)
 class NewEvents:
-    """One pass over the lake. An event that is both in a segment and in a table comes twice."""
+    """One pass over the lake. An event that is both in a segment and in a table is yielded twice."""
 
     storage: Storage
     event_filter: EventFilter
     positions: dict[int, ReadPosition] = field(default_factory=dict)
-    """By partition; `read` advances them."""
+    """The read position of each partition, which `read` advances."""
 
     def read(self, manifests: Iterable[Manifest]) -> Iterator[tuple[str, pa.Table]]:
         """Yield batches of events, each with its source. Raises FileNotFoundError if a file of the lake is lost."""
@@ -112,7 +112,7 @@ class NewEvents:
     def _select_files(
         self, manifest: Manifest, tables: Iterable[FileRef], position: ReadPosition
     ) -> list[FileRef | SegmentRef]:
-        """Return the files that may have unread events: the oldest first, and those without a flag last."""
+        """Return the files that may have unread events, oldest first. Files of events without a flag come last."""
         wanted = self.event_filter
         next_offsets = position.next_offsets
         segments = [segment for segment in manifest.segments if wanted.may_match(segment)]
@@ -124,7 +124,7 @@ class NewEvents:
         if next_offsets and all(
             topic.closed_offset <= next_offsets.get(topic.name, 0) for topic in manifest.topics.values()
         ):
-            return [*segments, *without_flag]  # no close has seen an unread event
+            return [*segments, *without_flag]  # closed windows contain only events that were already read
 
         tags = {ANY_FLAG, *map(flag_tag, wanted.windows)}
         with_flag = [file for file in files if file.table != UNIT_EVENTS_SOURCE]

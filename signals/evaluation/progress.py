@@ -18,7 +18,7 @@ class ReadProgress:
     """
 
     def __init__(self, out_of_orderness: int) -> None:
-        """`out_of_orderness` is by how much the watermark of a manifest is before its newest event."""
+        """`out_of_orderness` is how far a manifest's watermark lags behind its newest event."""
         self._out_of_orderness = out_of_orderness
         self._snapshots = list[tuple[int, Mapping[str, TopicOffsets]]]()
         """The time and offsets of each snapshot, newest first."""

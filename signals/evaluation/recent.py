@@ -15,13 +15,13 @@ from sinks.storage import Storage
 from unit_metrics.unit_values.observations import UNIT_HASH_COUNT, EventArrays, concatenate
 
 MAX_EVENTS: Final = 1_000_000
-"""The limit per rule that compares with control. More events would add little power, but cost CPU time at each look."""
+"""The maximum events per rule that compares with control. More would cost CPU time and add little statistical power."""
 
 _MAX_TOTAL: Final = 5_000_000
 """The limit for all rules together. Each event takes 58 bytes."""
 
 _LOW_BITS: Final = 12
-"""Bits of a hash that may depend on the partition."""
+"""The low bits of a unit's hash, which sampling ignores because they may depend on the partition."""
 
 
 @dataclass(slots=True)
@@ -35,7 +35,7 @@ class _RuleBuffer:
         return sum(map(len, self.parts))
 
     def drop_before(self, time: int) -> None:
-        """Drop old events once they are a tenth of all, since that copies the others."""
+        """Drop old events only once they exceed 10% of the buffer, because dropping copies the remaining events."""
         observations = self.combine()
         if np.count_nonzero(observations.time < time) > len(observations) / 10:
             self.parts = [observations.at(observations.time >= time)]
@@ -47,7 +47,10 @@ class _RuleBuffer:
 
 
 class RecentEvents:
-    """The events of some rules. If there are too many, the largest rule keeps one unit in two, then in four."""
+    """The recent events of each rule.
+
+    If there are too many events, the rule with the most events samples half of its units, then a quarter, and so on.
+    """
 
     def __init__(self, storage: Storage, max_events: int = MAX_EVENTS) -> None:
         self._storage = storage
@@ -63,7 +66,10 @@ class RecentEvents:
     def read(
         self, manifests: Sequence[Manifest], detectors: Sequence[Detector[Any]], since: int
     ) -> Mapping[Detector[Any], EventArrays]:
-        """Return the events that each rule needs for its looks after a time, in µs. Raises what `NewEvents` raises."""
+        """Return the events that each rule needs for evaluations after `since` (µs).
+
+        Raises the errors of `NewEvents`.
+        """
         generation = max((manifest.generation for manifest in manifests), default=0)
         earlier = self._buffers if generation == self._generation else {}
         known = [detector for detector in detectors if detector in earlier and not self._is_sparse(earlier[detector])]
@@ -108,13 +114,14 @@ class RecentEvents:
         return reader.positions
 
     def _enforce_limits(self, buffers: Mapping[Detector[Any], _RuleBuffer], now: int) -> None:
-        """Reduce the events of the largest rule by a quarter or more, until all fits."""
+        """Shrink the largest buffer by a quarter or more, and repeat until all buffers are within the limits."""
         while True:
             detector, largest = max(buffers.items(), key=lambda item: len(item[1]))
             count = len(largest)
             if count <= self._max_events and sum(map(len, buffers.values())) <= _MAX_TOTAL:
                 return
-            if largest.one_in >= UNIT_HASH_COUNT >> _LOW_BITS:  # what is left is in every sample, as severe issues are
+            # Sampling cannot drop the remaining events, such as severe issues.
+            if largest.one_in >= UNIT_HASH_COUNT >> _LOW_BITS:
                 return
             observations = detector.shrink(largest.combine(), now)
             if len(observations) > count * 3 / 4:
@@ -147,7 +154,7 @@ def _observe(
         rows = events.take(np.flatnonzero(groups.codes == code)) if flag_readers else events
         observed: dict[object, EventArrays] = {}
         for detector in flag_readers:
-            # Rules on one metric read its outcomes alike.
+            # Rules on the same metric share their observations of outcomes.
             cache_key = detector if kind == "exposure" else getattr(detector.rule, "metric", detector)
             if cache_key not in observed:
                 observed[cache_key] = detector.observe(rows)

@@ -56,7 +56,7 @@ class ExposureSample:
             self._pending_rows -= len(self._pending.popleft())
 
     def find_suspects(self, now: int, signals: Iterable[Signal]) -> list[SignalScope]:
-        """Return the scopes whose threshold is clearly exceeded by harm that none of the signals covers."""
+        """Return the scopes whose threshold is clearly exceeded, ignoring harm that `signals` already report."""
         self._observe_pending()
         restarts = {signal.scope: signal.ended or NEVER for signal in sorted(signals, key=lambda signal: signal.time)}
 

@@ -1,7 +1,8 @@
 """Evaluates window rules on the events that all workers have written to the lake: raises signals, and ends them.
 
-The owner of partition 0 does it, but several workers may: the result depends only on the events, and a signal is
-created once. So a crash changes nothing. Only a suspected outage is evaluated before all events are in the lake.
+The worker that owns partition 0 evaluates the rules. A second evaluation, by another worker or after a crash, is
+harmless: the result depends only on the events, and a signal is created only once. A window is evaluated when all its
+events are in the lake, or earlier if an outage is suspected.
 """
 
 import logging
@@ -36,7 +37,7 @@ _GRACE_PERIOD: Final = 3_000_000
 """How long windows wait for late events before they are evaluated, in µs."""
 
 _OUTAGE_PATIENCE: Final = 8_000_000
-"""How long after its end an awaited window waits for all partitions, in µs."""
+"""How long a window with a suspected outage waits for slow partitions after it has ended, in µs."""
 
 _INITIAL_LOOKBACK: Final = HOUR
 """How far back windows are evaluated on a lake that is older than its rules, in µs."""
@@ -45,7 +46,7 @@ _MAX_AGE: Final = DAY
 """The age up to which windows are evaluated, in µs; `evidence backtest` evaluates older ones."""
 
 _MAX_EVENTS: Final = 250_000
-"""The limit per rule, which still leaves thousands of units per window."""
+"""The maximum events in memory per rule. A sample of this size still has thousands of units per window."""
 
 
 def last_window_end(read_through: int) -> int:
@@ -107,7 +108,7 @@ class WindowEvaluator:
         self.record_offsets()
         self._manifests = newest_manifests(self._storage)
         manifests = {manifest.partition: manifest for manifest in self._manifests}
-        self._signals.all()  # other workers may have raised or ended some
+        self._signals.all()  # refresh the cache, since other workers may have raised or ended signals
         for detector in detectors:
             if isinstance(detector, MissingTelemetryDetector):
                 waiting = self._progress.stalled_partitions(manifests, now - detector.rule.for_)
@@ -135,7 +136,8 @@ class WindowEvaluator:
     def _raise_outages(self, detectors: Sequence[Detector[Any]], window: int, since: int) -> Iterator[Signal]:
         """Evaluate the rules on requests in a window that some partitions have not reached.
 
-        The other partitions are a random sample of the units, so they can show harm. They end no signal.
+        The partitions that have reached the window are a random sample of the units. That is enough to raise a signal,
+        but a signal is never ended on this partial data.
         """
         for detector, observations in self._read_recent(detectors, since).items():
             if isinstance(detector, RequestThresholdDetector):

@@ -65,7 +65,7 @@ class ControlComparisonDetector(Detector[_Rule]):
         return 0
 
     def sample(self, entries: TimelineEntries, rows: Integers, at: int) -> ComparisonSample:
-        """Return some entries of control and one candidate, as they were at a time."""
+        """Return the selected entries of control and one candidate, with their values as of the time `at`."""
         exposures = entries.exposures
         is_candidate = exposures.variation[rows] != self.variation_number(self.contract.control)
         return ComparisonSample(exposures.time[rows], exposures.unit[rows], is_candidate, entries.values(rows, at))

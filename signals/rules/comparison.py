@@ -31,13 +31,13 @@ _ALPHA: Final = 0.01
 """The chance of a false signal in 14 days, divided among a flag's rules of this kind and candidates (Bonferroni)."""
 
 _SETTLING_TIME: Final = 10 * MINUTE
-"""A unit's value counts once it has had no further reading for this long: a conversation may still be going on."""
+"""A unit's value counts only after this long without a new event, because a conversation may still be going on."""
 
 _LASTING_ERRORS: Final = 2
 """The allowance, in standard errors, for chance differences that persist because the same units return every day."""
 
 _COVERAGE_Z: Final = 2
-"""The z-score from which a candidate has more values than control, or fewer."""
+"""The z-score at which the share of units with a value counts as different between the candidate and control."""
 
 _MAX_TABLE_DELAY: Final = 7 * DAY
 """How far a table of the warehouse may be behind."""
@@ -66,7 +66,7 @@ class WorseByDetector(ControlComparisonDetector[ComparisonRule]):
 
     @property
     def horizon(self) -> int:
-        """How long the bet on a cohort stays open for late values, in µs."""
+        """How long late values can still change a cohort's contribution to the test, in µs."""
         window = self.metric.window_us
         return window + DAY if may_need_whole_window(self.metric) else max(window + HOUR, DAY)
 
@@ -170,7 +170,7 @@ class _SequentialTest:
     _lasting_errors: dict[int, float] = field(default_factory=dict)
 
     def look(self, at: int) -> _Look:
-        """Test the open cohorts, and settle those that are past the horizon."""
+        """Test the open cohorts, and move the cohorts that are older than the horizon into the saved state."""
         detector = self.detector
         at = min(at, self.time_range.known_until)
         sample = self._sample(max(self.state.through, at - detector.lookback), at)
@@ -217,7 +217,7 @@ class _SequentialTest:
         return self.detector.variation_number(self.detector.contract.control), self.candidate
 
     def _sample(self, since: int, at: int) -> ComparisonSample:
-        """Return the units since a time that have a value, or may still get one."""
+        """Return the units that entered after `since` and have a value, or may still get a value."""
         metric = self.detector.metric
         rows = self.entries.between(since, at - self.timeline.settling_time, self._variations)
         sample = self.detector.sample(self.entries, rows, at)
@@ -226,9 +226,10 @@ class _SequentialTest:
         if not metric.per_call:
             sample.values.total[is_open & (sample.values.latest > at - _SETTLING_TIME)] = np.nan
 
-        # For an optional value, such as a rating, only the units that have it are compared. If the candidate has more
-        # values, wait at most a day for the rest, or they would hide harm for a whole long window. If it has fewer
-        # values, it may lack just the good ones, so keep all units.
+        # For an optional value, such as a rating, only the units that have a value are compared. If the candidate has
+        # more values than control, wait at most a day for the missing values; otherwise they would hide harm until a
+        # long window ends. If the candidate has fewer values, the good values may be the missing ones, so keep all
+        # units.
         is_old = sample.time <= at - min(metric.window_us, DAY)
         coverage_z = two_proportion_z(has_value[is_old], sample.is_candidate[is_old])
         if coverage_z < -_COVERAGE_Z:
@@ -237,7 +238,7 @@ class _SequentialTest:
         return sample.where(has_value | ~is_due)
 
     def _lasting_error(self, at: int) -> float:
-        """Return the persistent error of the last two periods.
+        """Return the `persistent_error` of the units that entered in the last two re-entry periods.
 
         It changes slowly, so it is computed four times a day.
         """
@@ -248,7 +249,7 @@ class _SequentialTest:
         return self._lasting_errors[at]
 
     def _latest_loss(self, sample: ComparisonSample) -> float:
-        """Return how much worse the latest units are, in the terms of the margin."""
+        """Return how much worse the latest units are: relative to control if the margin is relative, else absolute."""
         since = sample.time[sample.is_candidate][-_CHART_UNITS:].min(initial=sample.time[-1])
         numbers = sample.where(sample.time >= since).describe()
         scale = abs(numbers["control"]) if self.detector.rule.worse_by.is_relative else 1

@@ -1,7 +1,7 @@
 """The base class of all detectors, with their inputs and results. Pure.
 
-A detector evaluates one rule of a flag file on any events: those of the last hours in workers, and the history of a
-lake in `evidence backtest`.
+A detector evaluates one rule of a flag file. Workers give it the events of the last hours, and `evidence backtest`
+gives it the history of a lake.
 """
 
 import math
@@ -42,9 +42,9 @@ class SavedState(NamedTuple):
     """The evidence that a comparison with control has accumulated from the units that entered before `through`."""
 
     through: int
-    """µs."""
+    """An event time in µs."""
     wealth: list[list[float]] | None = None
-    """As in `signals.statistics.e_detector`; None if the rule begins at that time."""
+    """The log wealth of `signals.statistics.e_detector`; None if the test starts at `through`."""
 
 
 class TimeRange(NamedTuple):
@@ -53,7 +53,7 @@ class TimeRange(NamedTuple):
     since: int
     until: int
     restarts: Mapping[SignalScope, int] = MappingProxyType({})
-    """When the last signal of a scope has ended: what happened before counts as harmless."""
+    """When the last signal of each scope ended. Earlier events count as harmless."""
     one_in: int = 1
     """The sampling factor: 4 means that a random quarter of the units was observed."""
     states: Mapping[SignalScope, SavedState] = MappingProxyType({})
@@ -85,15 +85,15 @@ class ChartScale(NamedTuple):
 
     title: str
     measure: Literal["events", "minutes", "share", "mean", "points", "loss", "relative"]
-    """The last three are differences to control: of shares, in the metric's own unit, and as a share of control."""
+    """`points`, `loss` and `relative` are differences from control: of shares, absolute, and relative to control."""
     limit: float
     """The threshold; `worse` says which side of it is harmful."""
     window: int = 0
-    """µs."""
+    """The length of the rule's window, in µs."""
     units: int = 0
     """The minimum units per variation for the rule to fire."""
     bounds: Sequence[float] = ()
-    """Other bounds for the rule, the strictest first."""
+    """Alternative thresholds for the backtest to try, strictest first."""
     worse: Literal["above", "below"] = "above"
 
 
@@ -104,7 +104,7 @@ class RuleSeries:
     detector: "Detector[Any]"
     variation: str | None
     since: Integers
-    """Where the numbers of each window begin, in µs."""
+    """The start of the time span that each window's numbers cover, in µs."""
     until: Integers
     """Where each window ends, in µs; it excludes its end."""
     fires: Booleans
@@ -144,7 +144,7 @@ class Detector(ABC, Generic[Rule]):
 
     kind: ClassVar[RuleKind]
     reads_tables: ClassVar[bool] = False
-    """Whether it needs the events of closed windows too, and those without a flag."""
+    """Whether the detector also needs the events of closed windows, and events without a flag."""
 
     @property
     def reads(self) -> Kind | None:
@@ -153,12 +153,12 @@ class Detector(ABC, Generic[Rule]):
 
     @property
     def bound_field(self) -> str:
-        """The field of the rule with its bound; empty if it has none."""
+        """The name of the rule's field that holds its threshold; empty if the rule has no threshold."""
         return ""
 
     @property
     def bound(self) -> float | None:
-        """The bound of the rule for a rate or a metric."""
+        """The rule's threshold for a rate or a metric."""
         return getattr(self.rule, self.bound_field, None)
 
     def with_rule(self, **fields: float) -> Self:
@@ -169,7 +169,7 @@ class Detector(ABC, Generic[Rule]):
     @property
     @abstractmethod
     def columns(self) -> set[str]:
-        """The columns of events that it needs, beside `BASIC_COLUMNS`."""
+        """The event columns that the detector needs, in addition to `BASIC_COLUMNS`."""
 
     def variation_number(self, variation: str | None) -> int:
         """Return the number of a variation in observations."""
@@ -205,7 +205,7 @@ class Detector(ABC, Generic[Rule]):
 
     @abstractmethod
     def query(self, signal: Signal) -> str:
-        """Return a query that counts what the rule has counted."""
+        """Return an SQL query that reproduces the numbers of a signal."""
 
     def harm_sql(self, signal: Signal) -> tuple[str, str] | None:  # noqa: ARG002
         """Return SQL that defines `units`, and an expression for a unit's harm; None if the rule has no such units."""
@@ -244,7 +244,7 @@ class Detector(ABC, Generic[Rule]):
         action = (experiment and experiment.rollback_action) or Action()
         immediate = action.immediate
         if rollback and variation == rollback.default_variation:
-            immediate = f"switch the feature off: {variation}, where a rollback leads, does harm itself"
+            immediate = f"switch the feature off: the rollback target, {variation}, is itself harmful"
         elif numbers.get(TARGET_IS_HEALTHIER) == 0:
             immediate = "look for a shared cause, such as a provider: a rollback would not help"
 
@@ -257,7 +257,7 @@ def columns_of_all(detectors: Iterable[Detector[Any]]) -> frozenset[str]:
 
 
 def wait_of(signal: Signal) -> int:
-    """Return how long after their entry the units of a signal counted, in µs."""
+    """Return how long the rule waited after a unit's entry before counting the unit, in µs."""
     return round(signal.evidence.numbers.get(WAITED_MINUTES, 0) * MINUTE)
 
 

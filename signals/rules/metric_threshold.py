@@ -54,7 +54,7 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
     def lengths(self) -> Integers:
         """The span lengths.
 
-        Units count as healthy until their event arrives, so one span must be long enough for it.
+        Units count as healthy until their event arrives, so the longest span must cover that delay.
         """
         if self.metric.missing is None or self._is_bad_without_event:
             return super().lengths
@@ -68,7 +68,11 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         return observe_metric(self.contract, self.metric, events)
 
     def units(self, observations: EventArrays, since: int) -> SlidingUnits:
-        """Return the units at once, unless later events could bring them back within the threshold."""
+        """Return the units to test.
+
+        A unit counts immediately, unless later events could bring it back within the threshold. In that case, it counts
+        when its metric window ends.
+        """
         if self._is_bad_without_event or self._improves_with_events:
             timeline = MetricTimeline(
                 self.contract, self.metric, observations.at(observations.time >= since - self._lead_time)

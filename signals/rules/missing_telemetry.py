@@ -41,11 +41,11 @@ GROUP BY ALL ORDER BY ALL"""
 
 
 class MissingTelemetryDetector(Detector[TelemetryRule]):
-    """Fires for the whole flag, or for a variation that is silent alone."""
+    """Fires if the whole flag stops sending events, or if one variation stops while the others continue."""
 
     kind = "telemetry_missing"
     bound_field = "for_"
-    bound = None  # signals have no bound: it is the length of their window
+    bound = None  # signals store no threshold, because it equals the length of their window
 
     @property
     def columns(self) -> set[str]:
@@ -93,7 +93,7 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         return self.signal(None, now - self.rule.for_, now, numbers)
 
     def with_relay_backlog(self, signal: Signal, unread: int) -> Signal:
-        """Return the signal with the records that the relay has not read yet, which may be the missing ones."""
+        """Add the relay's backlog to a signal, because the unread records may contain the missing events."""
         if not unread:
             return signal
         signal = signal.with_evidence(numbers={**signal.evidence.numbers, "relay_unread": unread})

@@ -34,7 +34,7 @@ _SUSPICIOUS_SURPRISE: Final = 3.0
 
 
 class RequestThresholdDetector(ThresholdDetector[_Rule]):
-    """Tests the requests that began in a window, and also those that have just arrived, for an outage."""
+    """Tests the requests that began in a window. To detect outages, it also tests the requests that just arrived."""
 
     reads = "exposure"
     title: ClassVar[str]
@@ -82,7 +82,7 @@ class RequestThresholdDetector(ThresholdDetector[_Rule]):
     def _watch_units(
         self, observations: EventArrays, units: SlidingUnits, lengths: Integers, time_range: TimeRange
     ) -> Iterator[RuleSeries]:
-        """Also fire at an outage, and keep a signal open while failures may be under way."""
+        """Extend the threshold test: fire on an outage too, and keep a signal open while more failures may arrive."""
         all_series = super()._watch_units(observations, units, lengths, time_range)
         clusters = FailureClusters.of_requests(units.events, self.allowed_share, len(self.contract.variations))
         if not clusters.is_clustered.any():
@@ -128,7 +128,7 @@ class RequestThresholdDetector(ThresholdDetector[_Rule]):
         return numbers | target.describe(window) if target else numbers
 
     def _by_arrival(self, requests: EventArrays, restarts: Mapping[SignalScope, int]) -> SlidingUnits:
-        """Date requests at their arrival. Requests that began before the last signal ended count as healthy."""
+        """Time each request by its arrival. Requests that began before the last signal ended count as healthy."""
         is_new = requests.time >= self._restart_times(restarts)[requests.variation]
         arrived = replace(
             requests,
@@ -200,5 +200,5 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
 
 
 def _earliest_start(observations: EventArrays, since: int) -> int:
-    """Return when the oldest request began that had not arrived by a time, or else that time."""
+    """Return the earliest start of the requests that arrived at or after `since`, but no later than `since`."""
     return int(observations.time[attempts.arrival_times(observations) >= since].min(initial=since))

@@ -79,7 +79,7 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
         return labels
 
     def shrink(self, observations: EventArrays, now: int) -> EventArrays:
-        """Drop the units of other segments, and if that saves little, the older days."""
+        """Drop the units of other segments. If that removes at most half of the events, drop the older days too."""
         relevant = observations.at(
             self._is_watched(observations) | (observations.time >= now - LOOK_INTERVAL)
         )  # an exposure may still be on its way
@@ -124,7 +124,7 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
         numbers = signal.evidence.numbers
         subject = f"{signal.variation} in {signal.segment}"
         values = f"{amount(numbers.get('value'))} instead of control's {amount(numbers.get('control'))}"
-        return f"{self.rule.metric} of {subject} is {values}; a difference of {self.rule.worse_by:g} is too much"
+        return f"{self.rule.metric} of {subject} is {values}; the margin is {self.rule.worse_by:g}"
 
     def scale(self) -> ChartScale:
         rule = self.rule
@@ -148,12 +148,12 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
 
 
 class _Look(NamedTuple):
-    """The units of a segment since a time, at one look."""
+    """The result of one evaluation of the units that entered a segment after `since`."""
 
     since: int
     numbers: SignalNumbers
     loss: float
-    """NaN with too few units."""
+    """How much worse the variation is than control; NaN with too few units."""
     harm: float = 0.0
     """1 or more if the loss is both too large and significant."""
 
@@ -223,7 +223,7 @@ class _Test:
         return sample, _Look(since, numbers, loss)
 
     def _significance(self, sample: ComparisonSample, margin: Margin, tests: int) -> float:
-        """Return 1 or more if the variation is shown to be worse by more than a margin, and -1 or less if by less."""
+        """Return 1 or more if the loss is significantly above the margin, and -1 or less if significantly below."""
         contract = self.detector.contract
         alpha = _ALPHA / tests / len(self.detector.rule.segments) / (len(contract.variations) - 1)
         with_values = sample.where(sample.values.is_known)

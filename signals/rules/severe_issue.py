@@ -26,13 +26,13 @@ _COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values"
 _REPORT_COLUMNS: Final = ["flag_key", "event_time", "variation", "topic", "offset", *_COLUMNS]
 
 _MIN_POSITIVE_SCORE: Final = 0.5
-"""The least score of a guardrail that reports an issue."""
+"""The lowest guardrail value that counts as a report of an issue."""
 
 _MILLISECOND: Final = 1_000
-"""Signals are kept with milliseconds."""
+"""The times of signals are stored in whole milliseconds."""
 
 _OUT_OF_ORDER: Final = 10 * MINUTE
-"""By how much a report may be older than the one that raised its signal."""
+"""How much older than the report that raised a signal the signal's other reports may be."""
 
 _REPORTS: Final = """\
 SELECT DISTINCT ON (event_time, unit_id, guardrail)
@@ -77,7 +77,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         return is_issue & is_positive
 
     def observe(self, events: pa.Table) -> EventArrays:
-        """Return the reports, and the exposures, which show a restart."""
+        """Return the reports of issues, and the exposures, which are needed to detect a restart of the variation."""
         rows = events.filter(pa.array(self.is_reported(events)))
         reports = observe_rows(self.contract, rows)
         reports.time = published_at(rows)  # people may confirm an issue days later
@@ -103,7 +103,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
                 since=windows - STEP,
                 until=windows,
                 fires=new_reports[variation] > 0,
-                units=np.zeros(len(windows)),  # the rule needs none
+                units=np.zeros(len(windows)),  # this rule has no minimum number of units
                 curve=new_reports[variation],
                 describe=partial(describe, variation),
                 is_over=partial(_is_over, observations, variation, recent_reports[variation], windows),
@@ -159,7 +159,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
 
 
 def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch], partition: int) -> Iterator[Signal]:
-    """Yield the signals in the events that a worker has just read, so that they come within a second.
+    """Yield signals for the events that a worker has just read, so that severe issues are reported within a second.
 
     A signal's time is when the issue was reported. Its evidence has the time when the issue happened.
     """

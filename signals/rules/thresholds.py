@@ -41,7 +41,7 @@ class ThresholdDetector(Detector[_Rule]):
 
     @abstractmethod
     def units(self, observations: EventArrays, since: int) -> SlidingUnits:
-        """Return the units of the spans that begin at a time or later, in µs."""
+        """Return the units for all spans that begin at or after `since`, in µs."""
 
     @abstractmethod
     def finding(self, signal: Signal) -> str:
@@ -49,7 +49,7 @@ class ThresholdDetector(Detector[_Rule]):
 
     @property
     def is_upper(self) -> bool:
-        """Whether the rate may not exceed the threshold, rather than fall below it."""
+        """True if the threshold is an upper limit (`above`), and False if it is a lower limit (`below`)."""
         return getattr(self.rule, "below", None) is None
 
     @property
@@ -116,7 +116,7 @@ class ThresholdDetector(Detector[_Rule]):
             )
 
     def count_causes(self, observations: EventArrays, variation: int, since: int, until: int) -> SignalNumbers:  # noqa: ARG002
-        """Return further numbers for the signal of a span of time."""
+        """Return extra counts that explain a signal between `since` and `until`. Subclasses may override this."""
         return {}
 
     def summary(self, signal: Signal) -> str:
@@ -128,13 +128,13 @@ class ThresholdDetector(Detector[_Rule]):
         return f"{self.finding(signal)}, but {target_of(self.contract)} has {target}"
 
     def format_rate(self, rate: float) -> str:
-        """Return a mean or an affected share as people read it: a proportion is always the share of yes."""
+        """Format a mean or an affected share. A proportion is always shown as the share of yes values."""
         if self.metric.kind == "mean":
             return amount(rate)
         return percent(1 - rate if self.metric.kind == "proportion" and not self.is_upper else rate)
 
     def describe_units(self, signal: Signal) -> str:
-        """Name the units of the incident, or for a mean those of the window."""
+        """Return a phrase such as "200 units of candidate in 5 minutes", for the incident or else the window."""
         numbers = signal.evidence.numbers
         units = numbers.get("incident_units", numbers["units"])
         minutes = numbers.get("incident_minutes", (signal.time - signal.evidence.since) / MINUTE)

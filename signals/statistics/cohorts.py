@@ -50,7 +50,10 @@ class CohortStatistics:
     until: Integers
     """When the units of each cohort entered, in µs."""
     excess: Floats
-    """The candidate's observed minus expected badness. Its expectation is at most 0 within the margin."""
+    """The candidate's observed minus expected badness.
+
+    If the candidate is within the margin, this averages at most 0.
+    """
     variance: Floats
     """The variance of the excess under random assignment."""
     largest_step: Floats
@@ -301,7 +304,7 @@ def _winsorize(values: Floats) -> Floats:
 
 
 def _imputed_badness(badness: Floats) -> tuple[float, float]:
-    """Return the mean of the values that are better than average, and of those that are worse."""
+    """Return two means: of the values that are better than average, and of the values that are worse."""
     if not len(badness) or badness.min() == badness.max():
         return 0.0, 0.0
     is_bad = badness > badness.mean()

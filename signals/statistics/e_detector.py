@@ -20,7 +20,7 @@ from signals.statistics.cohorts import CohortStatistics
 from unit_metrics.unit_values.observations import Floats
 
 _BETS: Final = np.array([0.1, 0.3, 0.9, 2.7])[:, np.newaxis]
-"""Small bets find slight harm in many units, and large ones find gross harm in few."""
+"""The bet sizes. Small bets detect slight harm in large samples, and large bets detect severe harm in small samples."""
 
 _STAKE_RATE: Final = 0.8 / (14 * DAY)
 

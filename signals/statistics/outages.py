@@ -1,7 +1,8 @@
 """Detects outages among the requests that have just ended, before they dominate a rule's window. Pure.
 
-A request is dated at its start, but known only at its end. By start time, the last minute lacks all requests that hang.
-So this test counts requests when they arrive. "Failure" also stands for a fallback here.
+A request's event time is its start, but it is published only when it ends. Counting by event time would therefore miss
+the requests of the last minute that still hang. So this test counts requests by their arrival time. In this module,
+"failure" also means a fallback.
 """
 
 from dataclasses import dataclass, replace
@@ -19,10 +20,13 @@ from unit_metrics.unit_values.observations import EventArrays
 OUTAGE_SPANS: Final = np.array([MINUTE, 5 * MINUTE])
 
 _MARGIN: Final = 0.1
-"""An outage exceeds the threshold by this share. With a threshold of 5%, five seconds without answers are no outage."""
+"""How far the failure rate must exceed the threshold to be an outage.
+
+With a threshold of 5%, the rate must exceed 15%. Five seconds of failures in a minute (8%) are not an outage.
+"""
 
 _MIN_SURPRISE: Final = 8.0
-"""A hundred times stricter than the test of the window, so that it adds almost no false alarms."""
+"""A p-value of 1e-8. This is 100 times stricter than the window's test, so it adds almost no false alarms."""
 
 _NEIGHBOURS: Final = 25
 """How many requests before and after a failure show whether it is part of an outage."""
@@ -39,9 +43,10 @@ def is_outage(spans: SpanShares, threshold: float) -> Booleans:
 
 @dataclass(frozen=True, slots=True)
 class FailureClusters:
-    """Separates the failures of an outage from the usual ones, by the requests that began at about the same time.
+    """Separates an outage's failures from background failures, by checking whether neighbouring requests failed too.
 
-    For example, 2% of the requests always time out. After traffic stops, only these arrive, which is no outage.
+    For example, suppose that 2% of the requests always time out. After traffic stops, only these timeouts still arrive.
+    Their neighbours by start time succeeded, so this is not an outage.
     """
 
     failures: EventArrays
@@ -80,7 +85,7 @@ class FailureClusters:
     def may_continue(self, windows: Integers) -> Booleans:
         """Return where more failures of an outage may be under way, by variation and window.
 
-        If a request fails after five minutes, the results of those that began meanwhile take five more minutes.
+        If requests take five minutes to fail, more failures can arrive for five minutes after the latest failure.
         """
         failures = self.failures.at(self.is_clustered & ~self.is_backlog)
         known_at = arrival_times(failures) + durations(failures)

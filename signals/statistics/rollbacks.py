@@ -28,12 +28,12 @@ _SWITCH_OFF_PAUSE: Final = 3 * MINUTE
 _PRIOR_UNITS: Final = 6
 """Added to the expected units of a pause, because harm makes a rollback likely beforehand.
 
-No units where 10 were expected then count like none where 16 were. Without this prior, a short rollback would have to
-last 40% longer to be noticed.
+For example, a pause in which 10 units were expected is tested as if 16 were expected. Without this prior, a short
+rollback would have to last 40% longer to be noticed.
 """
 
 _MIN_RESTART_UNITS: Final = 3
-"""Units after a pause that show a restart."""
+"""How many units must arrive after a pause to count as a restart."""
 
 
 def is_rolled_back(observations: EventArrays, variation: int, windows: Integers) -> Booleans:
@@ -60,7 +60,7 @@ def is_abandoned(observations: EventArrays, variation: int, times: Integers) -> 
 
 
 def find_restarts(observations: EventArrays, variation: int, since: int, until: int) -> Integers:
-    """Return the ends of the windows in which the variation got units again after a pause since a time, in µs."""
+    """Return the ends of the windows after `since` in which the variation got units again after a pause, in µs."""
     windows = np.arange(since // STEP + 1, until // STEP + 1) * STEP
     if not len(windows):
         return windows
@@ -85,7 +85,7 @@ def _is_reassigned(observations: EventArrays, variation: int, windows: Integers)
 
 
 def _is_switched_off(observations: EventArrays, variation: int, windows: Integers) -> Booleans:
-    """Return in which windows steady traffic has stopped. Traffic that comes in bursts pauses all the time."""
+    """Return in which windows steady traffic has stopped. Bursty traffic is ignored, because it pauses often."""
     minutes = [windows - _SWITCH_OFF_PAUSE - earlier for earlier in range(MINUTE, _BASELINE // 2, MINUTE)]
     min_per_minute = np.min(
         [_count_units(observations, variation, MINUTE, ends)[variation] for ends in minutes], axis=0
@@ -96,7 +96,7 @@ def _is_switched_off(observations: EventArrays, variation: int, windows: Integer
 
 
 def _count_units(observations: EventArrays, variation: int, length: int, windows: Integers) -> Floats:
-    """Return the distinct units by variation, including this one, and by window."""
+    """Count the distinct units by variation and window. The result has a row for `variation` even without events."""
     variations = int(observations.variation.max(initial=variation)) + 1
     next_event = np.roll(
         np.where(is_run_start(observations.unit, observations.variation), NEVER, observations.time), -1

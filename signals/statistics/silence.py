@@ -1,4 +1,4 @@
-"""Tells silence from traffic that fades, and from a variation whose units have moved to others. Pure.
+"""Distinguishes missing telemetry from fading traffic, and from units that were reassigned to other variations. Pure.
 
 Time is counted in steps of 20 s. A *span* is the silence that the rule allows: 30 steps for `for: 10m`.
 """
@@ -14,7 +14,7 @@ from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.population.silences import has_stopped, is_negligible, running_total
 
 _BASELINE_SPANS: Final = 3
-"""How many spans before the silence had to have events. Traffic that fades in the evening raises no alarm then."""
+"""How many spans before the silence must have events. This prevents alarms when traffic fades in the evening."""
 
 SPANS_NEEDED: Final = _BASELINE_SPANS + 2
 """The spans needed up to the end of a window: the baseline, and two more. A longer silence was already signalled."""
@@ -40,7 +40,7 @@ class SilenceSeries(NamedTuple):
     fires: Booleans
     events: list[Integers]
     usual_events: list[Integers]
-    """Per span, for each kind of event."""
+    """The current and the usual number of events per span, for each kind of event."""
     usual_units: Integers
     is_unassigned: Booleans
     """Whether this variation's units were reassigned to other variations."""
@@ -67,7 +67,7 @@ class _Counts:
         return np.asarray(np.min(totals, axis=0))
 
     def last_active(self, end: Integers) -> Integers:
-        """Return the last step with events, up to each end. A span with only strays counts as empty."""
+        """Return the last step with events, up to each end. A span with only a few stray events counts as empty."""
         active = np.where(self.by_step > 0, np.arange(len(self.by_step)), 0)
         last = np.maximum.accumulate(active)[end]
         has_only_strays = is_negligible(self.total(end, self.span), self.usual(end - self.span))

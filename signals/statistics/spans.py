@@ -38,7 +38,7 @@ class SpanShares:
 
     units: Floats
     observed: Floats
-    """0 without units."""
+    """The observed share; 0 if there are no units."""
     trials: Floats
     hits: Floats
     """The effective trials and hits of the binomial test."""
@@ -78,7 +78,7 @@ class SpanShares:
         return binomial_surprise(self.trials, self.trials - self.hits, 1 - null_value)
 
     def drop(self) -> Floats:
-        """Return the surprise of so low a share, given that of the next longer span, by Chernoff's bound."""
+        """Return the surprise of each span's share being this far below the next longer span's (Chernoff bound)."""
         shares = np.clip(self.hits / np.maximum(self.trials, 1), 1e-9, 1 - 1e-9)
         short = shares[:-1]
         long = shares[1:]
@@ -102,7 +102,7 @@ class SpanMeans:
     units: Floats
     observed: Floats
     estimate: Floats
-    """The mean with the usual number of outliers."""
+    """The mean, adjusted to the rate of outliers in the longest span."""
     variance: Floats
 
     @staticmethod
@@ -116,9 +116,9 @@ class SpanMeans:
 
     @classmethod
     def of_sums(cls, sums: Floats) -> Self:
-        """Take the outliers from the longest span, since a short one has too few or too many by chance.
+        """Estimate outliers from the longest span, because a short span has too few or too many outliers by chance.
 
-        They scale with the usual values: if every call costs twice as much, the outliers do as well.
+        Outliers are scaled with the other values: if every call costs twice as much, so do the outliers.
         """
         units, size, total, weight, usual, usual_squares, outlying, outlying_squares = sums
         count = np.maximum(weight, 1)

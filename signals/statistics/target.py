@@ -25,7 +25,7 @@ _REPEATED_HEALTHIER_Z: Final = 4.5
 def target_of(contract: Contract) -> str | None:
     """Return the variation whose traffic shows how healthy a rollback's target is.
 
-    That is the target; or control, if it runs the same model and the target has no share of its own.
+    This is normally the target itself. It is control if the target gets no traffic and control runs the same model.
     """
     rollback = contract.flag.rollback
     control = contract.control
@@ -54,7 +54,7 @@ class TargetComparison:
         return {"target_units": units, "target": rate, TARGET_IS_HEALTHIER: float(is_healthier)} if units else {}
 
     def has_recovered_alone(self, signal: Signal) -> Booleans:
-        """Return in which windows the target has become healthier since a signal that it shared."""
+        """For a signal whose harm also affected the target, return in which windows the target is now healthier."""
         is_healthier = self.test.is_after(signal) & self.test.is_tested & (self._advantage_z() >= _REPEATED_HEALTHIER_Z)
         return np.logical_and(is_healthier.any(axis=0), not signal.rollback_helps)
 

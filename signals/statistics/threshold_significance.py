@@ -20,7 +20,7 @@ from unit_metrics.population.silences import has_stopped
 from unit_metrics.unit_values.observations import Floats
 
 LONGEST_SPAN: Final = 6 * HOUR
-"""The limit of the added spans. A rule's own window may be longer."""
+"""The maximum length of the additional spans. A rule's own window may be longer."""
 
 WINDOW_SPAN: Final = 1
 """The index of a rule's own window among its spans."""
@@ -57,7 +57,10 @@ class ThresholdTest:
 
     @cached_property
     def is_tested(self) -> Booleans:
-        """By span and window. Means and long spans change slowly, so they are tested less often."""
+        """Which spans are tested in which windows.
+
+        Means and long spans change slowly, so they are tested less often.
+        """
         is_frequent = (np.arange(len(self.lengths)) <= WINDOW_SPAN) & isinstance(self.spans, SpanShares)
         return np.asarray(is_frequent[:, np.newaxis] | (self.windows % SLOW_STEP == 0))
 
@@ -68,7 +71,11 @@ class ThresholdTest:
 
     @cached_property
     def reported_span(self) -> Integers:
-        """The shortest span from the window on that has enough units, unless a longer one shows the harm."""
+        """The span that a signal reports, by variation and window.
+
+        It is the shortest span that covers the rule's window and has enough units, unless a longer span shows the harm
+        more clearly.
+        """
         has_enough = (self.spans.units >= self.minimum_units) & self.is_tested[:, np.newaxis]
         shortest: Integers = WINDOW_SPAN + has_enough[WINDOW_SPAN:].argmax(axis=0)
         return np.maximum(shortest, self.clearest_span)
@@ -95,7 +102,7 @@ class ThresholdTest:
         return self.windows - self.lengths[:, np.newaxis] >= signal.time
 
     def describe(self, variation: int, window: int) -> dict[str, float]:
-        """Return the numbers of a signal: those of the reported span, and the rate of a shorter one."""
+        """Return the numbers of a signal: the counts and rate of the reported span, and the rate of a shorter span."""
         rates = self.spans.observed[:, variation, window]
         units = self.units[variation, window]
         span = self.reported_span[variation, window]
@@ -109,7 +116,8 @@ class ThresholdTest:
     def has_recovered(self, variation: int, signal: Signal, shortest: int) -> Booleans:
         """Return in which windows a span of at least `shortest` µs is within the threshold, and clearly better.
 
-        A signal records only the beginning of its harm, so a clear drop from the time just before counts too.
+        A signal records only the rate at which it fired, and the harm may have grown since. So a clear drop compared
+        with the next longer span also counts as better.
         """
         numbers = signal.evidence.numbers
         worst = max if self.is_upper else min
@@ -121,7 +129,11 @@ class ThresholdTest:
         return np.asarray((is_better[:, variation] & is_eligible).any(axis=0))
 
     def is_unused(self, variation: int) -> Booleans:
-        """Return in which windows a span lacks the units that the next longer one predicts, or an hour has none."""
+        """Return in which windows the variation has stopped getting units.
+
+        Either a span has almost none of the units that the next longer span predicts, or the longest span is empty and
+        lasts at least an hour.
+        """
         units = self.spans.units[:, variation]
         lengths = self.lengths[:, np.newaxis]
         expected = np.diff(units, axis=0) * lengths[:-1] / np.diff(lengths, axis=0)

@@ -42,7 +42,7 @@ MAX_INLINE_ENTRIES: Final[dict[ArchivedListName, int]] = {
     "undelivered": 2_000,
     "removed": 2_000,
 }
-"""How many entries a manifest lists at most; ranges take 20 bytes each, the others 100 to 200."""
+"""The maximum length of each list in a manifest. A range takes 20 bytes, and other entries 100 to 200 bytes."""
 
 _MAX_ABSORBED_ROWS: Final = 1_000_000  # a larger archive is not merged into a new archive
 

@@ -131,8 +131,8 @@ def publish(storage: Storage, manifest: Manifest) -> None:
     is not Parquet. A query that reads the directory fails with the marker's name, instead of reading a row twice or
     missing it.
 
-    The marker is a staged file too, which is deleted before its copies are. So a writer that continues after another
-    one has published its manifest cannot leave a marker behind.
+    Markers are copies of one staged file, which is deleted before the markers are. So a slow writer cannot create a
+    marker again after another writer has finished publishing the same manifest.
     """
     prefix = staging_prefix(manifest.partition, manifest.seq, manifest.writer)
     staged = {file.name: str(file.staged) for file in manifest.unpublished_files()}
@@ -154,7 +154,7 @@ def publish(storage: Storage, manifest: Manifest) -> None:
 
 
 def prune(storage: Storage, manifest: Manifest) -> None:
-    """Delete the files named in the manifest that neither it nor running queries need any more."""
+    """Delete expired retired files, staged copies, and the manifest before the previous one."""
     expired = [file.name for file in manifest.retired if file.is_deletable(manifest.committed_at)]
     staged = [str(file.staged) for file in manifest.unpublished_files()]
     storage.delete(*expired, *staged, Lineage(storage, manifest.partition).name(max(manifest.seq - 2, 0)))

@@ -17,7 +17,7 @@ from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
 _TEXTS: Final = "contracts"
 _RELEASES: Final = "releases"
 _INDEX: Final = "release-index"
-"""Has an empty file `<number>-<flag tag>-<version>` for each release, so that one listing replaces reading them all."""
+"""A directory with an empty file `<number>-<flag tag>-<version>` per release. One listing then shows all releases."""
 
 
 class ContractRelease(msgspec.Struct, frozen=True):
@@ -80,7 +80,7 @@ class ContractStore:
         self._storage.create_once(f"{_RELEASES}/{number:06d}.json", msgspec.json.encode(release))
 
     def backdate(self, contract: Contract, changed_at: int, source: str) -> None:
-        """Store a contract and release it as of a time in µs, for a history that is played while no worker runs."""
+        """Store a contract and release it as of `changed_at` (µs). Use it to build a history while no worker runs."""
         self.save(contract)
         self.add_release(ContractRelease(contract.flag_key, contract.version, changed_at, source), len(self.releases()))
 
@@ -135,14 +135,14 @@ def stored_contract(name: str, text: bytes) -> Contract:
         return load_contract(text.decode(), name)
     except (ContractError, UnicodeDecodeError) as error:
         if hashlib.sha256(text).hexdigest().startswith(PurePosixPath(name).stem):
-            raise LakeError(f"{error}; a later version of this software wrote it, upgrade this one") from error
+            raise LakeError(f"{error}; a later version of this software wrote it, upgrade this installation") from error
         raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
 
 
 def _read_release(storage: Storage, name: str) -> ContractRelease:
     try:
         return msgspec.json.decode(storage.read(name), type=ContractRelease)  # ignores fields that later versions add
-    except ValueError as error:  # msgspec's errors, and that of texts that are not UTF-8
+    except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
         raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
 
 

@@ -82,7 +82,7 @@ class Lineage:
             raise self._fenced_error(manifest.seq, newest)
 
     def install(self, manifest: Manifest) -> None:
-        """Give the first manifest of a generation its final name; do nothing for any other."""
+        """Give the first manifest of a generation its final name. Do nothing for other manifests."""
         if manifest.inherited is not None and manifest.inherited.seq == manifest.seq:
             staged = staged_manifest(self.partition, manifest.seq, manifest.writer)
             self._storage.copy({self.name(manifest.seq): staged})

@@ -22,7 +22,7 @@ SCHEMA_VERSION: Final = 5
 """The lake format that this software writes; it refuses later ones. See `sinks.maintenance.takeover`."""
 
 NO_TOPIC_ID: Final = "A" * 22
-"""The ID that brokers report for a topic without one. Topics from before Kafka 2.8 get their ID in an upgrade."""
+"""The ID that brokers report for a topic that has no ID. Topics from before Kafka 2.8 get an ID in an upgrade."""
 
 Range = tuple[NonNegativeInt, NonNegativeInt]
 GapReason = Literal["expired", "topic_replaced", "lost_segment"]
@@ -59,7 +59,7 @@ class TopicState(_Part):
     """Records below this offset may have been placed under another partition count; see `pipeline.backlog`."""
 
     def is_topic(self, topic_id: str) -> bool:
-        """Return whether the topic that has this ID on the cluster can be the one that was read."""
+        """Return whether a topic with this ID can be the topic that the lake has read."""
         return topic_id == self.topic_id or NO_TOPIC_ID in {topic_id, self.topic_id}
 
     @model_validator(mode="after")
@@ -68,9 +68,9 @@ class TopicState(_Part):
             raise ValueError(f"topic {self.name}: next_offset is below first_offset")
         for name, ranges in (("undelivered", self.undelivered), ("removed", self.removed)):
             if ranges != merge_ranges(ranges):
-                raise ValueError(f"topic {self.name}: {name} ranges are not sorted and apart")
+                raise ValueError(f"topic {self.name}: {name} ranges are unsorted, overlap or touch")
             if ranges and not self.first_offset <= ranges[0][0] <= ranges[-1][1] <= self.next_offset:
-                raise ValueError(f"topic {self.name}: {name} ranges leave [first_offset, next_offset)")
+                raise ValueError(f"topic {self.name}: {name} ranges are outside [first_offset, next_offset)")
         return self
 
 
@@ -101,7 +101,7 @@ class Gap(_Part):
     next_offset: int | None = None
     records: int | None = None
     since: int | None = None
-    """With `until`: an estimate of the event times that were lost."""
+    """`since` and `until` estimate the range of event times that was lost."""
     until: int | None = None
     recorded_at: int
 
@@ -139,7 +139,7 @@ class FileRef(StoredFile):
     flag_tags: str | None = None
     """Hashes of the flag keys in the file; see `sinks.formats.file_index`. None for files from before format 3."""
     min_event_time: int | None = None
-    """Recorded for `unit_events` only, whose directory tells when its rows arrived."""
+    """Recorded only for `unit_events`, because its directories are named by record time instead of event time."""
     max_event_time: int | None = None
 
 
@@ -160,7 +160,7 @@ class Close(_Part):
     closed_through: int
     """The watermark up to which it closed windows."""
     allowed_lateness: int
-    """µs."""
+    """The allowed lateness at the time of the close, in µs."""
     allowed_earliness: int = 0
     """µs; see `contracts.flags.ALLOWED_EARLINESS`. Closes of version 1 allowed none."""
     everything: bool = False
@@ -209,7 +209,7 @@ class Horizon(_Part):
     events_since: int = 0
     """Events of windows that began earlier were deleted because of their age; 0 if none were."""
     facts_since: int = 0
-    """The same for facts."""
+    """Like `events_since`, but for facts."""
 
 
 class Inheritance(_Part):
@@ -218,7 +218,7 @@ class Inheritance(_Part):
     seq: NonNegativeInt
     """The number of its first manifest."""
     offsets: int
-    """How many offsets of earlier generations it accounts for: in its totals, or as open events."""
+    """How many offsets of earlier generations the partition accounts for, in its totals or as open events."""
     closed_through: int | None
     horizons: dict[str, Horizon]
     """By flag key."""
@@ -237,7 +237,7 @@ class Manifest(_Part):
     writer: str
     committed_at: int
     topics: dict[str, TopicState]
-    """By kind of event. Empty if the partition is not in use, as after a move to fewer partitions."""
+    """The state of each topic, by kind of event. Empty for a partition that the generation does not use."""
     generation: int = 1
     """Counts the sets of topics that the lake has read; see `sinks.maintenance.generations`."""
     sealed: bool = False
@@ -276,7 +276,7 @@ class Manifest(_Part):
     expired_before: int = 0
     """Retention has deleted the records of days before this time."""
     removals: tuple[Removal, ...] = ()
-    """Oldest first; older ones are archived."""
+    """All removals of the partition, oldest first; older removals are archived."""
 
     @property
     def open_events(self) -> int:
@@ -292,7 +292,7 @@ class Manifest(_Part):
         return not self.topics and (self.sealed or self.generation > 1)
 
     def log(self, topic: str) -> PartitionLog:
-        """Return the log that this partition reads of a topic."""
+        """Return the log of a topic for this partition and generation."""
         return PartitionLog(self.generation, topic, self.partition)
 
     def logs(self) -> tuple[LogSpan, ...]:
@@ -356,7 +356,7 @@ class Manifest(_Part):
             body = json.loads(data)
             stored_digest = body.pop("sha256")
         except (ValueError, AttributeError, KeyError, TypeError) as error:
-            raise DamagedFile(f"{file} is no manifest: {DAMAGED_FILE_FIX}") from error
+            raise DamagedFile(f"{file} is not a manifest: {DAMAGED_FILE_FIX}") from error
         text = _canonical_json(body)
         if hashlib.sha256(text).hexdigest() != stored_digest:
             raise DamagedFile(f"{file} was changed after it was written: {DAMAGED_FILE_FIX}")

@@ -19,7 +19,10 @@ _MAX_TAGS: Final = 500
 
 @lru_cache(maxsize=4_096)
 def flag_tag(flag_key: str | None) -> str:
-    """Return a short hash of a flag key. Keys would make manifests five times as large; a collision costs a read."""
+    """Return a short hash of a flag key.
+
+    Full keys would make manifests five times as large. A collision only causes an unnecessary read.
+    """
     if flag_key is None:
         return NO_FLAG
     return hashlib.sha256(flag_key.encode(errors="replace")).hexdigest()[:5]

@@ -50,7 +50,7 @@ FILTER_COLUMNS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class FileOrigin:
-    """The checkpoint that writes a file; it is in the file's name and metadata."""
+    """Identifies the checkpoint that writes a file. It appears in the file's name and metadata."""
 
     lake_id: str
     partition: int
@@ -63,17 +63,17 @@ class FileOrigin:
 
     @property
     def file_stem(self) -> str:
-        """The name, without directory and extension, that all its table files have."""
+        """The name of the checkpoint's table files, without directory and extension."""
         return f"p{self.partition:05d}-{self.seq:012d}-{self.writer}"
 
     @property
     def staging_prefix(self) -> str:
-        """The prefix of its staged files."""
+        """The prefix of the checkpoint's staged files."""
         return staging_prefix(self.partition, self.seq, self.writer)
 
     @property
     def segment_prefix(self) -> str:
-        """The prefix of its segment and residue files."""
+        """The prefix of the checkpoint's segment and residue files."""
         return f"segments/p{self.partition:05d}/{self.seq:012d}-{self.writer}"
 
     def metadata(self) -> dict[str, str]:

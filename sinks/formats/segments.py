@@ -74,7 +74,7 @@ _BATCH_ROWS: Final = 32_768
 """Rows per batch. Larger batches hardly speed up a full scan, and waste time when a close needs few rows."""
 
 _BATCH_BYTES: Final = 32 * 2**20
-"""Large rows are read in smaller batches, which take no more memory."""
+"""The size limit of a batch, so that large rows do not increase the memory needed for reading."""
 
 _RANGE_ROWS: Final = 8_192
 """Rows are split by hash until batches average at most this size. Smaller batches cost more overhead than they save."""
@@ -145,8 +145,8 @@ def write_segment(
 ) -> SegmentRef | None:
     """Write the events of all pieces, rows of `SEGMENT`, as a durable segment.
 
-    Returns None, and writes no file, if there are no rows. `part` distinguishes the segments of one checkpoint. The
-    memory it takes is that of the largest piece, or of a batch.
+    Returns None, and writes no file, if there are no rows. `part` distinguishes the segments of one checkpoint. Only
+    one piece or one batch is in memory at a time.
 
     Events keep their order. With several `ranges`, each batch has one range of unit hashes, and the order holds only
     within a unit. That costs 0.3 µs per event, but each part of a close then skips the events of all other parts, which
@@ -174,7 +174,7 @@ def write_segment(
 
 
 def write_residue(storage: Storage, pieces: Iterable[pa.Table], origin: FileOrigin, part: int = 0) -> ResidueRef | None:
-    """Write closed windows, rows of `RESIDUE`, as `write_segment` does events."""
+    """Like `write_segment`, but for closed windows: rows of `RESIDUE`."""
     name = f"{origin.segment_prefix}-{part}.residue.arrow"
     written = _write(storage, name, _combine(pieces), RESIDUE, ["flag_key"], [("window_end", "max")])
     if written is None:

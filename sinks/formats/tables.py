@@ -129,7 +129,7 @@ TABLES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class TableOrder:
-    """The time whose day decides the directory of a row, and the columns that files are sorted by."""
+    """The time column that determines a row's day directory, and the columns by which files are sorted."""
 
     day_column: str
     sort_columns: tuple[str, ...]
@@ -223,7 +223,7 @@ def partition_by_day(rows: pa.Table, order: TableOrder) -> Iterator[tuple[date, 
         return
     days = _sort_keys(rows[order.day_column]) // DAY
     first = int(days.min())
-    # Small numbers are sorted ten times as fast as large ones, except times, which come nearly in order.
+    # Downcast the keys, because small integers sort ten times as fast. Times are nearly sorted already.
     keys = [_downcast(days - first), *(_sort_keys(rows[name]) for name in order.sort_columns)]
     indices = np.lexsort(keys[::-1])
     if (np.diff(indices) != 1).any():

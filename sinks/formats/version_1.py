@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sinks.storage import Storage
 
 _COLUMNS: Final = {True: (21, 21, 10, 6), False: (24, 22, 10, 8)}
-"""How many columns the table files have, by whether 0.0.1 wrote them."""
+"""The column counts of facts, events, unjoined and refused. The key is True for 0.0.1, and False for 0.0.2."""
 
 _WRITER: Final = r"p(\d{5,})-(\d{12})-[0-9a-f.]+\.parquet$"
 

@@ -36,10 +36,10 @@ from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
 from sinks.storage.temporary import process_directory
 
 TARGET_BYTES: Final = 64 << 20
-"""Bytes of a merged file, about three million facts. Files of half that size and more are left alone."""
+"""The target size of a merged file: about three million facts. Files of at least half this size are not merged."""
 
 MIN_FILES_TO_MERGE: Final = 4
-"""Number of files of a table and day from which merging is worth it."""
+"""The minimum number of files of one table and day for a merge."""
 
 _MAX_SIZE_RATIO: Final = 4  # a file this many times as large as all smaller ones together is not merged with them
 _MAX_ROUND_BYTES: Final = TARGET_BYTES  # in one compaction: some seconds of work, at 2 to 3 µs a row
@@ -185,7 +185,9 @@ def _merge_files(storage: Storage, files: MergeGroup, origin: FileOrigin, memory
     with _resource_errors(memory_limit), storage.write(staged) as sink:
         rows = write_pieces(sink, indexed_rows(), TABLES[first.table], merged_origin)
     if rows != expected:
-        raise DamagedFile(f"{first.name} and the files with it have {rows} rows, not {expected}; {DAMAGED_FILE_FIX}")
+        raise DamagedFile(
+            f"{first.name} and the files merged with it have {rows} rows, not {expected}; {DAMAGED_FILE_FIX}"
+        )
     name = replacement_name(first.name, merged_origin.file_stem, sum(edit_count(file.name) for file in files))
     return staged_file(first.table, name, sink.file(staged, rows), index)
 
@@ -220,5 +222,5 @@ def _resource_errors(memory_limit: str) -> Iterator[None]:
     except duckdb.IOException as error:
         cause = str(error).partition("\n")[0]
         raise StorageUnavailable(
-            f"a compaction cannot read or spill: {cause}; free space there, or name a larger disk in TMPDIR"
+            f"a compaction cannot read or spill: {cause}; free space there, or set TMPDIR to a larger disk"
         ) from error

@@ -57,7 +57,7 @@ def update_logs(lake: str, now: int) -> list[LogChange]:
 
 def _update_tables(lake: str, storage: Storage, now: int) -> Iterator[LogChange]:
     locations = {table: f"{lake}/tables/{table}" for table in TABLES}
-    # Logs are read before the manifests, so that an update at the same time is never undone.
+    # Read the logs before the manifests, so that a concurrent update is never undone.
     logs = {
         table: DeltaTable(location, storage_options=_STORAGE_OPTIONS)
         for table, location in locations.items()
@@ -101,7 +101,7 @@ def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int)
             log.create_write_transaction(actions, mode, schema, partition_by=["dt"])
             log.update_incremental()
 
-    # Streaming readers skip or refuse whole commits, so each kind of change has its own.
+    # Streaming readers skip or refuse whole commits, so each kind of change gets its own commit.
     replacements = _replacements(removed, added)
     merged = _compacted_files(removed, replacements, {**listed, **{name: file.rows for name, file in files.items()}})
     rewritten_groups = {_day_and_partition(name) for name in added - merged} & {

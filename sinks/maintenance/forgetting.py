@@ -1,8 +1,8 @@
 """Removes the rows of some units from a partition, while workers write it and others read it.
 
-Each partition that has rows of them gets one commit, which replaces the table files, segments and residue with such
-rows (see `sinks.maintenance.rewriting`). A worker that owns the partition is fenced once, and reads again what it had
-not committed. Killed at any point, a partition has all rows of the units, or none.
+Each affected partition gets one commit, which replaces the table files, segments and residue that contain the units
+(see `sinks.maintenance.rewriting`). A worker that owns the partition is fenced once, and rereads its uncommitted
+records. If the process is killed, a partition has either all rows of the units or none.
 
 Files never change, so the new table files are made first, in a temporary directory: the commit itself takes a second,
 however much there is to rewrite.
@@ -36,7 +36,7 @@ from sinks.maintenance.rewriting import NewFiles, PartitionRewriter, RemovedRows
 from sinks.storage import ChecksummedWriter, Storage, StoredFile, parallel_map
 from sinks.storage.file_cache import FileCache
 
-_MAX_ATTEMPTS: Final = 100  # to commit before a busy worker does; each takes about a second
+_MAX_ATTEMPTS: Final = 100  # a busy worker may commit first; each attempt takes about a second
 _PIECE_BYTES: Final = 1 << 20
 _COUNTED_COLUMNS: Final = frozenset({*POSITION_COLUMNS, "unit_id", "reason", "event_time", "last_exposure_at"})
 
@@ -90,7 +90,7 @@ class UnitRemover:
     clock: Callable[[], int]
     new_id: Callable[[], str]
     rename: Callable[[str], str] | None = None
-    """Returns another ID for a unit. With it, all rows of tables stay under that ID."""
+    """Returns a unit's pseudonym. If it is set, table rows are kept under the pseudonym instead of being deleted."""
     mentions: MentionEraser | None = None
     """Replaces the IDs in the rows that stay."""
     unjoined: OffsetsByLog = field(default_factory=dict)
@@ -103,7 +103,7 @@ class UnitRemover:
     """Called with each of `rewrite_steps("forget")` as it begins."""
 
     def __post_init__(self) -> None:
-        """Start without knowledge of any file."""
+        """Start with empty caches."""
         self._unit_set = pa.array(sorted(self.units), pa.string())
         self._rewriter = PartitionRewriter(self.storage, "forget", self.clock, self.new_id, self.on_step)
         self._hits: dict[str, _FileHits] = {}  # by file
@@ -156,7 +156,7 @@ class UnitRemover:
                 f"partition {partition} was written by an older version; start a new worker, then run this again"
             )
         if base.sealed:
-            raise LakeError("a change of topics has not finished; run evidence topics adopt, then this again")
+            raise LakeError("a change of topics has not finished; run evidence topics adopt, then run this again")
 
         with detect_fencing(self.storage, base):
             matches = self.find(base)

@@ -57,7 +57,7 @@ from sinks.storage import Storage
 
 STEPS: Final = ("seal", "carry", "switch", "install")
 
-_CHUNK_ROWS: Final = 1_000_000  # distributed at once
+_CHUNK_ROWS: Final = 1_000_000  # rows that are distributed at a time
 _CHUNK_BYTES: Final = 128 * 2**20
 
 
@@ -172,7 +172,8 @@ class GenerationChange:
     ) -> None:
         """Distribute closed windows, so that none reopens.
 
-        They come from the facts: a new partition may be behind an old one, and need more than its residue has.
+        The windows are read from the facts. A new partition may be further behind than an old partition, so it may need
+        windows that the old residue no longer has.
         """
         for target, windows in _split_by_partition(closed_windows(self.storage, manifest, horizons), carried):
             if residue := write_residue(self.storage, [windows], target.origin, len(target.residue)):
@@ -265,7 +266,7 @@ class GenerationChange:
         return manifest
 
     def _merge_horizons(self, sources: Sequence[Manifest], sealed: Sequence[Manifest]) -> dict[str, Horizon]:
-        """Return the horizons of the slowest source, so that no open or unread event becomes late by the change."""
+        """Return the horizons of the slowest old partition, so that the change makes no open or unread event late."""
         by_flag = defaultdict[str, list[Horizon]](list)
         for manifest in sealed:
             for flag, horizon in manifest.horizons.items():

@@ -104,7 +104,7 @@ def _lost_offsets(
             spans.append(span.model_copy(update={"first_offset": min(firsts)}))
 
     searched = [base]
-    if any(segment.has_carried for segment in dropped):  # the other records of their logs are in any partition
+    if any(segment.has_carried for segment in dropped):  # other records of the same logs may now be in any partition
         searched += others
         spans += [span for manifest in searched for span in manifest.earlier_logs]
 
@@ -152,7 +152,10 @@ def _add_losses(
 
 
 def _recount_open_events(storage: Storage, manifest: Manifest) -> Manifest:
-    """Correct the inherited offsets: if several partitions lose carried events, the first one records all of them."""
+    """Correct the count of inherited offsets.
+
+    If several partitions lose carried events, the first partition records the losses of all of them.
+    """
     if manifest.inherited is None:
         return manifest
     events = undecided_events(storage, manifest, manifest.segments, decided_offsets(storage, manifest))

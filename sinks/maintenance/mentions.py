@@ -24,7 +24,8 @@ MIN_SEARCHED_ID_LENGTH: Final = 5
 _WORD: Final = re.compile(r"[0-9A-Za-z\x80-\U0010ffff]+")
 _WORDS_ONLY: Final = bytes(byte if _WORD.match(chr(byte)) else ord(" ") for byte in range(256))
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"|-?\d[\d.eE+-]*')
-_NUMBER: Final = re.compile(r"[+-]?0*(?P<digits>[1-9][0-9]*(\.[0-9]+)?)")  # chat, phone and thread IDs too
+# Also matches numeric chat, phone and thread IDs.
+_NUMBER: Final = re.compile(r"[+-]?0*(?P<digits>[1-9][0-9]*(\.[0-9]+)?)")
 _BETWEEN_WORDS: Final = r"(?<![^\W_])(?<!\d\.){}(?![^\W_])"
 _STANDING_ALONE: Final = r"(?<![\w.@+-]){}(?![\w@+-]|\.\w)"  # ann@example.com is not in jo.ann@example.com
 _MAX_ID_WORDS: Final = 8  # `possible_ids` does not find an ID of more words inside a longer text
@@ -66,7 +67,7 @@ class MentionEraser:
         self._id_set = pa.array([identifier.encode() for identifier in ids], pa.binary())
 
     def candidates(self, rows: pa.Table) -> Booleans:
-        """Return which rows may mention an ID; no other row does."""
+        """Return which rows may mention an ID. There can be false positives, but no false negatives."""
         may_mention = np.zeros(len(rows), np.bool_)
         for name in set(rows.column_names) - _NOT_FROM_RECORDS:
             may_mention |= self._search_array(rows[name].combine_chunks())
@@ -76,7 +77,7 @@ class MentionEraser:
         return may_mention
 
     def in_row(self, row: dict[str, Any]) -> set[IdMention]:
-        """Return the mentions in a row. If its unit ID has any, return only those, since other columns repeat them."""
+        """Return the mentions in a row. If the unit ID has mentions, skip the other columns, which repeat them."""
         unit = row.get("unit_id") or ""
         if in_unit := self.in_text(unit):
             return {IdMention(identifier, "unit_id", unit) for identifier in in_unit}

@@ -1,8 +1,8 @@
 """Replaces files of a partition in one commit: what compactions, retention, forgetting and upgrades have in common.
 
-It is committed like a checkpoint in which nothing was read (see `sinks.committing.commit`): the new files are written
-first, then the next manifest names them in place of the old ones. Killed at any point, a partition has all old files or
-all new ones. The worker that owns the partition is fenced, unless it runs the rewrite itself.
+A rewrite is committed like a checkpoint in which nothing was read (see `sinks.committing.commit`). The new files are
+written first, and then the next manifest names them instead of the old files. If the process is killed, a partition has
+either all old files or all new files. The worker that owns the partition is fenced, unless it runs the rewrite itself.
 
 The manifest records each deliberate removal: how many rows, when and by which rule, but not their units. It also lists
 the removed offsets, so that an audit can still report any other offset that lacks a row. An offset identifies nobody
@@ -128,7 +128,7 @@ class PartitionRewriter:
         return manifest
 
     def _next_manifest(self, base: Manifest, files: Sequence[FileRef], change: NewFiles) -> Manifest:
-        """Return the next manifest. If table files change, it lists all of them itself."""
+        """Return the next manifest. If table files change, all of them are listed inline instead of in archives."""
         changes = {"segments": change.segments, "residue": change.residue, **change.fields}
         retire = base.state_file_names() - {file.name for file in (*change.segments, *change.residue)}
         if change.files is not None:

@@ -17,7 +17,7 @@ _DIRECTORY: Final = "forgotten"
 
 
 class TombstoneCutoff(NamedTuple):
-    """A record of an ID is forgotten if its event time or its record time is at most this, in µs."""
+    """The times in µs up to which an ID is forgotten. A record is covered if either of its times is not later."""
 
     event_time: int = -1
     record_time: int = -1

@@ -39,7 +39,7 @@ __all__ = [
 
 
 def is_bucket(lake: str) -> bool:
-    """Return whether a lake is in a bucket, not in a local directory; `s3:/bucket` is a URL too, though a wrong one."""
+    """Return whether a lake's location is a bucket URL. A malformed URL such as `s3:/bucket` also counts."""
     return ":" in lake.partition("/")[0]
 
 

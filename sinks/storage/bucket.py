@@ -42,7 +42,7 @@ _RETRIES: Final["RetryConfig"] = {
     "retry_timeout": timedelta(seconds=60),
     "backoff": {"init_backoff": timedelta(seconds=0.1), "max_backoff": timedelta(seconds=5), "base": 3},
 }
-"""About 7 s where a store refuses requests, 90 s at most. The worker then keeps its events and tries again."""
+"""Retries take about 7 s if a store refuses requests, and 90 s at most. The worker then retries the checkpoint."""
 
 _METADATA_HOSTS: Final = ("169.254.", "metadata.google.internal")
 """A client that has no other credentials asks these hosts for the credentials of its machine's role."""
@@ -62,7 +62,7 @@ _PART_BYTES: Final = 16 << 20
 class BucketStorage:
     """A prefix of a bucket that all workers share.
 
-    Files that this process wrote or read stay in a cache on the local disk, so that it fetches none twice.
+    Files that this process wrote or read stay in a cache on the local disk, so that no file is downloaded twice.
     """
 
     listing_s = 0.0
@@ -152,7 +152,7 @@ class BucketStorage:
                 try:
                     self._copy(source, validate_name(name))
                 except (BaseError, FileNotFoundError):
-                    if self.exists(source):  # SeaweedFS calls a copy of a missing object a bad request
+                    if self.exists(source):  # SeaweedFS reports a missing source as a bad request
                         raise
 
         parallel_map(copy, sources)
@@ -176,7 +176,8 @@ class BucketStorage:
     def _copy(self, source: str, name: str) -> None:
         """Let the store copy the object; on Azure, send it again.
 
-        Azure may copy later, shows an empty object until then, and loses it if the source is deleted meanwhile.
+        Azure copies asynchronously. It shows an empty object until the copy is done, and the copy fails if the source
+        is deleted meanwhile.
         """
         if isinstance(self._store, AzureStore):
             content = self._cache.path(source) or self._store.get(source).bytes()
@@ -189,8 +190,8 @@ class BucketStorage:
         with suppress(AlreadyExistsError):
             self._store.put(name, data, mode="create")
             raise SettingsError(
-                f"EVIDENCE_LAKE={self.url}: this store ignores conditional writes (If-None-Match), which keep two "
-                f"workers apart; {_CONDITIONAL_WRITES_FIX}"
+                f"EVIDENCE_LAKE={self.url}: this store ignores conditional writes (If-None-Match), which prevent "
+                f"conflicting commits; {_CONDITIONAL_WRITES_FIX}"
             )
         self._conditional_writes_verified = True
 
@@ -210,7 +211,7 @@ def translate_store_errors(verb: str, url: str) -> Iterator[None]:
         fix = "check the address, the credentials and their permissions"
         if any(host in cause for host in _METADATA_HOSTS):
             cause = "there are no credentials"
-            fix = "set those of the store, or give this machine a role"
+            fix = "set the store's credentials, or give this machine a role"
         if verb == "write" and re.search("Not ?Implemented", cause):
             cause = "this store refuses conditional writes (If-None-Match)"
             fix = _CONDITIONAL_WRITES_FIX

@@ -33,7 +33,7 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
     cachable = False  # otherwise fsspec shares one instance between callers with equal arguments
 
     def __init__(self, url: str, known: Iterable[StoredFile] | None = None) -> None:
-        """For a lake, give the `known` files: they count as listed, and stay in the cache of the process."""
+        """For a lake, pass its files as `known`. They then need no listing, and use the process's shared cache."""
         super().__init__()
         self.protocol = url.partition(":")[0]
         self._url = url.rstrip("/")

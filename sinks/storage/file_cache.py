@@ -26,7 +26,7 @@ IN_USE_S: Final = 600.0
 """A whole file is not evicted for this long after its last use, since a close or compaction may still open its path."""
 
 UNLISTED_S: Final = 30.0
-"""A file that no manifest lists stays for so long after its last use: its checkpoint may not be committed yet."""
+"""A file that no manifest lists stays this long after its last use: its checkpoint may not be committed yet."""
 
 _PARENT_DIRECTORY_VARIABLE: Final = "_EVIDENCE_PARENT_DIRECTORY"
 _SHARED: Final = ".shared-cache"
@@ -46,7 +46,7 @@ class FileCache:
     """Caches whole files, which readers open by their path, and small pieces of files, which they get as bytes."""
 
     def __init__(self, key: str = "", max_bytes: int = MAX_CACHE_BYTES, clock: Callable[[], float] = time.time) -> None:
-        """Share the files of all caches with this `key`. Without one, the files are deleted with this object."""
+        """Share files with all caches of the same `key`. Without a key, the files are deleted with this object."""
         self._key = key
         self._name = _digest(key) + _SHARED if key else uuid4().hex + _PRIVATE
         self._max_bytes = max_bytes
@@ -101,7 +101,7 @@ class FileCache:
             path.unlink(missing_ok=True)
 
     def retain(self, names: Iterable[str]) -> None:
-        """Delete all other files and their pieces, unless they were just used."""
+        """Delete all cached files and pieces that are not in `names`, unless they were used recently."""
         listed_digests = set(map(_digest, names))
         unused_since = self._clock() - UNLISTED_S
         for copy in _copies_in(self._directory()):
@@ -117,7 +117,7 @@ class FileCache:
                 if not self._key:
                     weakref.finalize(self, shutil.rmtree, path.parent, ignore_errors=True)
 
-            # A draft is in the directory of its own process, and so is deleted if that is killed.
+            # Write to this process's own directory first, so that a killed process leaves no partial file in the cache.
             draft = process_directory() / f"{uuid4().hex}{_DRAFT}"
             try:
                 with draft.open("xb") as file:
@@ -139,7 +139,8 @@ class FileCache:
         copies: list[_Copy] = []
         for root in roots:
             copies += _copies_in(root, f"*{_SHARED}/*")
-            copies += _copies_in(root, f"*{_PRIVATE}/*{_PIECE}")  # its whole files may be the only copies
+            # Only pieces: a private cache's whole files may be the only copies.
+            copies += _copies_in(root, f"*{_PRIVATE}/*{_PIECE}")
         available = shutil.disk_usage(process_directory()).free + sum(copy.size for copy in copies)
         capacity = min(MAX_CACHE_BYTES, available // 2)
         self._evict_oldest(copies, capacity)

@@ -78,7 +78,7 @@ class Storage(Protocol):
     """The files of one lake, shared by any number of workers and readers."""
 
     listing_s: float
-    """The seconds that a directory listing may take. Within them, it may see a change but miss an earlier change.
+    """How many seconds a directory listing may take. A listing may show one change but miss an earlier change.
 
     It is 0 if names are listed in sorted order: then a listing sees each name in a state no older than the name before.
     """
@@ -86,8 +86,8 @@ class Storage(Protocol):
     def create_once(self, name: str, data: bytes) -> bool:
         """Create the file with this content unless the name exists; return whether this call has created it.
 
-        Of concurrent calls with one name and different contents exactly one returns True. So put an ID into the content
-        where the answer matters. No reader sees part of the content.
+        If concurrent calls use the same name with different contents, exactly one call returns True. So include a
+        unique ID in the content if the result matters. Readers never see partial content.
         """
 
     def replace(self, name: str, data: bytes) -> None:
@@ -135,7 +135,7 @@ def validate_name(name: str) -> str:
     """Return the name; raises ValueError if it leaves the lake or is hidden."""
     parts = name.split("/")
     if not all(parts) or any(part.startswith(".") for part in parts):
-        raise ValueError(f"{name!r} is no name in a lake")
+        raise ValueError(f"{name!r} is not a valid name in a lake")
     return name
 
 

@@ -18,7 +18,9 @@ from tests.support.waiting import until
 
 
 @long_form
-def test_contracts_change_between_crash_and_recovery(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_recovery_is_correct_after_flag_files_change_during_a_crash(
+    apache: ApacheKafka, deploy: Callable[..., Deployment]
+) -> None:
     """Records since the last checkpoint are read under the new version; open windows keep their version."""
     deployment = deploy(apache.bootstrap)
     with fleet_of(deployment) as fleet:
@@ -31,7 +33,7 @@ def test_contracts_change_between_crash_and_recovery(apache: ApacheKafka, deploy
     assert len({fact["contract_version"] for fact in deployment.facts()}) >= 3
 
 
-def test_a_close_that_dies_after_its_dead_letters_were_sent(
+def test_a_crash_after_sending_dead_letters_loses_nothing(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:
     """The retry finds the missing exposure: the dead letter was spurious, but the lake is correct."""
@@ -75,7 +77,7 @@ def _done(answers: Mapping[object, Future[object]]) -> None:
         pytest.param(_delete, ["does not exist", "evidence topics create"], id="a topic deleted"),
     ],
 )
-def test_topics_change_under_a_worker(
+def test_a_worker_exits_with_an_error_if_its_topics_change(
     apache: ApacheKafka,
     deploy: Callable[..., Deployment],
     change: Callable[[AdminClient, str], None],

@@ -74,7 +74,7 @@ def before(tmp_path: Path) -> list[str]:
 
 
 @long_form  # tests/sinks/test_compaction.py has a crash at any call, in memory
-def test_killed_at_every_point(tmp_path: Path, before: list[str]) -> None:
+def test_compaction_survives_a_kill_at_every_step(tmp_path: Path, before: list[str]) -> None:
     for number, point in enumerate(COMPACTING):
         lake = tmp_path / str(number)
         with compaction(lake, Plan(point)) as process:

@@ -13,7 +13,9 @@ LEAVING = (0, -2, 0)  # the oldest worker, the second newest, the oldest
 
 
 @long_form
-def test_workers_join_and_leave(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_facts_stay_correct_while_workers_join_and_leave(
+    apache: ApacheKafka, deploy: Callable[..., Deployment]
+) -> None:
     """Each worker that joins gets partitions from the others; each one that leaves ends with exit code 0."""
     deployment = deploy(apache.bootstrap)
     with fleet_of(deployment) as fleet:
@@ -30,7 +32,9 @@ def test_workers_join_and_leave(apache: ApacheKafka, deploy: Callable[..., Deplo
 
 
 @long_form
-def test_a_worker_is_stopped_while_it_catches_up(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_stopping_a_worker_during_a_backlog_loses_nothing(
+    apache: ApacheKafka, deploy: Callable[..., Deployment]
+) -> None:
     deployment = deploy(apache.bootstrap)
     with fleet_of(deployment) as fleet:
         with Load(deployment, 4, prelude=120 * MINUTE) as load:

@@ -15,7 +15,9 @@ WORKERS = 3
 SEED = 1
 
 
-def test_killed_at_every_point(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_facts_stay_correct_when_workers_are_killed_at_every_step(
+    apache: ApacheKafka, deploy: Callable[..., Deployment]
+) -> None:
     deployment = deploy(apache.bootstrap)
     points = [*STEP_ENDS, *BETWEEN_FILES]
     random.Random(SEED).shuffle(points)  # noqa: S311

@@ -48,14 +48,14 @@ def test_workers_continue_after_an_outage_of_the_broker(
 def test_checkpoints_wait_for_a_dead_letter_topic_that_refuses_writes(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:
-    """The worker logs that, and continues by itself once the topic accepts them."""
+    """The worker logs the refusal, and continues by itself once the topic accepts dead letters."""
     deployment = deploy(apache.bootstrap)
     topics = [topic + DLQ_SUFFIX for topic in deployment.settings.topics]
     _limit_message_size(deployment, topics, 1)
     with fleet_of(deployment) as fleet:
         with Load(deployment, 6) as load:
             member = fleet.start()
-            member.wait_for("checkpoints wait until it accepts it")
+            member.wait_for("checkpoints wait until the record is accepted")
             assert [row for row in deployment.rows("refused") if row["reason"] != "rerouted"] == []
             _limit_message_size(deployment, topics, 1_000_000)
             fleet.wait_for_checkpoints()

@@ -93,7 +93,7 @@ class Scene:
         return []
 
     def rollbacks(self):
-        """Return the flags of which people were told that they are rolled back."""
+        """Return the flags for which a rollback notification was sent."""
         titles = [message["title"] for _, _, message in self.chat.changes]
         return sorted(title.split()[-1] for title in titles if title.startswith("Rolled back"))
 

@@ -52,7 +52,7 @@ def test_an_equivalent_spelling_is_not_a_change(edits: list[tuple[str, str]]) ->
     assert diff(EXAMPLE, edited(*edits)) == []
 
 
-def test_the_short_form_of_a_route_is_that_route() -> None:
+def test_the_short_and_long_forms_of_a_route_are_equal() -> None:
     long = STRING.replace("string", "json").replace("a: m", "a: {modelRoute: m}").replace("b: n", "b: {modelRoute: n}")
     assert [change.field for change in diff(STRING, long)] == ["flag.type"]
 
@@ -100,13 +100,13 @@ def test_a_removed_field_is_reported_with_its_line_in_the_old_file() -> None:
     assert (change.file, change.line, change.what) == ("old.yaml", 55, 'removed: "resolved"')
 
 
-def test_without_a_list_of_attributes_facts_keep_all() -> None:
+def test_facts_keep_all_attributes_if_none_are_listed() -> None:
     without = edited(("  attributes: [locale, plan] ", "  # "))
     assert [change.effect for change in diff(EXAMPLE, without)] == ["additive"]
     assert [change.effect for change in diff(without, EXAMPLE)] == ["breaking"]
 
 
-def test_a_renamed_flag_is_one_removed_and_one_added() -> None:
+def test_renaming_a_flag_is_a_removal_and_an_addition() -> None:
     added, removed = diff(EXAMPLE, edited(("key: support_answer_model_route\n", "key: other\n")))
     assert (added.effect, added.flag_key, added.file, added.line) == ("additive", "other", "new.yaml", 3)
     assert (removed.effect, removed.file, removed.line) == ("additive", "old.yaml", 3)
@@ -142,7 +142,7 @@ _EDITS = [
 
 @pytest.mark.slow
 @given(st.lists(st.sampled_from(_EDITS), max_size=4), st.lists(st.sampled_from(_EDITS), max_size=4))
-def test_two_contracts_share_an_epoch_unless_a_change_between_them_starts_one(
+def test_contracts_share_an_epoch_if_all_changes_are_additive(
     first: list[tuple[str, str]], second: list[tuple[str, str]]
 ) -> None:
     one, other = EXAMPLE, EXAMPLE

@@ -30,7 +30,7 @@ LETTER = DeadLetter(
 )
 
 
-def test_headers_of_the_record_come_first_and_untouched() -> None:
+def test_original_headers_come_first_and_are_unchanged() -> None:
     assert LETTER.headers()[:3] == [("traceparent", b"00-abc"), ("empty", None), ("traceparent", b"00-def")]
 
 
@@ -57,7 +57,7 @@ def test_added_headers_name_the_error_and_the_origin() -> None:
     [LETTER, replace(LETTER, flag=None, variation="b", replay_count=2), LETTER.truncate(5)],
     ids=["whole", "of no flag", "truncated"],
 )
-def test_a_letter_is_read_as_it_was_written(letter: DeadLetter) -> None:
+def test_a_dead_letter_survives_a_round_trip(letter: DeadLetter) -> None:
     read = DeadLetter.from_record(letter.key, letter.value, letter.headers())
     assert read == replace(letter, failed_at_us=letter.failed_at_us // 1_000 * 1_000)
 
@@ -71,7 +71,7 @@ def test_a_letter_is_read_as_it_was_written(letter: DeadLetter) -> None:
         max_size=30,
     )
 )
-def test_records_with_other_headers_are_no_dead_letters(headers: list[tuple[str, bytes | None]]) -> None:
+def test_records_without_valid_dlq_headers_are_not_dead_letters(headers: list[tuple[str, bytes | None]]) -> None:
     read = DeadLetter.from_record(None, None, headers)
     assert read is None or (0 <= read.partition < 2**31 and 0 <= read.offset < 2**63)
 
@@ -122,7 +122,7 @@ def test_a_letter_without_value_can_be_truncated() -> None:
     [(b"2", 2), (b"", 0), (None, 0), (b"-1", 0), (b"two", 0), (b"9" * 5000, 0)],
     ids=["count", "empty", "null", "negative", "word", "huge"],
 )
-def test_a_replay_count_is_a_number_or_zero(value: bytes | None, count: int) -> None:
+def test_an_invalid_replay_count_is_read_as_zero(value: bytes | None, count: int) -> None:
     assert replay_count([("evidence.dlq.replay_count", b"1"), ("evidence.dlq.replay_count", value)]) == count
 
 

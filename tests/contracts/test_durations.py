@@ -69,7 +69,7 @@ def test_any_text_is_a_duration_or_a_value_error(text: str) -> None:
         assert parse_duration(text) >= 0
 
 
-def test_a_field_reads_text_only() -> None:
+def test_a_duration_field_accepts_only_text() -> None:
     adapter = TypeAdapter(Duration)
     assert adapter.validate_python("10m") == 600 * _SECOND
     with pytest.raises(ValidationError, match="is not a duration; write it as 90s"):

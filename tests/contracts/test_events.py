@@ -98,7 +98,9 @@ def test_an_event_survives_a_round_trip_through_json(kind: Kind) -> None:
         pytest.param("guardrail", {"confirmed": ...}, [], id="no confirmation"),
     ],
 )
-def test_errors_of_invalid_events(kind: Kind, changes: dict[str, Any], errors: list[tuple[str, str]]) -> None:
+def test_invalid_events_have_the_expected_errors(
+    kind: Kind, changes: dict[str, Any], errors: list[tuple[str, str]]
+) -> None:
     assert _errors(kind, value_of(kind, **changes)) == errors
 
 

@@ -97,12 +97,12 @@ def test_the_example_has_no_error() -> None:
         (
             "field: humanCorrection, kind: proportion, aggregate: any",
             "field: humanCorrection, kind: proportion, aggregate: happened",
-            "48: experiment.metrics.human_correction.field: is not for aggregate: happened; remove it, or use",
+            "48: experiment.metrics.human_correction.field: conflicts with aggregate: happened; remove it, or use",
         ),
         (
             "{event: support_conversation_outcome, field: humanCorrection",
             "{guardrail: unsafe_answer, event: x",
-            "48: experiment.metrics.human_correction.guardrail: stands in place of event; remove one of them",
+            "48: experiment.metrics.human_correction.guardrail: cannot be combined with event; remove one of them",
         ),
         (
             "{event: support_conversation_outcome, field: humanCorrection",
@@ -117,7 +117,7 @@ def test_the_example_has_no_error() -> None:
         (
             "{event: support_conversation_outcome, field: estimatedCost",
             "{table: cost.csv, columns: {unit: id, time: at}, event: cost",
-            "52: experiment.metrics.cost.table: stands in place of event; remove one of them",
+            "52: experiment.metrics.cost.table: cannot be combined with event; remove one of them",
         ),
         (
             "{event: support_conversation_outcome, field: estimatedCost",
@@ -215,7 +215,7 @@ def test_the_example_has_no_error() -> None:
             "11: flag.variations.candidate : begins or ends with a space; remove it",
         ),
         ("[locale, plan]", "locale", "43: experiment.attributes: must be a list such as [a, b]"),
-        ("[locale, plan]", "[plan, plan]", "43: experiment.attributes.1: 'plan' is there twice; remove one"),
+        ("[locale, plan]", "[plan, plan]", "43: experiment.attributes.1: 'plan' is listed twice; remove one"),
         (
             "segments: [enterprise]",
             "segments: []",
@@ -252,7 +252,7 @@ def test_an_error_names_the_line_and_the_fix(old: str, new: str, error: str) -> 
     assert errors(edited((old, new)))[0].startswith(error)
 
 
-def test_sentences_may_have_quotes() -> None:
+def test_free_text_may_contain_typographic_quotes() -> None:
     assert errors(edited(("owner: ai_platform", "description: “Large” models are what we call “better”"))) == []
 
 
@@ -280,7 +280,7 @@ def test_all_errors_are_reported_at_once() -> None:
     ]
 
 
-def test_references_to_an_invalid_metric_are_no_further_errors() -> None:
+def test_references_to_an_invalid_metric_cause_no_further_errors() -> None:
     assert len(errors(edited(("aggregate: last, window: 24h", "aggregate: last, window: soon")))) == 1
 
 
@@ -325,7 +325,7 @@ def test_valid_parts_of_an_invalid_file_are_kept() -> None:
         pytest.param('flag: "\\ud800"', "1: flag: has the invisible character U+D800", id="half"),
     ],
 )
-def test_errors_of_texts_that_are_not_flag_files(text: str, error: str) -> None:
+def test_texts_that_are_not_flag_files_have_the_expected_errors(text: str, error: str) -> None:
     assert errors(text)[0].startswith(error)
 
 
@@ -344,7 +344,7 @@ def test_any_text_loads_or_gives_one_line_errors(text: str) -> None:
 
 
 @given(st.data())
-def test_a_damaged_example_is_read_or_has_errors_of_one_line(data: st.DataObject) -> None:
+def test_a_damaged_example_loads_or_gives_one_line_errors(data: st.DataObject) -> None:
     start = data.draw(st.integers(0, len(EXAMPLE)))
     end = data.draw(st.integers(start, min(len(EXAMPLE), start + 20)))
     damaged = EXAMPLE[:start] + data.draw(_YAML | st.just("")) + EXAMPLE[end:]

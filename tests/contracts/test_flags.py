@@ -152,7 +152,7 @@ def test_flags_of_every_type_load(text: str, variations: dict[str, Route]) -> No
         ("{0: {}, 1: {}}", "{key: e, control: 0, allocation: {0: 0.5, 1: 0.5}}", "0"),
     ],
 )
-def test_a_variation_is_named_in_quotes_or_not(variations: str, experiment: str, control: str | None) -> None:
+def test_quotes_around_a_variation_name_are_optional(variations: str, experiment: str, control: str | None) -> None:
     assert load_contract(f"{_flag('json', variations)}\nexperiment: {experiment}", "f.yaml").control == control
 
 
@@ -197,7 +197,7 @@ def test_a_book_reports_the_first_wrong_file_by_name() -> None:
         read_contracts({"b.yaml": "", "a.yaml": ""})
 
 
-def test_a_book_equals_another_of_the_same_versions() -> None:
+def test_contract_books_with_the_same_versions_are_equal() -> None:
     assert ContractBook([CONTRACT]) == read_contracts({"other name": EXAMPLE})
     assert hash(ContractBook([CONTRACT])) == hash(read_contracts({"other name": EXAMPLE}))
     assert ContractBook([CONTRACT]) != ContractBook()

@@ -23,7 +23,7 @@ from contracts.formatting import amount, duration
         ("2000d", "2,000 days"),
     ],
 )
-def test_a_length_of_time_has_one_unit(length, text):
+def test_a_duration_is_formatted_with_a_single_unit(length, text):
     assert duration(parse_duration(length)) == text
 
 
@@ -32,7 +32,7 @@ def test_a_clock_that_is_behind_gives_no_negative_age():
 
 
 @pytest.mark.parametrize("text", ["7d", "36h", "90m", "90s", "1500ms"])
-def test_a_duration_is_written_as_a_flag_file_has_it(text):
+def test_a_duration_is_formatted_in_flag_file_notation(text):
     assert format_duration(parse_duration(text)) == text
 
 
@@ -51,5 +51,5 @@ def test_a_duration_is_written_as_a_flag_file_has_it(text):
         (float("inf"), "mean", "Infinity"),
     ],
 )
-def test_a_value_is_written_by_its_kind(value, kind, text):
+def test_a_value_is_formatted_according_to_its_kind(value, kind, text):
     assert amount(value, kind) == text

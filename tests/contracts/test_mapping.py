@@ -57,7 +57,7 @@ def value_of(origin, value):
         ("a", {"a": ""}, None),
     ],
 )
-def test_paths(path, record, value):
+def test_a_path_finds_its_value_in_a_record(path, record, value):
     assert make_finder([path])(record) == value
 
 
@@ -79,7 +79,7 @@ def test_listed_paths_are_found():
         ("{not: [a, b]}", ["c", None], ["a", "b"]),
     ],
 )
-def test_where(where, matching, others):
+def test_where_selects_matching_records(where, matching, others):
     mapping = mapping_of(entry(where=f"{{v: {where}}}"))
     assert [value for value in matching + others if apply(mapping, v=value).events] == matching
 
@@ -103,7 +103,7 @@ def test_where(where, matching, others):
         ("v", b"secret", None),
     ],
 )
-def test_values(origin, value, expected):
+def test_record_values_are_converted_to_event_values(origin, value, expected):
     assert value_of(origin, value) == expected
 
 
@@ -121,7 +121,7 @@ def test_values(origin, value, expected):
         ("0001-01-01T00:00:00Z", "", RECORD_TIME),
     ],
 )
-def test_times(value, zone, expected):
+def test_record_times_are_converted_to_event_times(value, zone, expected):
     [event] = apply(mapping_of(entry(f"timestamp: {{from: v{zone}}}")), v=value).events
     assert event.fields["timestamp"] == expected
 
@@ -129,14 +129,14 @@ def test_times(value, zone, expected):
 @pytest.mark.parametrize(
     ("value", "why"), [("2026-06-07 10:15:30", "no time zone"), ("secret", "neither"), (7, "neither")]
 )
-def test_a_time_is_not_guessed(value, why):
+def test_an_ambiguous_or_invalid_time_is_refused(value, why):
     events, problem, _ = apply(mapping_of(entry("timestamp: v")), v=value)
     assert events == []
     assert why in problem
     assert "secret" not in problem
 
 
-def test_defaults_and_attributes():
+def test_defaults_and_attributes_are_mapped_to_the_event():
     mapping = mapping_of(entry("n: v, attributes.plan: p, attributes.beta: b, segments: s", constants="n: 1"))
     [event] = apply(mapping, u=17, b=True, s=["a", 2]).events
     assert event.fields == {
@@ -150,7 +150,7 @@ def test_defaults_and_attributes():
     }
 
 
-def test_two_outcomes_of_one_record_are_no_duplicates():
+def test_two_outcomes_of_one_record_are_not_duplicates():
     mapping = mapping_of(entry("eventId: id"), entry(where="{v: no}"), entry("eventId: id"))
     assert [event.fields["eventId"] for event in apply(mapping, id="a").events] == ["a", "a#2"]
 

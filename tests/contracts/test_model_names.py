@@ -53,7 +53,7 @@ def test_dates_and_providers_name_the_same_model_unless_pinned(planned, same, ot
 @pytest.mark.slow
 @settings(max_examples=100, derandomize=True, deadline=None)
 @given(st.lists(st.sampled_from([*"a/.:@-(*\\[|é \n", "openai", "0613", "latest", "-v1:0"]), min_size=1).map("".join))
-def test_any_name_matches_itself_and_is_no_pattern(name):
+def test_a_model_name_matches_itself_literally(name):
     assert accepts(Route(name), name)
     assert not accepts(Route(name), "z")
 

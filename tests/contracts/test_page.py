@@ -89,7 +89,7 @@ def test_every_block_is_on_the_page() -> None:
     )
 
 
-def test_the_example_is_the_shipped_one() -> None:
+def test_the_documented_example_equals_the_example_file() -> None:
     assert f"```yaml\n{EXAMPLE}```" in PAGE
 
 
@@ -97,7 +97,7 @@ def test_every_rule_is_on_the_page() -> None:
     assert dict(re.findall(r"^\| `([\w-]+)` \| (error|warning|note) \|", PAGE, re.MULTILINE)) == RULES
 
 
-def test_the_metrics_to_copy_are_valid() -> None:
+def test_the_documented_example_metrics_are_valid() -> None:
     chapter = docs("flag-files").partition("## Metrics")[2].partition("## Check")[0]
     metrics = [yaml.safe_load(text) for text in re.findall(r"`(\{.+?\})`", chapter)]
     names = ("solved", "reopened", "slowest", "latency", "liked", "request_cost", "cost", "refunds", "by_customer")

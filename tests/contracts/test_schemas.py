@@ -1,4 +1,4 @@
-"""What the JSON Schemas accept is read, as far as JSON Schema can express it. The decoder also reads other forms."""
+"""The decoder reads every event that the JSON Schemas accept, except for rules that a schema cannot express."""
 
 import json
 from collections.abc import Callable
@@ -42,7 +42,7 @@ def test_every_schema_is_valid(book: ContractBook | None) -> None:
 
 
 @pytest.mark.parametrize("kind", MODELS)
-def test_schemas_of_other_contracts_have_other_ids(kind: Kind) -> None:
+def test_schemas_of_different_contracts_have_different_ids(kind: Kind) -> None:
     assert len({event_schema(kind, book)["$id"] for book in (None, BOOK, BOTH)}) == 3
     assert event_schema(kind, ContractBook([OTHER, CONTRACT])) == event_schema(kind, BOTH)
 
@@ -116,7 +116,7 @@ def test_the_decoder_accepts_what_the_schema_of_contracts_accepts(data: st.DataO
         pytest.param({"modelRoute": "\ud800"}, True, id="half a surrogate pair"),
     ],
 )
-def test_invalid_events_that_a_schema_cannot_exclude(event: dict[str, Any], by_schema: bool) -> None:  # noqa: FBT001
+def test_the_schema_accepts_some_events_that_the_decoder_refuses(event: dict[str, Any], by_schema: bool) -> None:  # noqa: FBT001
     whole = {**VALID["exposure"], **event}
     assert VALIDATORS["one", "exposure"].is_valid(whole) is by_schema
     assert not accepted("one", "exposure", whole)
@@ -138,7 +138,7 @@ def test_a_metric_that_reads_no_further_field_needs_no_description() -> None:
     assert before - now == {"latencyMs", "estimatedCost"}
 
 
-def test_an_exposure_may_run_another_route_than_the_contracts() -> None:
+def test_the_schema_accepts_an_exposure_with_an_unplanned_route() -> None:
     properties = event_schema("exposure", BOOK)["properties"]
     assert properties["modelRoute"]["examples"] == ["support_model_a", "support_model_b"]
     assert VALIDATORS["one", "exposure"].is_valid({**VALID["exposure"], "modelRoute": "another"})
@@ -229,7 +229,7 @@ PLACES: Final[list[tuple[tuple[str | int, ...], list[Any]]]] = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES, ids=lambda place: ".".join(map(str, place[0])))
-def test_the_schema_of_flag_files_accepts_what_loads(place: tuple[tuple[str | int, ...], list[Any]]) -> None:
+def test_the_flag_file_schema_accepts_every_file_that_loads(place: tuple[tuple[str | int, ...], list[Any]]) -> None:
     path, values = place
     assert FILE.is_valid(WHOLE)
     for value in values:
@@ -267,7 +267,7 @@ def test_schema_and_reader_agree_on_any_two_changes_of_a_flag_file(data: st.Data
         pytest.param(("experiment", "minimumUnits"), 2.0, id="a whole number with a decimal point"),
     ],
 )
-def test_invalid_flag_files_that_the_schema_cannot_exclude(path: tuple[str | int, ...], value: object) -> None:
+def test_the_schema_accepts_some_flag_files_that_the_reader_refuses(path: tuple[str | int, ...], value: object) -> None:
     changed = json.loads(json.dumps(WHOLE))
     at(*path[:-1])(changed)[path[-1]] = value
     assert FILE.is_valid(changed)

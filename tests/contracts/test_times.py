@@ -68,7 +68,7 @@ def test_a_time_is_read_as_microseconds(text: str, time: int) -> None:
         pytest.param("2026-06-07T12:00:00Z\n", id="line feed"),
     ],
 )
-def test_anything_else_is_refused(text: str) -> None:
+def test_invalid_times_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
         parse_time(text)
     assert _column([text]) == [None]

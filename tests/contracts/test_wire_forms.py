@@ -1,4 +1,4 @@
-"""Events as services and serializers write them are read as what they say."""
+"""Events are read correctly in the various forms that services and serializers write."""
 
 import json
 from typing import Any
@@ -16,7 +16,7 @@ from tests.support.pipeline.records import VALID, value_of
 
 
 def read(kind: Kind, **changes: Any) -> tuple[dict[str, Any], list[str]]:
-    """Return the fields of the event as JSON has them, without absent ones, and the names of the odd ones."""
+    """Return the event's present fields by their JSON names, and the names of its odd fields."""
     event, odd = read_event(kind, value_of(kind, **changes))
     return event.model_dump(mode="json", by_alias=True, exclude_none=True), [field.name for field in odd]
 
@@ -140,7 +140,7 @@ def test_an_event_is_refused_if_an_essential_field_is_ambiguous(kind: Kind, chan
 
 
 @pytest.mark.parametrize("kind", ["exposure", "guardrail"])
-def test_an_event_among_outcomes_is_refused_unless_it_has_metrics_of_its_own(kind: Kind) -> None:
+def test_an_outcome_that_resembles_another_kind_is_refused_unless_it_has_metrics(kind: Kind) -> None:
     """Services also copy all fields of an exposure into its outcome."""
     with pytest.raises(ValidationError):
         read_event("outcome", value_of(kind))

@@ -27,7 +27,7 @@ NESTED = "a: &a [x]\n" + "".join(f"{b}: &{b} [{','.join([f'*{a}'] * 9)}]\n" for 
         ("1.10: x\ntrue: y\n2026-06-01: z", {"1.10": "x", "true": "y", "2026-06-01": "z"}),
     ],
 )
-def test_values_are_those_of_yaml_1_2_and_names_and_times_are_text(text: str, content: object) -> None:
+def test_values_follow_yaml_1_2_but_keys_and_times_stay_text(text: str, content: object) -> None:
     assert json.loads(json.dumps(read_yaml(text, "f").content)) == content
 
 
@@ -41,7 +41,7 @@ def test_every_field_has_its_line() -> None:
     ("text", "error"),
     [
         ("a: 1\na: 2", '2: file: is not valid YAML: found duplicate key "a" with value "2" (original value: "1")'),
-        (NESTED, "1: file: has more than 100,000 values with its aliases; repeat less"),
+        (NESTED, "1: file: has more than 100,000 values with its aliases; use fewer aliases"),
         ("a: !!python/name:os.system", "1: file: is not valid YAML: !name is not supported; remove it"),
         ("? [a]\n: 1", "1: file: is not valid YAML: a key must be text"),
         ("a: 1\n--- \nb: 2", "2: file: is not valid YAML: but found another document"),

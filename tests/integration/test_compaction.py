@@ -28,7 +28,7 @@ def test_a_worker_merges_the_files_of_a_past_day(
         assert deployment.facts()[:MIN_FILES_TO_MERGE] == before
         deployment.publish([exposure("x", 80), exposure("old", 0, timestamp="2001-06-07T00:00:00Z")])
         worker.until(lambda: len(deployment.rows("facts")) == 2 * MIN_FILES_TO_MERGE + 1, "the facts of the next day")
-        worker.wait_for("rows that were too old are deleted")
+        worker.wait_for("deleted expired rows")
         assert [file for file in scratch.rglob("*") if file.is_file()] == [], "a killed worker would leave these"
         worker.process.terminate()
         assert worker.wait() == 0

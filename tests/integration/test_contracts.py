@@ -58,7 +58,7 @@ def test_workers_with_different_flag_files_refuse_nothing(deployment: Deployment
     with deployment.worker() as old:
         old.wait_for("partition 1: continuing from checkpoint")
         with second.worker() as new:
-            old.wait_for("flag new: there is no file for it here; using ")
+            old.wait_for("flag new: this worker has no file for it; using ")
             old.wait_for("given up")  # one of its two partitions
             new.wait_for("continuing from checkpoint")
             deployment.publish(exposure(f"u{number}", 0, flagKey="new") for number in range(20))

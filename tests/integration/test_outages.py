@@ -45,7 +45,7 @@ def test_a_missing_dead_letter_topic_blocks_checkpoints(on_apache: Deployment) -
     on_apache.publish([exposure("u1", 0, eventId=[7]), *pair("u1", 0)])
     with on_apache.worker() as worker:
         worker.wait_for(f"{letters} [")
-        worker.wait_for("checkpoints wait until it accepts it")
+        worker.wait_for("checkpoints wait until the record is accepted")
         assert on_apache.places_with_fate() == []
         admin.create_topics([NewTopic(letters, 2, 1)])[letters].result()
         worker.until(lambda: on_apache.passed() == 3, "all")
@@ -68,7 +68,7 @@ def test_a_worker_that_is_stopped_twice_makes_no_checkpoint(on_apache: Deploymen
     admin.delete_topics([letters])[letters].result()
     on_apache.publish([exposure("u1", 0, eventId=[7]), *pair("u1", 0)])
     with on_apache.worker() as worker:
-        worker.wait_for("checkpoints wait until it accepts it")
+        worker.wait_for("checkpoints wait until the record is accepted")
         on_apache.publish(pair("u1", 1))
         worker.process.send_signal(signal.SIGTERM)
         worker.wait_for("stopping: a last checkpoint")

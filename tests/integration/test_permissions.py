@@ -29,7 +29,7 @@ from tests.support.waiting import until
 
 RULES = "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n"
 SOURCE = "events: [{kind: outcome, set: {event: ticket}, fields: {unitId: user, timestamp: at}}]"
-REFUSAL = re.compile("uthoriz|Traceback|refuses access|cannot follow|unknown: ")
+REFUSAL = re.compile("uthoriz|Traceback|refuses access|cannot read its progress|unknown: ")
 SOURCES, RELAY_LETTERS, RELAY_GROUPS = 4, 5, 6  # columns of the table
 
 
@@ -128,7 +128,7 @@ def test_records_are_relayed_retried_read_and_signalled(company):
 def test_a_worker_that_cannot_see_the_relay_warns_once(company, lacking, caplog):
     rights = ["" if column == lacking else cell for column, cell in enumerate(RIGHTS["worker"])]
     RelayWatch(company.permitted(rights).settings, Clock().now).refresh()
-    assert caplog.text.count("windows cannot follow its progress") == 1
+    assert caplog.text.count("workers cannot read its progress") == 1
 
 
 def test_status_reports_missing_permissions(company):

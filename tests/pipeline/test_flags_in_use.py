@@ -65,11 +65,11 @@ def test_a_flag_loaded_by_one_worker_is_known_to_all_workers(
     assert windows(a.reload()) == {"other": 24, "route": 24}
     assert a.reload() is None
     [line] = caplog.messages
-    assert line.startswith("flag other: there is no file for it here; using ")
+    assert line.startswith("flag other: this worker has no file for it; using ")
     assert line.endswith("/b/other.yaml")
 
 
-def test_all_workers_use_a_new_version_as_soon_as_one_has_it(
+def test_all_workers_use_a_new_version_as_soon_as_one_worker_has_it(
     workers: Workers, caplog: pytest.LogCaptureFixture
 ) -> None:
     """During a deployment some workers still have the old file, and may restart with it."""
@@ -155,7 +155,7 @@ def test_two_workers_with_different_files_agree(workers: Workers) -> None:
     assert windows(book) == windows(changed) == {"route": 24}, "it came last"
 
 
-def test_a_wrong_file_keeps_its_last_version_and_all_others_take_effect(
+def test_an_invalid_file_keeps_its_last_version_while_other_files_take_effect(
     workers: Workers, caplog: pytest.LogCaptureFixture
 ) -> None:
     workers.write("a", FLAG)
@@ -175,7 +175,7 @@ def test_a_wrong_file_keeps_its_last_version_and_all_others_take_effect(
     assert a.invalid_files == []
 
 
-def test_a_worker_starts_without_a_file_that_never_was_valid(
+def test_a_worker_starts_despite_a_file_that_was_never_valid(
     workers: Workers, caplog: pytest.LogCaptureFixture
 ) -> None:
     workers.write("a", FLAG.replace("24h", "soon"))
@@ -184,11 +184,11 @@ def test_a_worker_starts_without_a_file_that_never_was_valid(
     workers.write("a", OTHER, "other.yaml")
     assert windows(workers.start("a")[1]) == {"other": 24}
     [line] = [record.message for record in caplog.records if record.levelname == "ERROR"]
-    assert "the lake has no valid version of it" in line
+    assert "the lake has no valid version of this file" in line
 
 
-def test_a_copy_does_not_take_the_flag_of_another_file(workers: Workers) -> None:
-    """Neither when it is new, nor when the other file changes, nor at the next start."""
+def test_a_copied_file_does_not_replace_the_original_flag_file(workers: Workers) -> None:
+    """The original stays in use when the copy appears, when the original changes, and after a restart."""
     workers.write("a", FLAG)
     a, _ = workers.start("a")
     workers.write("a", FLAG.replace("24h", "1h"), "copy.yaml")
@@ -217,11 +217,11 @@ def test_a_missing_directory_changes_nothing_after_the_start(
     assert a.reload() is None
     assert a.reload() is None
     [line] = caplog.messages
-    assert line.endswith("the contracts read before stay in force")
+    assert line.endswith("the previous flag files stay in use")
 
 
 @pytest.mark.parametrize("byte", [b"\0", b"\xff"], ids=["not JSON", "not UTF-8"])
-def test_a_damaged_release_is_named(workers: Workers, byte: bytes) -> None:
+def test_the_error_for_a_damaged_release_names_its_file(workers: Workers, byte: bytes) -> None:
     workers.write("a", FLAG)
     workers.start("a")
     [name] = workers.storage.list("releases")

@@ -55,7 +55,7 @@ def test_checkpoints_continue_while_a_step_fails_and_catch_up_later(
     assert audited(lab).clean
 
 
-def test_losing_the_partition_is_no_failure_of_a_step() -> None:
+def test_being_fenced_is_not_a_maintenance_failure() -> None:
     metrics = WorkerMetrics(tuple(TOPICS), worker)
     with pytest.raises(Fenced), tolerate_failure(metrics, "compaction", 0):
         raise Fenced("another writer")

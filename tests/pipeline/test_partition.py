@@ -66,7 +66,7 @@ def test_a_fetch_moves_the_next_offset() -> None:
     assert bench.partition.unsaved.size > 0
 
 
-def test_a_freeze_has_the_number_of_unread_offsets() -> None:
+def test_a_frozen_buffer_records_the_consumer_lag() -> None:
     bench = Bench()
     for topic, end in {"exposures": 70, "outcomes": 7}.items():
         bench.partition.accept(topic, FetchPart(0, 1, [], end, at_end=False), NOON, 5)
@@ -95,7 +95,7 @@ def test_a_freeze_includes_records_awaiting_decoding() -> None:
     assert (unsaved.rows, len(bench.sent), unsaved.next_offsets["exposures"]) == (2, 1, 3)
 
 
-def test_the_watermark_does_not_pass_records_that_wait() -> None:
+def test_the_watermark_does_not_pass_undecoded_records() -> None:
     bench = Bench(decode_bytes=10_000)
     bench.read("exposures", arrived(0, exposure(MINE, 5)))
     bench.partition.decode()

@@ -58,7 +58,7 @@ def test_nothing_is_due_before_the_first_event() -> None:
         pytest.param(base(closed_through=NOON, fresh=True), 0, True, id="events were read since the last close"),
     ],
 )
-def test_a_close_needs_something_to_decide(manifest: Manifest, buffered: int, *, due: bool) -> None:
+def test_no_close_is_due_without_events_to_decide(manifest: Manifest, buffered: int, *, due: bool) -> None:
     assert is_due(manifest, NOON, buffered=buffered) is due
 
 
@@ -78,7 +78,7 @@ def test_an_early_close_waits_until_half_of_the_open_rows_are_due() -> None:
     assert is_due(base(rows=200_000), NOON + (24 + 1 + 5) * HOUR, waited=SECOND)
 
 
-def test_due_rows_are_those_of_windows_that_may_close() -> None:
+def test_rows_are_due_when_their_windows_can_close() -> None:
     manifest = base(segments=2, rows=1_000)
     assert rows_due(manifest, NOON + 25 * HOUR, HOUR) == 0
     assert rows_due(manifest, NOON + 30 * HOUR, HOUR) == 1_000

@@ -92,14 +92,14 @@ def test_the_close_equals_the_oracle_while_windows_grow(steps: list[Step]) -> No
 
 @SOME
 @given(drawn(any_stream), st.sampled_from([1, 1_000, 3_000]))
-def test_a_close_in_small_parts_decides_the_same(steps: list[Step], memory: int) -> None:
+def test_splitting_a_close_into_parts_does_not_change_its_result(steps: list[Step], memory: int) -> None:
     """Events that do not fit into memory are decided unit by unit, and written in pieces."""
     assert not disagreements(steps, memory=memory)
 
 
 @SOME
 @given(drawn(any_stream))
-def test_the_close_reads_files_as_it_reads_tables(steps: list[Step]) -> None:
+def test_the_close_gives_the_same_result_from_files_and_from_memory(steps: list[Step]) -> None:
     """Segments and residue may be Parquet files."""
     with TemporaryDirectory() as directory:
         assert not disagreements(steps, directory=Path(directory))
@@ -154,7 +154,7 @@ def test_checkpoints_and_crashes_between_closes_change_nothing(steps: list[Step]
 
 @SOME
 @given(drawn(any_stream))
-def test_a_close_repeated_after_a_crash_decides_the_same(steps: list[Step]) -> None:
+def test_a_close_repeated_after_a_crash_gives_the_same_result(steps: list[Step]) -> None:
     """The close is a function of its input, so the retry of an uncommitted close gives the same result."""
     chain = new_chain()
     for step in steps:

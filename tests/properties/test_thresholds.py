@@ -120,7 +120,7 @@ def play(seed, lake, *, is_small) -> Lab:
 
 
 def views(lake):
-    """Return the rows of the views, but for what depends on the number of commits."""
+    """Return the rows of the views, without the values that depend on the number of commits."""
     names = ("facts", "events", "unjoined", "refused", "unit_events", "open_events", "exposures_open", "units_route")
     rows = Counter()
     with connect(lake) as connection:
@@ -135,7 +135,7 @@ def _sorted_maps(row):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_thresholds_change_no_result(seed, tmp_path, monkeypatch) -> None:
+def test_internal_size_thresholds_do_not_change_results(seed, tmp_path, monkeypatch) -> None:
     play(seed, tmp_path / "real", is_small=False)
     expected = views(tmp_path / "real")
 

@@ -99,7 +99,7 @@ def test_the_simulation_shows_the_bias_that_the_check_of_attrition_removes():
     ("changes", "problem"),
     [
         ({"aggregate": "sum"}, "needs aggregate: mean or each"),
-        ({"kind": "quantile", "quantile": 0.95}, "is not for quantiles"),
+        ({"kind": "quantile", "quantile": 0.95}, "cannot be used with quantiles"),
         ({"window": "1d"}, "must be shorter than window"),
         ({"after": "2d"}, "must be longer than after"),
     ],

@@ -141,13 +141,13 @@ TABLE = {"table": "t.csv", "kind": "mean", "aggregate": "count", "window": "1h",
     ("definition", "rule", "message"),
     [
         (SOLVED | {"after": "1h"}, {}, "after: must be shorter than window"),
-        (SOLVED | {"where": {"variation": "a"}}, {}, "is a field of all events"),
+        (SOLVED | {"where": {"variation": "a"}}, {}, "is a standard field of events"),
         (SOLVED | {"where": {"status": []}}, {}, "where.status"),
         (SOLVED | {"where": {"status": {"above": "a"}}}, {}, "must be text, a number, true or false"),
         (SOLVED | {"after": "1m"}, {"below": 0.5, "window": "1h", "minimumUnits": 10}, "use a rule with worseBy"),
         (TABLE | {"columns": {"trace": "t", "time": "at"}}, {}, "time: is given by the exposure"),
         (TABLE | {"columns": {"unit": "u"}}, {}, "time: is missing; add it, or name a trace"),
-        (TABLE | {"columns": {"trace": "t"}, "unit": "customer"}, {}, "unit: is not for a table of traces"),
+        (TABLE | {"columns": {"trace": "t"}, "unit": "customer"}, {}, "unit: cannot be used with columns.trace"),
     ],
 )
 def test_contradictory_metric_options_are_refused(tmp_path, definition, rule, message) -> None:

@@ -28,7 +28,7 @@ def minutes(found: pa.Table, rules: str, until: int, metrics: str = "") -> list[
     ]
 
 
-def test_harm_that_lasts_is_one_signal() -> None:
+def test_continuous_harm_raises_one_signal() -> None:
     [(variation, began, ended)] = minutes(traffic(minutes=400, fallbacks=during((100, 400))), FALLBACKS, 400)
     assert (variation, ended) == ("candidate", None)
     assert 100 < began < 105
@@ -44,7 +44,7 @@ def test_harm_after_a_repair_is_another_signal() -> None:
 
 
 @pytest.mark.slow
-def test_a_rollback_ends_the_signal_and_raises_none() -> None:
+def test_a_rollback_ends_the_signal_without_raising_a_new_signal() -> None:
     found = rolled_back(traffic(minutes=200, fallbacks=during((60, 70), (130, 200))), 70, 130)
     (first, second) = minutes(found, f"{FALLBACKS}\n{SILENCE}", 200)
     assert [first[0], second[0]] == ["candidate", "candidate"]
@@ -93,7 +93,7 @@ def test_a_severe_issue_after_a_restart_is_another_signal() -> None:
     assert minutes(restarted, rule, 60) == [("candidate", 30, 35), ("candidate", 41, None)]
 
 
-def test_a_few_units_at_night_are_enough() -> None:
+def test_harm_is_detected_with_few_units_at_night() -> None:
     found = traffic(minutes=600, units_a_minute=8, fallbacks=during((480, 600), share=0.25))
     [(variation, began, _)] = minutes(found, FALLBACKS, 600)
     assert variation == "candidate"
@@ -101,8 +101,8 @@ def test_a_few_units_at_night_are_enough() -> None:
 
 
 @pytest.mark.slow
-def test_errors_that_drift_are_seen_soon_after_they_cross_the_bound() -> None:
-    """They cross it after two hours."""
+def test_a_slowly_rising_error_rate_is_detected_soon_after_crossing_the_threshold() -> None:
+    """The error rate crosses the threshold after two hours."""
 
     def drifting(minute: Any, variation: Any) -> Any:
         return np.where(variation == "candidate", 0.03 + 0.02 * minute / 120, 0.03)
@@ -117,7 +117,7 @@ def test_outcomes_that_are_always_late_are_not_missing() -> None:
     assert minutes(found.filter(pa.array(published < START + 90 * MINUTE)), SILENCE, 90) == []
 
 
-def test_an_experiment_that_has_ended_is_not_silent() -> None:
+def test_an_ended_experiment_raises_no_missing_telemetry_signal() -> None:
     """Nobody uses the flag any more after 40 minutes. The state before lets its silence be reported."""
     found = traffic(minutes=40)
     assert len(minutes(found, SILENCE, 70)) == 1

@@ -82,12 +82,12 @@ def test_harm_is_raised_once_with_its_evidence(calm: list[Signal]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_workers_that_die_raise_the_same_signals(seed: int, calm: list[Signal]) -> None:
+def test_worker_crashes_do_not_change_the_signals(seed: int, calm: list[Signal]) -> None:
     assert signals_of(seed) == calm
 
 
 @pytest.mark.slow
-def test_harm_lasts_while_outcomes_are_published_late() -> None:
+def test_a_signal_stays_open_while_outcomes_are_published_late() -> None:
     events = traffic(minutes=70, latency=harmful(3, 1))
     [signal] = signals_of(None, published_late(events, 12), START + 70 * MINUTE)
     assert (signal.rule, signal.variation, signal.ended) == ("latency_guardrail", "candidate", None)

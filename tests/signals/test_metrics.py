@@ -104,7 +104,7 @@ def test_ratings_are_compared_among_units_that_gave_a_rating(rate, up, rules):
 @pytest.mark.parametrize(
     ("cost", "solved", "is_worse"), [(1, 0.3, True), (1, 0, True), (1.5, 0.9, False), (0.5, 0.3, False)]
 )
-def test_cost_per_solved_task(cost, solved, is_worse):
+def test_a_rule_can_compare_the_cost_per_solved_task(cost, solved, is_worse):
     metrics = metric("field: v, kind: mean, aggregate: sum, goal: decrease", "spent")
     metrics += metric("kind: proportion, aggregate: happened, goal: increase", "solved", "solved")
     metrics += "m: {kind: ratio, numerator: spent, denominator: solved, goal: decrease}"
@@ -113,7 +113,7 @@ def test_cost_per_solved_task(cost, solved, is_worse):
     assert fired(metrics, [WORSE, SEGMENT(0.2)], sent("exposure"), costs, successes) == ["worse", "segment"] * is_worse
 
 
-def test_a_ramp_on_a_bad_day_is_no_harm_to_a_segment():
+def test_a_ramp_on_a_bad_day_is_not_segment_harm():
     is_late = len(UNITS) / 2 <= UNITS
     variation = np.where(LUCK[0] < np.where(is_late, 0.8, 0.05), "candidate", "control")
     outcomes = sent("outcome", value=LUCK[1] < np.where(is_late, 0.3, 0.8), variation=variation)
@@ -125,7 +125,7 @@ FAILURES = ["failures: {failed: true, above: 0.05, window: 15m}"]
 
 
 @pytest.mark.parametrize(("trace", "rules"), [("same", []), ("another", ["failures"])])
-def test_an_attempt_that_a_retry_answers_is_no_failed_request(trace, rules):
+def test_a_successful_retry_means_that_the_request_did_not_fail(trace, rules):
     attempts = sent("exposure", by=IS_CANDIDATE, failed=True, trace_id="same")
     assert fired("", FAILURES, attempts, sent("exposure", SECOND, trace_id=trace)) == rules
 
@@ -150,6 +150,6 @@ def test_harm_to_returning_users_is_found_long_before_their_window_ends():
 
 
 @pytest.mark.slow
-def test_users_who_return_every_day_are_no_new_evidence():
+def test_returning_users_are_not_independent_evidence():
     users = replace(USERS, regulars=60, per_minute=0.5)
     assert not any(fires(users, np.random.default_rng(seed)) for seed in range(3))

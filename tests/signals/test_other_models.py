@@ -73,5 +73,5 @@ def test_cancelled_calls_count_only_where_the_flag_file_says_so(option, fired):
 
 
 @pytest.mark.parametrize("contract", [CONTRACT, LISTED])
-def test_an_exposure_that_does_not_say_what_ran_is_no_fallback(contract):
+def test_an_exposure_without_a_route_is_not_a_fallback(contract):
     assert signals_of(contract, calls(contract, "support_model_b", None), 10) == []

@@ -37,7 +37,7 @@ def test_a_signal_comes_promptly_and_states_the_rate_of_the_incident(share, dela
     assert numbers["incident_control"] < 0.06
 
 
-def test_the_summary_has_one_rate_beside_controls():
+def test_the_summary_states_the_rates_of_the_variation_and_control():
     [signal] = follow(requests(1, usual=0), [20]).values()
     assert signal.summary == (
         "100% of the requests of 100 units of candidate in 20 seconds failed or were cancelled, "
@@ -52,7 +52,7 @@ def test_a_signal_lasts_until_the_requests_from_before_the_rollback_have_ended(s
     assert 640 < (signal.ended - START) / SECOND - ONSET <= 960
 
 
-def test_a_backlog_is_not_taken_for_long_requests():
+def test_a_backlog_is_not_mistaken_for_slow_requests():
     events = requests(1, rollback=100)
     now = START + (ONSET + 299) * SECOND
     published = np.maximum(events["record_time"].cast(pa.int64()), now)
@@ -63,11 +63,11 @@ def test_a_backlog_is_not_taken_for_long_requests():
     assert signal.ended is not None
 
 
-def test_five_seconds_without_answers_are_no_outage():
+def test_five_seconds_of_failures_are_not_an_outage():
     assert not follow(requests(1, lasts=5), [100])
 
 
-def test_the_usual_timeouts_are_no_outage_when_traffic_stops():
+def test_background_timeouts_are_not_an_outage_when_traffic_stops():
     assert not follow(requests(0.04, hang=300, rollback=600, usual=0), [800, 1_000])
 
 

@@ -46,7 +46,7 @@ def harmed(until: int = 10**9) -> list[Unit]:
 
 
 @pytest.mark.slow
-def test_a_segment_that_gets_worse_is_named_once(tmp_path: Path) -> None:
+def test_a_harmed_segment_raises_one_signal(tmp_path: Path) -> None:
     lake, contract = written(tmp_path, harmed(), FLAG + RULES), load_contract(FLAG + RULES, "answers.yaml")
     [signal] = signals(lake, contract, 10 * 24)
     assert (signal.segment, signal.variation, signal.ended) == ("plan=enterprise", "candidate", None)

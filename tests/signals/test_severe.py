@@ -55,7 +55,7 @@ def test_the_first_report_of_a_variation_and_day_is_the_evidence() -> None:
     assert kept.since <= NOON < kept.until
 
 
-def test_other_guardrails_information_and_low_scores_are_no_issue() -> None:
+def test_unlisted_guardrails_info_events_and_low_scores_raise_no_signal() -> None:
     reports = [report("a", guardrail="slow_answer"), report("b", severity="info"), report("c", value=0.02)]
     assert signals(*reports) == []
 

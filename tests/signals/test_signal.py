@@ -15,7 +15,7 @@ def test_a_signal_fits_its_schema_and_is_read_back() -> None:
     assert Signal.model_validate_json(written) == SIGNAL
 
 
-def test_a_signal_that_has_ended_has_the_same_fields_and_one_more() -> None:
+def test_an_ended_signal_only_adds_the_field_ended() -> None:
     begun, ended = SIGNAL.to_bytes(), SIGNAL.model_copy(update={"ended": NOON + DAY}).to_bytes()
     assert {**json.loads(begun), "ended": "2026-02-17T12:00:00.000Z"} == json.loads(ended)
 

@@ -7,14 +7,14 @@ from tests.support.signals.example import SIGNAL
 HOUR = 3_600_000_000
 
 
-def test_a_signal_of_several_workers_is_stored_once() -> None:
+def test_a_signal_raised_by_several_workers_is_stored_once() -> None:
     storage = MemoryStorage()
     repeated = SIGNAL.model_copy(update={"summary": "seen again by another worker"})
     assert [SignalStore(storage).add(signal) for signal in (SIGNAL, repeated)] == [True, False]
     assert SignalStore(storage).all() == [SIGNAL]
 
 
-def test_a_signal_of_two_threads_is_stored_once(monkeypatch) -> None:
+def test_a_signal_raised_by_two_threads_is_stored_once(monkeypatch) -> None:
     store = SignalStore(MemoryStorage())
     covers = store.covers
 

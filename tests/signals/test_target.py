@@ -44,7 +44,7 @@ def test_harm_that_outlasts_a_shared_outage_raises_a_new_signal():
     assert START + 35 * MINUTE < shared.ended <= own.time < START + 50 * MINUTE
 
 
-def test_means_are_compared_too():
+def test_a_rule_on_a_mean_also_compares_the_rollback_target():
     contract = contract_with("dear: {metric: cost, above: 0.002, window: 15m}")
     [shared] = signals_of(contract, traffic(latency=lambda minute, _: np.where(minute > 20, 4, 1)))
     [own] = signals_of(contract, traffic(latency=lambda minute, of: np.where((minute > 20) & (of != "control"), 4, 1)))

@@ -110,7 +110,7 @@ def test_the_manifest_stays_small_after_years_of_closes() -> None:
     assert set(storage.list("archives")) == named, "absorbed archives are deleted later, like other retired files"
 
 
-def test_closes_that_an_older_version_archived_are_read_alone_and_merged() -> None:
+def test_close_archives_of_an_older_version_can_be_read_and_merged() -> None:
     storage, old = MemoryStorage(), some_closes(CLOSES + 1)
     fields = ["seq", "closed_through", "allowed_lateness", "next_offsets"]
     types = pa.schema([(name, pa.int64()) for name in fields[:3]] + [(fields[3], pa.map_(pa.string(), pa.int64()))])

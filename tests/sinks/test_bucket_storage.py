@@ -69,7 +69,7 @@ def test_a_segment_that_this_process_wrote_is_not_fetched(store: FaultyStore, bu
     assert store.requests == {"GET": 1}
 
 
-def test_a_store_that_ignores_conditions_is_refused_when_a_worker_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_store_that_ignores_conditional_writes_is_refused_at_startup(monkeypatch: pytest.MonkeyPatch) -> None:
     class IgnoresConditions(MemoryStore):
         def put(self, path: str, file: Any, **_: Any) -> Any:
             return super().put(path, file)
@@ -81,7 +81,7 @@ def test_a_store_that_ignores_conditions_is_refused_when_a_worker_starts(monkeyp
             open_lake(open_storage("s3://careless/lake"), lambda: "lake")
 
 
-def test_a_store_that_refuses_conditions_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_store_that_refuses_conditional_writes_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     class Old(MemoryStore):
         def put(self, *_: object, **__: object) -> Any:
             raise GenericError("Server returned non-2xx status code: 501 Not Implemented")
@@ -160,7 +160,7 @@ def test_an_error_has_the_code_and_the_message_of_the_store(bucket_lake: str) ->
 
 
 @pytest.mark.slow
-def test_a_store_that_fails_while_views_are_created_is_named(bucket_lake: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_store_failure_while_creating_views_is_reported(bucket_lake: str, monkeypatch: pytest.MonkeyPatch) -> None:
     copy_lake(lab_with_small_files().storage, open_storage(bucket_lake))
 
     def fail(*_: object) -> None:

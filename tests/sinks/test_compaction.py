@@ -76,7 +76,7 @@ def test_a_day_is_merged_only_once_all_of_it_is_decided() -> None:
     assert len(groups_to_merge(small, 3 * DAY)) == 1
 
 
-def test_few_files_are_not_merged() -> None:
+def test_files_below_the_minimum_count_are_not_merged() -> None:
     assert groups_to_merge(files(*[KIB] * (MIN_FILES_TO_MERGE - 1)), MONTH) == []
 
 
@@ -109,7 +109,7 @@ def rounds(left: list[FileRef], names: Iterator[int]) -> tuple[list[FileRef], in
 
 
 @given(st.lists(st.integers(1, TARGET_BYTES), max_size=200))
-def test_few_small_files_remain(sizes: list[int]) -> None:
+def test_compaction_leaves_few_small_files(sizes: list[int]) -> None:
     """Each remaining small file is much larger than all smaller ones together."""
     left, _ = rounds(files(*sizes), count(1_000))
     assert sum(file.size for file in left) == sum(sizes)

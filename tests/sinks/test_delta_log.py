@@ -44,7 +44,7 @@ def read(lake: str) -> list[Any]:
 
 
 class Stream:
-    """What reads a table as a stream: only files that were added as changes of the data, version after version."""
+    """A streaming reader of a table. It reads each version's added files, if they are marked as data changes."""
 
     def __init__(self, table: Path) -> None:
         self.table, self.rows, self.version = table, 0, 0

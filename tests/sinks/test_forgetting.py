@@ -1,4 +1,4 @@
-"""Forgetting units: nothing of them stays, nothing else goes, with crashes and other writers too."""
+"""Forgetting removes all data of the units and no other data, even with crashes and concurrent writers."""
 
 import hashlib
 import itertools
@@ -65,7 +65,7 @@ def test_the_steps_are_reported_in_order(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_facts_can_stay_under_another_id(lab: Lab) -> None:
+def test_facts_can_be_kept_under_a_pseudonym(lab: Lab) -> None:
     def figures() -> list[object]:
         return [row | {"unit_id": "", "attributes": row["attributes"][:1]} for row in lab.rows("facts")]
 
@@ -97,7 +97,7 @@ def test_a_worker_continues_and_later_records_are_new(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_a_worker_may_commit_meanwhile(lab: Lab) -> None:
+def test_forgetting_succeeds_while_a_worker_commits(lab: Lab) -> None:
     writer, committed = lab.writer(), list[LocalWorker]()
 
     def commit(step: str) -> None:

@@ -22,5 +22,5 @@ def test_a_query_without_space_to_spill_ends_with_one_line(capsys):
             connection.execute("CREATE TABLE large AS SELECT hash(range) FROM range(20_000_000)")
 
     [line] = capsys.readouterr().err.splitlines()
-    assert "name a larger disk in TMPDIR" in line
+    assert "set TMPDIR to a larger disk" in line
     assert ended.value.code == ExitCode.UNREACHABLE

@@ -83,7 +83,7 @@ def test_newest_tries_again_if_a_manifest_is_pruned_meanwhile() -> None:
     assert lineage.newest() == manifest(3)
 
 
-def test_a_listed_manifest_that_cannot_be_opened_is_damage() -> None:
+def test_an_unreadable_listed_manifest_is_reported_as_damaged() -> None:
     def gone(operation: str, name: str) -> None:
         if operation == "read":
             raise FileNotFoundError(name)
@@ -99,11 +99,11 @@ def test_a_damaged_newest_manifest_is_an_error(storage: Storage) -> None:
     """Using the previous one instead would publish rows twice."""
     lineage = committed(storage, 1)
     storage.create_once(lineage.name(2), manifest(2).to_bytes()[:-100])
-    with pytest.raises(DamagedFile, match=r"manifests/p00003/000000000002\.json is no manifest"):
+    with pytest.raises(DamagedFile, match=r"manifests/p00003/000000000002\.json is not a manifest"):
         lineage.newest()
 
 
-def test_a_manifest_under_another_name_is_damage(storage: Storage) -> None:
+def test_a_renamed_manifest_is_reported_as_damaged(storage: Storage) -> None:
     lineage = committed(storage, 1)
     storage.create_once(lineage.name(2), manifest(1).to_bytes())
     with pytest.raises(DamagedFile, match=r"000000000002\.json holds manifest 1 of partition 3"):

@@ -108,7 +108,7 @@ def test_the_error_for_a_failed_link_names_the_fix(
 def test_a_file_in_place_of_the_lake_directory_is_an_error(tmp_path: Path) -> None:
     lake = tmp_path / "lake"
     lake.touch()
-    with pytest.raises(StorageUnavailable, match="a file stands where a directory is needed"):
+    with pytest.raises(StorageUnavailable, match="there is a file where a directory is needed"):
         LocalStorage(lake).create_once("a/b", b"")
 
 
@@ -116,7 +116,7 @@ def test_a_missing_write_permission_is_an_error(tmp_path: Path) -> None:
     if os.geteuid() == 0:
         pytest.skip("the superuser may write anywhere")
     tmp_path.chmod(0o500)
-    with pytest.raises(StorageUnavailable, match=r"cannot make .*; give this user the right to it"):
+    with pytest.raises(StorageUnavailable, match=r"cannot make .*; give this user permission to access it"):
         LocalStorage(tmp_path).create_once("a/b", b"")
 
 
@@ -134,7 +134,7 @@ def test_a_write_error_names_the_file_and_leaves_no_part_of_it(tmp_path: Path) -
 
 def test_an_error_while_reading_names_the_cause(tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
-    with pytest.raises(StorageUnavailable, match="a directory stands where a file is needed"):
+    with pytest.raises(StorageUnavailable, match="there is a directory where a file is needed"):
         LocalStorage(tmp_path).read("a")
 
 

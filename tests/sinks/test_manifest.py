@@ -81,7 +81,7 @@ def test_a_manifest_survives_a_round_trip(each: Manifest) -> None:
     assert Manifest.from_bytes(each.to_bytes(), "m.json") == each
 
 
-def test_no_field_of_the_full_manifest_is_empty() -> None:
+def test_the_example_manifest_sets_every_field() -> None:
     assert all(value not in (None, {}, ()) for _, value in FULL)
 
 
@@ -104,13 +104,13 @@ def test_a_changed_byte_is_an_error(data: st.DataObject) -> None:
 @given(st.data())
 def test_a_truncated_file_is_an_error(data: st.DataObject) -> None:
     whole = FULL.to_bytes()
-    with pytest.raises(DamagedFile, match=r"m\.json is no manifest"):
+    with pytest.raises(DamagedFile, match=r"m\.json is not a manifest"):
         Manifest.from_bytes(whole[: data.draw(st.integers(0, len(whole) - 1))], "m.json")
 
 
 @pytest.mark.parametrize("text", ["[]", "1", "null", '{"seq": 1}', '""'])
-def test_other_json_is_no_manifest(text: str) -> None:
-    with pytest.raises(DamagedFile, match="is no manifest"):
+def test_other_json_is_refused_as_a_manifest(text: str) -> None:
+    with pytest.raises(DamagedFile, match="is not a manifest"):
         Manifest.from_bytes(text.encode(), "m.json")
 
 
@@ -129,7 +129,7 @@ def test_a_later_schema_version_is_an_error() -> None:
         pytest.param({"retired": [{"name": "x"}]}, r"retired\.0\.at", id="incomplete"),
     ],
 )
-def test_invalid_content_with_a_valid_checksum_is_named(change: dict[str, object], place: str) -> None:
+def test_invalid_content_is_reported_despite_a_valid_checksum(change: dict[str, object], place: str) -> None:
     text = _signed({**json.loads(manifest().to_bytes()), **change})
     with pytest.raises(DamagedFile, match=f"m.json has a wrong {place} "):
         Manifest.from_bytes(text, "m.json")
@@ -147,10 +147,10 @@ def test_unpublished_files_are_those_in_staging() -> None:
     ("fields", "problem"),
     [
         pytest.param({"first_offset": 101}, "next_offset is below first_offset", id="backwards"),
-        pytest.param({"undelivered": ((5, 6), (1, 2))}, "not sorted and apart", id="unsorted"),
-        pytest.param({"undelivered": ((1, 2), (2, 3))}, "not sorted and apart", id="touching"),
-        pytest.param({"undelivered": ((99, 101),)}, "leave", id="beyond the end"),
-        pytest.param({"first_offset": 5, "undelivered": ((4, 6),)}, "leave", id="before the start"),
+        pytest.param({"undelivered": ((5, 6), (1, 2))}, "unsorted, overlap or touch", id="unsorted"),
+        pytest.param({"undelivered": ((1, 2), (2, 3))}, "unsorted, overlap or touch", id="touching"),
+        pytest.param({"undelivered": ((99, 101),)}, "are outside", id="beyond the end"),
+        pytest.param({"first_offset": 5, "undelivered": ((4, 6),)}, "are outside", id="before the start"),
     ],
 )
 def test_a_topic_refuses_impossible_offsets(fields: dict[str, Any], problem: str) -> None:

@@ -1,4 +1,4 @@
-"""Rows that are too old go by whole days, open events too, with crashes; nothing else goes."""
+"""Retention deletes expired rows and open events in whole days, and nothing else, even with crashes."""
 
 import itertools
 from collections.abc import Callable
@@ -64,7 +64,7 @@ def test_the_audit_accepts_retention_and_reports_where_data_begins(lab: Lab, kee
     assert report.kept_since == {table: MIDNIGHT for table, span in kept.items() if span}
 
 
-def test_a_worker_continues(lab: Lab) -> None:
+def test_a_worker_continues_after_retention(lab: Lab) -> None:
     expire(lab, MIDNIGHT + DAY, RetentionPolicy(events=2 * DAY, facts=2 * DAY))
     writer = lab.writer()
     lab.publish("exposures", exposure("u9", 100))

@@ -77,7 +77,7 @@ def test_a_column_may_have_its_first_value_in_a_later_batch(rare) -> None:
 
 
 @pytest.mark.parametrize(("ranges", "batches"), [(1, 1), (2, 2), (3, 4), (100, 8)])
-def test_a_segment_by_hash_keeps_the_order_of_each_unit(monkeypatch, ranges, batches) -> None:
+def test_a_hash_ordered_segment_keeps_the_event_order_within_each_unit(monkeypatch, ranges, batches) -> None:
     monkeypatch.setattr("sinks.formats.segments._RANGE_ROWS", 100)
     storage = MemoryStorage()
     rows = events(*({"unit_id": f"u{offset % 50}", "offset": offset} for offset in range(450)))
@@ -87,7 +87,7 @@ def test_a_segment_by_hash_keeps_the_order_of_each_unit(monkeypatch, ranges, bat
     assert read(storage, segment).sort_by("unit_id").to_pylist() == rows.sort_by("unit_id").to_pylist()
 
 
-def test_columns_are_read_in_any_order_and_from_memory_alike() -> None:
+def test_files_and_memory_return_columns_in_the_requested_order() -> None:
     storage = MemoryStorage()
     rows = events({"offset": 1}, {"offset": 2})
     segment = segment_of(storage, rows, stamp())

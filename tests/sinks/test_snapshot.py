@@ -72,7 +72,7 @@ def test_a_stray_file_is_not_counted(lake: Path) -> None:
     assert len(ask(lake, "FROM facts", "answers")) == 1
 
 
-def test_records_whose_file_no_manifest_names_are_unaccounted(lake: Path) -> None:
+def test_records_in_files_missing_from_the_manifest_count_as_unaccounted(lake: Path) -> None:
     with read_with_retries(lake, count_unaccounted, flag="answers") as records:
         assert records == 0
     storage = LocalStorage(lake)

@@ -100,7 +100,7 @@ def test_copies_can_be_repeated_and_skip_missing_files(storage: Storage) -> None
     assert not storage.exists("c")
 
 
-def test_deleting_a_missing_file_is_no_error(storage: Storage) -> None:
+def test_deleting_a_missing_file_succeeds(storage: Storage) -> None:
     put(storage, "a")
     storage.delete("a")
     storage.delete("a")
@@ -136,7 +136,7 @@ def test_pyarrow_can_read_a_file_from_its_source(storage: Storage) -> None:
     assert pq.read_table(storage.source(written(storage, "a.parquet", table))) == table
 
 
-def test_a_source_that_was_changed_is_damaged(storage: Storage) -> None:
+def test_a_modified_file_raises_damaged_file(storage: Storage) -> None:
     file = written(storage, "a.parquet", pa.table({"a": [1, 2]}))
     data = bytearray(storage.read("a.parquet"))
     storage.delete("a.parquet")
@@ -160,7 +160,7 @@ def test_a_missing_file_raises_file_not_found(storage: Storage, read: Callable[[
 
 @pytest.mark.parametrize("name", ["", "/a", "a/", "a//b", "../a", "a/../../b", "a/.hidden"])
 def test_a_name_outside_the_lake_or_hidden_is_refused(storage: Storage, name: str) -> None:
-    with pytest.raises(ValueError, match="no name in a lake"):
+    with pytest.raises(ValueError, match="not a valid name in a lake"):
         storage.exists(name)
 
 

@@ -1,4 +1,4 @@
-"""Rows that come in pieces become few files, and only so many wait."""
+"""Rows that arrive in pieces are written to few files, with a bounded buffer."""
 
 from collections import Counter
 
@@ -35,7 +35,7 @@ def test_the_largest_day_is_written_first(waiting_pieces, files_by_day):
         assert rows == rows.sort_by("event_time")
 
 
-def test_tables_have_their_own_files_and_none_without_rows():
+def test_each_table_with_rows_gets_its_own_files():
     writer = TableWriter(MemoryStorage(), stamp(), 10**6)
     writer.add("facts", table("facts", {}))
     writer.add("events", table("events", {}))

@@ -49,7 +49,7 @@ def test_a_table_survives_a_round_trip(name: str) -> None:
     assert as_staged(storage, file).schema == TABLES[name]
 
 
-def test_the_reference_has_rows_and_bytes() -> None:
+def test_a_file_reference_has_the_row_count_and_size() -> None:
     storage = MemoryStorage()
     (file,) = stage_table(storage, "facts", table("facts", {}, {}), stamp())
     assert (file.rows, file.size) == (2, len(storage.read(str(file.staged))))
@@ -145,7 +145,7 @@ def test_each_column_has_a_suitable_encoding() -> None:
 
 
 @pytest.mark.parametrize(("units", "has_dictionary"), [(1, True), (10, True), (11, False), (40, False)])
-def test_ids_of_units_that_return_have_a_dictionary(units, has_dictionary):
+def test_repeated_unit_ids_are_dictionary_encoded(units, has_dictionary):
     storage = MemoryStorage()
     rows = table("events", *({"unit_id": str(number % units)} for number in range(40)))
     (file,) = stage_table(storage, "events", rows, stamp())

@@ -528,7 +528,7 @@ def test_a_missing_segment_is_reported_as_damage(lake: _Lake) -> None:
     lake.commit(segments=(segment,))
     lake.storage.delete(segment.name)
     with (
-        pytest.raises(DamagedFile, match=r"segments/.* is missing, manifest 1 names it; restore it"),
+        pytest.raises(DamagedFile, match=r"segments/.* is missing, although manifest 1 names it; restore it"),
         read_with_retries(lake.root, lambda connection: connection.sql("FROM open_events").to_arrow_table()),
     ):
         pass
@@ -542,7 +542,7 @@ def test_the_error_for_a_path_without_a_lake_names_the_fix(tmp_path: Path) -> No
 
 def test_a_file_in_place_of_a_lake_is_an_error(tmp_path: Path) -> None:
     (tmp_path / "lake").touch()
-    with pytest.raises(StorageUnavailable, match="a file stands where a directory is needed"):
+    with pytest.raises(StorageUnavailable, match="there is a file where a directory is needed"):
         connect(tmp_path / "lake")
 
 

@@ -1,4 +1,4 @@
-"""How aiokafka connects to the brokers: TLS and SASL, as `Settings.librdkafka` has them for the other client.
+"""Translates the TLS and SASL settings for aiokafka, as `Settings.librdkafka` does for confluent-kafka.
 
 This module replaces two names in aiokafka: `client.MetadataRequest` and `conn.AIOKafkaConnection`.
 Tests in tests/pipeline/runtime/kafka fail when an upgrade moves them.

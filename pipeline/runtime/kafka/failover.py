@@ -1,4 +1,4 @@
-"""Makes aiokafka turn to other brokers when one hangs with its connections open, as a lost machine does.
+"""Makes aiokafka fail over when a broker hangs with its connections open, for example after its machine is lost.
 
 aiokafka has one timeout for all requests, and it must outlast a rebalance. Here, only requests that can be slow get
 that timeout, and even these fail as soon as their broker has left the cluster.

@@ -43,7 +43,7 @@ PART_BYTES: Final = 4 * 2**20
 MAX_UNPACKED_BYTES: Final = MAX_VALUE_BYTES
 """Uncompressed bytes that are unpacked together: JSON in a batch of 1 MB, Kafka's default limit, takes up to 13 MB."""
 
-_MAX_RECORDS: Final = 100_000  # unpacked together: as objects, small ones take ten times their bytes
+_MAX_RECORDS: Final = 100_000  # unpacked at a time; as Python objects, small records take ten times their size
 
 _LENGTH: Final = slice(8, 12)  # in a batch: the number of bytes that follow
 
@@ -89,7 +89,7 @@ class FetchPart:
 
 @dataclass(frozen=True, slots=True)
 class PartitionFetch:
-    """A whole fetch: its committed batches, of which the first may begin with records before `start`.
+    """A whole fetch, as committed batches. The first batch may begin with records before `start`.
 
     `lost` means that the partition does not have the offset `start`. The other offsets then mean nothing.
     """
@@ -201,7 +201,7 @@ def _open_stream(batch: memoryview) -> pa.NativeFile:
     records = batch[_RECORDS:]
     if codec == 0:
         return pa.BufferReader(records)
-    if codec == _SNAPPY:  # not made for streaming; what it compresses is at most 21 times as large
+    if codec == _SNAPPY:  # Snappy cannot be streamed, but its data expands at most 21 times
         return pa.BufferReader(snappy_decode(records))
     return pa.CompressedInputStream(pa.BufferReader(records), _ARROW_CODECS[codec])
 

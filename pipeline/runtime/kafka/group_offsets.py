@@ -1,7 +1,7 @@
 """Reads the offsets that consumer groups have committed.
 
-This uses aiokafka. librdkafka (2.16) reads metadata beyond their end, and its admin client can abort the process while
-a group's coordinator is loading.
+This uses aiokafka, because librdkafka (2.16) reads past the end of commit metadata, and its admin client can abort the
+process while a group's coordinator is loading.
 """
 
 import asyncio
@@ -60,7 +60,7 @@ def offsets_of_groups(
 def subscribed_topics(settings: Settings, group: str) -> set[str] | None:
     """Return the topics of a group's members; None if there is no such group. Otherwise like `offsets_of_groups`.
 
-    Unlike its offsets, these include topics that this user may not describe.
+    Unlike the group's offsets, the result includes topics that this user is not permitted to describe.
     """
     return asyncio.run(_request_for_groups(settings, [group], _request_topics))[group]
 
@@ -122,7 +122,7 @@ async def _request_offsets(
     return [
         CommittedOffset(
             topic, partition, offset, (metadata or "").rstrip("\0")
-        )  # confluent-kafka commits a C string's end too
+        )  # confluent-kafka includes the terminating NUL in its metadata
         for topic, partition, offset, metadata, _ in rows
         if offset >= 0
     ]

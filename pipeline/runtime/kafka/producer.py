@@ -27,7 +27,7 @@ RELIABLE_PRODUCER_OPTIONS: Final[Mapping[str, str | int | bool]] = {
     # of 260 runs that wrote to new topics, 12 lost a record or two. See tests/test_acknowledged.py.
     "max.in.flight": 1,
 }
-"""Settings of librdkafka with which anything acknowledged is on a broker, once, in the partition Java would choose."""
+"""Settings of librdkafka that store each acknowledged record exactly once, in the partition that Java would choose."""
 
 RETRY_S: Final = 1.0
 """The pause before resending a refused record: its topic may be missing, or not writable yet."""
@@ -44,7 +44,7 @@ A broker refuses a whole batch for one wrong time, so new records could hold up 
 SILENCE_S: Final = 10.0
 """After this time without an answer from a broker, a warning is logged."""
 
-# The time of all records in a batch is wrong, or of some.
+# The errors for a batch in which all records, or some records, have an invalid timestamp.
 _WRONG_TIME: Final = {ClientError.INVALID_TIMESTAMP, ClientError.INVALID_RECORD}
 
 _SEND_AGAIN: Final = {
@@ -120,7 +120,7 @@ class RetryingProducer:
         self._numbers = itertools.count(1)
         self._waiting: dict[int, OutgoingRecord] = {}  # by number, so the first one is the oldest
         self._sent_at: dict[int, float] = {}  # by number, monotonic
-        # By number: why a broker has refused it. Empty for a record that is worth another attempt at once.
+        # Why a broker refused each record, by number. The reason is empty if the record can be retried at once.
         self._refused: dict[int, str] = {}
         self._clock_trusted_at = 0.0  # monotonic
 
@@ -169,7 +169,7 @@ class RetryingProducer:
                 reason = self._refusal_reason()
             if reason and reason != last_reported:
                 last_reported = reason
-                log.error("%s; checkpoints wait until it accepts it", reason)
+                log.error("%s; checkpoints wait until the record is accepted", reason)
             if give_up():
                 raise KafkaUnavailable(
                     f"{len(self._waiting)} dead letters or copies are not acknowledged "
@@ -224,9 +224,9 @@ class RetryingProducer:
             return 1
 
     def _replace_producer(self, failed: Producer, error: ClientError) -> None:
-        """Replace a producer that will never send again; its records are sent by the next one."""
+        """Replace a producer after a fatal error. The new producer resends the unacknowledged records."""
         with self._lock:
-            if self._producer is not failed:  # by another thread
+            if self._producer is not failed:  # another thread has replaced it already
                 return
             self._producer = Producer(self._configuration, logger=CLIENT_LOG)
         log.error("the producer of dead letters has failed and is replaced: %s", error.str())
@@ -276,7 +276,7 @@ def deliver(
         record.produce(producer, record.timestamp, partial(on_delivery, record))
     try:
         producer.flush(timeout_s + 1)
-    except KafkaException as failure:  # it will never send again
+    except KafkaException as failure:  # a fatal error of the producer
         problems.append(failure.args[0].str())
     return accepted, problems[-1]
 

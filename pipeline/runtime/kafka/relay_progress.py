@@ -1,4 +1,4 @@
-"""How far the relays have come, and the limit that this sets to watermarks. Times are in µs.
+"""Reads the progress of the relays, and limits watermarks to that progress. Times are in µs.
 
 Relays commit a `RelayMark` as the metadata of each offset in their consumer group. While records wait in a source
 topic, events after its mark may still come, so no window closes beyond it. That holds for a stopped relay too.
@@ -33,9 +33,9 @@ class RelayMark(msgspec.Struct, frozen=True):
     """The state of one source partition."""
 
     through: int = 0
-    """The event time up to which it is relayed; 0 if that is not known yet."""
+    """The event time up to which the partition is relayed; 0 if that is not known yet."""
     trouble: str = ""
-    """Why it cannot be read."""
+    """Why the partition cannot be read; empty if it can."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class SourceProgress:
     waiting: int
     """Records that are not relayed yet."""
     through: int
-    """The event time up to which it is relayed; 0 if that is not known yet."""
+    """The event time up to which the topic is relayed; 0 if that is not known yet."""
     trouble: str = ""
 
     def is_behind(self, now: int) -> bool:
@@ -83,7 +83,7 @@ class RelayLimit:
         self._pending: RelayProgress | None = None
         """Progress that applies once the partition has read to its end offsets.
 
-        Newer progress is ignored until then, or a lagging worker would never reach any.
+        Newer progress is ignored until then. Otherwise a lagging worker would never reach the end offsets.
         """
 
     def follow(self, progress: RelayProgress | None) -> None:
@@ -121,7 +121,7 @@ class RelayWatch:
         self.refresh()
 
     def refresh(self) -> RelayProgress | None:
-        """Read the progress again; while the brokers do not answer, the last one stays."""
+        """Read the progress again. If the brokers do not answer, keep the previous progress."""
         try:
             if self._client is None:
                 self._client = await_brokers(self._settings.librdkafka())
@@ -134,7 +134,9 @@ class RelayWatch:
                 self._refusal = ""
         except NotPermitted as error:
             if str(error) != self._refusal:
-                log.warning("if you run a relay, windows cannot follow its progress: %s", error)
+                log.warning(
+                    "if you run a relay, workers cannot read its progress and may close windows early: %s", error
+                )
             self._refusal = str(error)
         except KafkaError:
             self._client = None  # connect anew, since the brokers may have restarted

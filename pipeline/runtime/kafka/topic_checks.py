@@ -25,7 +25,7 @@ class TopicDescription:
     leaders: Mapping[int, bool]
     """By partition: whether it has a leader."""
     configs: Mapping[str, str] = field(default_factory=dict)
-    """Empty if this user may not read them."""
+    """The topic's configuration; empty if this user is not permitted to read it."""
     replicas: int = 1
     """The smallest replica count of any partition."""
 
@@ -40,7 +40,7 @@ class TopicDescription:
 
     @property
     def retention_ms(self) -> int | None:
-        """How long it keeps records; None for ever, or if it is unknown."""
+        """How long the topic keeps records; None if the retention is unlimited or unknown."""
         retention = self.config_number("retention.ms", -1)
         return None if retention < 0 else retention
 
@@ -84,7 +84,7 @@ def topic_problems(
             f"give all three {max(counts.values())} partitions: kafka-topics.sh --alter, then evidence topics adopt"
         )
         problems += [TopicProblem("error", name, f"partition counts differ: {listing}", remedy) for name in counts]
-    dlq_names = [name + DLQ_SUFFIX for name in sources if name in topics]  # of a missing topic they say nothing new
+    dlq_names = [name + DLQ_SUFFIX for name in sources if name in topics]  # skipped if their source topic is missing
     for name in (*sources, *dlq_names, *others):
         if name not in topics:
             problems.append(TopicProblem("error", name, "does not exist", "run: evidence topics create"))
@@ -103,7 +103,7 @@ def too_few_partitions(source: TopicDescription, dlq: TopicDescription) -> Topic
     if dlq.partitions >= source.partitions:
         return None
     message = f"has fewer partitions ({dlq.partitions}) than {source.name} ({source.partitions})"
-    remedy = f"add some: kafka-topics.sh --alter --topic {dlq.name} --partitions {source.partitions}"
+    remedy = f"add partitions: kafka-topics.sh --alter --topic {dlq.name} --partitions {source.partitions}"
     return TopicProblem("error", dlq.name, message, remedy)
 
 
@@ -113,16 +113,18 @@ def _check_common(topic: TopicDescription, brokers: int) -> Iterator[TopicProble
     if leaderless := ", ".join(str(partition) for partition, has_leader in topic.leaders.items() if not has_leader):
         yield TopicProblem("error", name, f"no leader for partition {leaderless}", "start the brokers that have it")
     if not configs:
-        remedy = "give this user the right to describe topic configurations, or check them yourself"
+        remedy = "give this user permission to describe topic configurations, or check them yourself"
         yield TopicProblem("note", name, "its configuration cannot be read", remedy)
     if "compact" in configs.get("cleanup.policy", ""):
         message = "is compacted, which deletes earlier records of a unit"
         yield TopicProblem("error", name, message, f"set cleanup.policy=delete on {name}")
     if (in_sync := topic.config_number("min.insync.replicas", 1)) > topic.replicas:
-        message = f"accepts no records: min.insync.replicas is {in_sync}, but it has {topic.replicas} of them"
+        message = (
+            f"accepts no records: min.insync.replicas is {in_sync}, but the replication factor is {topic.replicas}"
+        )
         yield TopicProblem("error", name, message, f"set min.insync.replicas={topic.replicas} on {name}")
     if topic.replicas == 1 < brokers:
-        message = "has one replica, so its records are lost with the disk of one broker"
+        message = "has one replica, so its records are lost if one broker's disk fails"
         yield TopicProblem("warning", name, message, "add replicas with kafka-reassign-partitions.sh")
     if configs.get("unclean.leader.election.enable") == "true":
         message = "may lose acknowledged records without a trace when a broker fails"
@@ -147,11 +149,11 @@ def _check_source(topic: TopicDescription, needed_ms: int) -> Iterator[TopicProb
     if oldest < needed_ms:
         message = (
             f"refuses records older than {_format_hours(oldest)}, "
-            f"also copies of misplaced ones, which then block checkpoints"
+            f"so a copy of an old misplaced record would block checkpoints"
         )
         yield TopicProblem("warning", name, message, f"remove message.timestamp.before.max.ms from {name}")
     if topic.configs.get("message.timestamp.type") == "LogAppendTime":
-        message = "replaces record times by the time of arrival, which events without a timestamp then have"
+        message = "uses LogAppendTime, so events without a timestamp get their time of arrival"
         yield TopicProblem("note", name, message, "nothing to do if all events have a timestamp")
 
 

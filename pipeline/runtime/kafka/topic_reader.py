@@ -1,4 +1,4 @@
-"""The one Kafka reader of the commands: reads given offsets of given partitions, joins no group, commits nothing."""
+"""The Kafka reader that commands use. It reads given offsets, without joining a group or committing."""
 
 import asyncio
 import logging
@@ -20,9 +20,9 @@ from pipeline.runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
 from pipeline.runtime.kafka.topics import await_brokers, live_brokers, offsets_of
 from pipeline.runtime.settings import Settings
 
-_TIMEOUT_S: Final = 60.0  # without a record or the end of a partition
+_TIMEOUT_S: Final = 60.0  # the longest wait for a record or for the end of a partition
 _WAIT_MS: Final = 200
-_PARTITION_BYTES: Final = 4 * 2**20  # of a partition in a response; all partitions together have 50 MiB
+_PARTITION_BYTES: Final = 4 * 2**20  # per partition and response; a whole response has at most 50 MiB
 
 
 class OffsetSpan(NamedTuple):
@@ -177,7 +177,7 @@ class TopicTail:
 def _explain(error: ClientError) -> KafkaError:
     if error.retriable:
         return KafkaUnavailable(f"cannot read from Kafka: {error}; check that the brokers are up")
-    return KafkaError(f"cannot read from Kafka: {error}; ask the cluster's administrator for the right to do this")
+    return KafkaError(f"cannot read from Kafka: {error}; ask the cluster's administrator for permission")
 
 
 def _format_partition(partition: TopicPartition) -> str:

@@ -58,7 +58,7 @@ class _ClusterNotReady(KafkaUnavailable):
 _REMEDIES: Final = {
     _ClusterNotReady: "see whether all brokers are up, and try again",
     KafkaUnavailable: "check that the brokers are up",
-    KafkaError: "ask the administrators of the cluster for this right, or correct the request",
+    KafkaError: "ask the administrators of the cluster for permission, or correct the request",
 }
 
 
@@ -71,7 +71,7 @@ class CreatedTopic:
     made: bool
     """False if it existed before."""
     problem: str = ""
-    """Why dead letters do not fit into it, and what to do; empty if they do."""
+    """For a dead-letter topic with too few partitions, the problem and its fix; otherwise empty."""
 
 
 def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S) -> AdminClient:
@@ -141,7 +141,7 @@ def create_topics(
     names = _all_topic_names(settings)
     existing = _describe(client, names)
     partition_counts = {existing[name].partitions for name in settings.topics if name in existing}
-    if len(partition_counts) == 1:  # the three must have the same number; a broker may have created the first by itself
+    if len(partition_counts) == 1:  # all three topics need the same count, and one may have been auto-created
         [partitions] = partition_counts
     new: list[NewTopic] = []
 
@@ -170,7 +170,8 @@ def create_topics(
             topic_retention and DLQ_RETENTION_FACTOR * topic_retention,
             max_bytes + ENVELOPE_BYTES,
         )
-    add(settings.signals_topic, partitions, None, DEFAULT_MESSAGE_BYTES)  # few, and kept for consumers that start later
+    # Signals are few, so they are kept forever for consumers that start later.
+    add(settings.signals_topic, partitions, None, DEFAULT_MESSAGE_BYTES)
     for name, future in (client.create_topics(new, request_timeout=TIMEOUT_S) if new else {}).items():
         # another process may have created it since
         _await_result(future, f"create the topic {name}", ignored_code=Code.TOPIC_ALREADY_EXISTS)
@@ -221,14 +222,14 @@ def offsets_of(client: AdminClient, names: Collection[str]) -> dict[str, TopicOf
 
 
 def topic_exists(client: AdminClient, name: str) -> bool:
-    """Raise KafkaUnavailable if no broker answers, and NotPermitted if this user may not know."""
+    """Return whether a topic exists. Raises KafkaUnavailable, or NotPermitted without the Describe permission."""
     return bool(_retry_until_ready(lambda: _describe(client, [name])))
 
 
 def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> dict[tuple[str, int], int]:
     """Return the offset of the first record since a time (µs), by topic and partition.
 
-    Partitions without one are left out, and so are missing topics. Raises KafkaUnavailable if no broker answers.
+    Omits missing topics, and partitions without such a record. Raises KafkaUnavailable if no broker answers.
     """
     client = await_brokers(settings.librdkafka())
     spec = OffsetSpec.for_timestamp(max(since_us // 1_000, 0))
@@ -315,7 +316,7 @@ def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, TopicDescr
     for resource, future in (
         client.describe_configs(resources, request_timeout=TIMEOUT_S) if resources else {}
     ).items():
-        with suppress(KafkaError, KafkaUnavailable):  # a worker does not need the right to read it
+        with suppress(KafkaError, KafkaUnavailable):  # workers do not need permission to read configurations
             entries = _await_result(future, f"read the configuration of {resource.name}")
             configs[resource.name] = {name: entry.value for name, entry in entries.items() if entry.value is not None}
     return {name: replace(topic, configs=configs.get(name, {})) for name, topic in existing.items()}

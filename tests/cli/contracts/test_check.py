@@ -118,7 +118,7 @@ def test_the_shipped_examples_break_no_rule(checkout: Path) -> None:
     ("arguments", "expected"),
     [
         (["nowhere"], "nowhere: does not exist; create it, or name a flag file"),
-        (["flags"], "flags: no flag file (*.yaml) is there; add one"),
+        (["flags"], "flags: no flag file (*.yaml) found; add one"),
         (["--as-of", "tomorrow"], "--as-of tomorrow: is not a date; write it as 2026-06-07"),
     ],
 )

@@ -92,10 +92,16 @@ BROKEN: list[tuple[str, list[tuple[str, str]]]] = [
 @pytest.mark.parametrize(
     ("bound", "advice"),
     [
-        ("metric: latency, above: 0", "always fires: every latency is above 0; set a higher bound"),
-        ("metric: cost, below: 0", "never fires: no cost is below 0; set a higher bound"),
-        ("metric: resolved, below: 0", "never fires: no more than all units can be affected; set a higher bound"),
-        ("metric: resolved, above: 1", "never fires: no more than all units can be affected; set a lower bound"),
+        ("metric: latency, above: 0", "always fires: every latency is above 0; set a higher threshold"),
+        ("metric: cost, below: 0", "never fires: no cost is below 0; set a higher threshold"),
+        (
+            "metric: resolved, below: 0",
+            "never fires: the threshold allows all units to be affected; set a higher threshold",
+        ),
+        (
+            "metric: resolved, above: 1",
+            "never fires: the threshold allows all units to be affected; set a lower threshold",
+        ),
     ],
 )
 def test_the_advice_moves_a_wrong_bound_in_the_right_direction(bound: str, advice: str) -> None:
@@ -147,15 +153,15 @@ def test_every_rule_has_a_test() -> None:
     ("unit", "window", "advice"),
     [
         ("request_id", "1h", None),
-        ("request_id", "2h", "a request is over long before the longest metric window (2h); use shorter windows"),
+        ("request_id", "2h", "a request is much shorter than the longest metric window (2h); use shorter windows"),
         ("conversation", "7d", None),
         (
             "conversationId",
             "8d",
-            "a conversation is over long before the longest metric window (8d); use shorter windows",
+            "a conversation is much shorter than the longest metric window (8d); use shorter windows",
         ),
         ("user", "1h", None),
-        ("user", "30m", "a user returns after the longest metric window (30m), and counts again; use longer ones"),
+        ("user", "30m", "a user counts again if it returns after the longest metric window (30m); lengthen it"),
         ("shopping_trip", "90d", None),
     ],
 )
@@ -212,7 +218,7 @@ experiment:
   metrics: {{m: {{event: o, field: {name}, kind: mean, aggregate: sum, window: 1h, goal: decrease}}}}
 """
     missing = [each.message for each in found(text) if each.rule == "latency-and-cost"]
-    assert {message.split(",")[0].removeprefix("has none for ") for message in missing} == rules
+    assert {message.split(",")[0].removeprefix("has no metric for ") for message in missing} == rules
 
 
 ROUTES = EXAMPLE[EXAMPLE.index("    control:\n") : EXAMPLE.index("  assignment:")]

@@ -218,7 +218,7 @@ def test_a_finding_names_the_cause(fault: str, seen: str) -> None:
         ),
         pytest.param(
             to("outcome", lambda s: s.with_body(latencyMs="fast")),
-            "latency: latencyMs is no number or boolean, so no metric in all 784 outcomes",
+            "latency: latencyMs is not a number or boolean, so not a metric in all 784 outcomes",
             id="words",
         ),
         pytest.param(

@@ -74,7 +74,7 @@ def test_events_without_a_flag_are_returned_separately() -> None:
 
 
 @pytest.mark.parametrize("absent", [..., None, ""])
-def test_an_exposure_need_not_say_what_ran(absent: object) -> None:
+def test_the_route_of_an_exposure_is_optional(absent: object) -> None:
     unknown = record("exposure", 1, modelRoute=absent, promptVersion=absent, retrievalProfile=absent)
     events = decode("exposure", record("exposure", 0), unknown).events
     assert events["model_route"].to_pylist() == ["support_model_b", None]
@@ -115,7 +115,7 @@ def test_an_event_may_name_the_experiment_instead_of_the_flag() -> None:
         pytest.param({"unitId": "é😀\0"}, "unit_id", "é😀\0", id="any character"),
     ],
 )
-def test_optional_fields(changes: dict[str, Any], column: str, found: object) -> None:
+def test_optional_fields_are_decoded(changes: dict[str, Any], column: str, found: object) -> None:
     assert row(decode("outcome", record("outcome", **changes)))[column] == found
 
 
@@ -216,7 +216,9 @@ _OUTCOME: Final = value_of("outcome")
         pytest.param(value_of("guardrail"), "schema_violation", "validate", "guardrail: Input", id="a guardrail"),
     ],
 )
-def test_refusals_of_invalid_outcomes(value: bytes | None, reason: str, stage: str, message: str) -> None:
+def test_invalid_outcomes_are_refused_with_the_expected_reason(
+    value: bytes | None, reason: str, stage: str, message: str
+) -> None:
     """The refusal is the same whether the decoder has seen a valid outcome before or not."""
     found = refusal(decode("outcome", a_record(value)))
     assert (found.reason, found.stage) == (reason, stage)
@@ -232,7 +234,7 @@ def test_flag_and_experiment_must_belong_together() -> None:
     assert (found.reason, json.loads(found.details)[0]["loc"]) == ("schema_violation", ["experimentKey"])
 
 
-def test_details_hold_no_input_values() -> None:
+def test_refusal_details_contain_no_input_values() -> None:
     found = refusal(decode("outcome", record("outcome", unitId=["secret"], latencyMs="secret", timestamp="secret")))
     assert [problem["loc"] for problem in json.loads(found.details)] == [["unitId"], ["timestamp"]]
     assert "secret" not in found.details + found.message
@@ -292,13 +294,13 @@ def test_a_record_without_any_time_is_a_violation(timestamp: int) -> None:
 
 
 @pytest.mark.parametrize("timestamp", [-1, 2**63 - 1])
-def test_an_absurd_record_time_beside_a_time_in_the_body_is_clipped(timestamp: int) -> None:
+def test_an_extreme_record_time_is_clipped_if_the_event_has_a_timestamp(timestamp: int) -> None:
     found = row(decode("exposure", a_record(value_of("exposure"), timestamp=timestamp)))
     assert found["event_time"] == 1_780_827_330_000_000
     assert found["record_time"] == (0 if timestamp < 0 else 253_402_300_799_999_000)
 
 
-def test_an_absurd_record_time_alone_is_in_the_future() -> None:
+def test_an_extreme_record_time_is_refused_if_the_event_has_no_timestamp() -> None:
     assert refusal(decode("outcome", a_record(_OUTCOME, timestamp=2**63 - 1))).reason == "future_timestamp"
 
 
@@ -332,7 +334,7 @@ def test_a_schema_violation_is_reported_before_an_unknown_flag() -> None:
 
 
 def test_odd_fields_are_reported_and_counted() -> None:
-    """Records in the usual form are not among them, nor are refused ones."""
+    """Standard records and refused records report no odd fields."""
     records = [
         record("outcome", 0),
         record("outcome", 1, status="done", latencyMs="1840"),
@@ -341,7 +343,7 @@ def test_odd_fields_are_reported_and_counted() -> None:
         record("outcome", 4, status="open", variation="unknown"),
     ]
     decoded = decode("outcome", *records)
-    status = OddField("status", "no number or boolean, so no metric")
+    status = OddField("status", "not a number or boolean, so not a metric")
     assert decoded.odd_fields == {1: (status,), 2: (), 3: (status,)}
     assert [dict(each).get("latencyMs") for each in decoded.events["values"].to_pylist()] == [1840, 1840, None, 1840]
     assert decoded.count_odd_fields() == {("support_answer_model_route", "support_conversation_outcome", "status"): 2}
@@ -349,7 +351,7 @@ def test_odd_fields_are_reported_and_counted() -> None:
 
 @pytest.mark.parametrize("unset", ["", "0001-01-01T00:00:00Z"])
 def test_a_time_that_was_never_set_is_absent(unset: str) -> None:
-    """The decoder parses times by the column, so that others of the batch must not matter."""
+    """The decoder parses a whole column of times at once, so other records of the batch must not affect the result."""
     decoded = decode(
         "outcome", *(record("outcome", n, timestamp=unset if n else "2026-06-07T10:15:30Z") for n in (0, 1))
     )
@@ -569,8 +571,8 @@ def test_a_row_names_the_version_of_its_contract() -> None:
     assert found["contract_version"] == changed.version != CONTRACT.version
 
 
-def test_a_served_value_stands_for_its_variation_however_many_there_are() -> None:
-    """The fast reader knows some hundred variations; beyond that it takes any text for one."""
+def test_a_served_value_maps_to_its_variation_with_any_number_of_variations() -> None:
+    """The fast reader learns a few hundred variations. Beyond that limit, it accepts any text as a variation."""
     names = {f"v{number}": f"model {number}" for number in range(300)}
     book = ContractBook([load_contract(json.dumps({"flag": {"key": "f", "type": "string", "variations": names}}), "f")])
     decoder = BatchDecoder(book, 1 << 20, MAX_FUTURE)

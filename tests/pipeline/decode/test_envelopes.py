@@ -93,7 +93,7 @@ def events(draw: st.DrawFn) -> tuple[Kind, bytes]:
 
 @pytest.mark.slow
 @given(events(), st.sampled_from(list(FORMS)))
-def test_any_valid_event_in_any_envelope_has_the_columns_of_the_plain_one(event: tuple[Kind, bytes], form: str) -> None:
+def test_envelopes_do_not_change_the_decoded_columns(event: tuple[Kind, bytes], form: str) -> None:
     kind, value = event
     batches = [DECODER.decode(kind, kind, [record], NOON) for record in (a_record(value), record_of(form, value))]
     assert not [refused for batch in batches for refused in batch.refused]
@@ -234,7 +234,7 @@ def test_a_wrong_time_in_an_envelope_is_a_schema_violation(form: str, text: str)
 
 
 @pytest.mark.parametrize("form", CLOUD)
-def test_an_event_without_time_and_id_gets_those_of_its_envelope(form: str) -> None:
+def test_time_and_id_default_to_the_envelope(form: str) -> None:
     found = row(decode("outcome", record_of(form, value_of("outcome"))))
     assert (found["event_id"], found["event_time"]) == (CE_ID, parse_time(CE_TIME))
 
@@ -441,7 +441,7 @@ def test_a_value_that_two_variations_serve_needs_a_property() -> None:
     text = "flag: {key: f, type: string, variations: {control: m, fallback: m}}"
     book = ContractBook([load_contract(text, "f.yaml")])
     assert (
-        "what control and fallback serve; name one in the user's custom property" in refusal(served("m", book)).message
+        "served by control and fallback; name one in the user's custom property" in refusal(served("m", book)).message
     )
     assert row(served("m", book, variation="fallback"))["variation"] == "fallback"
 
@@ -460,7 +460,7 @@ def test_a_metric_may_name_an_experiment() -> None:
     assert found["flag_key"] == "support_answer_model_route"
 
 
-def test_a_metric_of_featbit_may_name_its_user_alone() -> None:
+def test_a_featbit_metric_needs_no_flag() -> None:
     decoded = decode("outcome", json_record(insight(variations=..., metrics=[METRIC])))
     assert (decoded.refused, len(decoded.unit_events)) == ((), 1)
 
@@ -516,7 +516,7 @@ def test_a_metric_of_featbit_may_name_its_user_alone() -> None:
         ),
     ],
 )
-def test_errors_of_insights_that_are_not_one_event(
+def test_insights_without_exactly_one_valid_event_are_refused(
     kind: Kind,
     body: Any,
     expected: tuple[str, Any],

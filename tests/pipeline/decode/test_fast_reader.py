@@ -113,7 +113,7 @@ def test_reader_and_model_read_the_same_values(data: st.DataObject, kind: Kind) 
 
 
 @pytest.mark.parametrize("kind", MODELS)
-def test_a_reader_reads_usual_events_after_it_has_learned_one(kind: Kind) -> None:
+def test_the_fast_reader_reads_similar_events_after_learning_from_one_event(kind: Kind) -> None:
     assert _read(FastReader(kind), value_of(kind)) is None
     assert _read(_TAUGHT[kind], value_of(kind, unitId="another", eventId="1")) is not None
 
@@ -130,7 +130,7 @@ def test_a_reader_learns_a_bounded_number_of_metrics() -> None:
     assert {"known", "latencyMs"} <= set(reader.metrics)
 
 
-def test_a_reader_learns_a_bounded_number_of_values_and_then_reads_any() -> None:
+def test_the_fast_reader_accepts_any_value_once_its_learning_limit_is_reached() -> None:
     reader = FastReader("exposure")
     for number in range(300):
         reader.learn(MODELS["exposure"].model_validate_json(value_of("exposure", promptVersion=f"v{number}")))

@@ -1,4 +1,4 @@
-"""Spellings that the decoder has learned give what the model gives, and spare it the work."""
+"""Learned spellings give the same events as the pydantic model, without running the model."""
 
 import json
 import random
@@ -83,7 +83,7 @@ def test_documented_spellings_rarely_need_the_slow_path_even_if_mixed(kind, enve
 
 
 @pytest.mark.parametrize("time", ["", "1780827330", "0001-01-01T00:00:00Z"])
-def test_the_time_of_an_envelope_has_no_other_spellings(time) -> None:
+def test_an_envelope_time_must_use_the_standard_format(time) -> None:
     good = record_of("CloudEvent in structured mode", json.dumps(VALID["outcome"]).encode())
     bad = good._replace(offset=1, value=good.value.replace(CE_TIME.encode(), time.encode()))
     decoded = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", [good, bad], NOON)
@@ -203,7 +203,7 @@ def assert_same(row, verdict) -> None:
     )
 
 
-def test_a_run_of_events_with_an_ignored_text_is_read_like_single_events():
+def test_events_with_an_ignored_text_field_decode_alike_in_a_batch_and_alone():
     traces = ["b1", "b2", "b3", "b4", "1e5", "b5", "b6", "Yes", "", None, "b7", "b8", "a", "b9"]
     for count in (4, len(traces)):
         records = [

@@ -229,7 +229,7 @@ _IN_HEADERS: Final = {
 
 
 @given(st.data())
-def test_cloudevents_with_the_same_header_names_have_the_verdicts_of_the_model(data: st.DataObject) -> None:
+def test_batches_of_cloudevents_get_the_same_results_as_the_validator(data: st.DataObject) -> None:
     absent = data.draw(st.sampled_from(["", "", "ce_time", "ce_id", "content-type"]))
     batch = []
     for offset in range(data.draw(st.integers(1, 4))):
@@ -285,7 +285,7 @@ def test_no_names_are_read_from_values_that_are_not_events(value: bytes | None, 
 
 
 @pytest.mark.parametrize("value", [None, b"{", b'{"flagKey": [1]}'])
-def test_the_key_is_the_unit_where_the_value_names_none(value: bytes | None) -> None:
+def test_the_unit_defaults_to_the_record_key(value: bytes | None) -> None:
     assert names(value, key=b"u1") == RecordNames(unit="u1")
     assert names(b'{"unitId": "u2"}', key=b"u1") == RecordNames(unit="u2")
 

@@ -122,7 +122,7 @@ def guardrail(
 
 
 def table(rows: Iterable[Row], contract: Contract = PLAIN) -> pa.Table:
-    """Return the events; those that name no contract are of this one."""
+    """Return the events, with this contract as the default for events that name no contract."""
 
     def plain(value: object) -> object:
         return list(value.items()) if isinstance(value, dict) else value
@@ -318,7 +318,7 @@ def test_an_event_of_another_variation_attaches_to_the_earliest_window_and_is_ma
     assert [(row["variation"], row["fact_variation"], hour(row["window_start"])) for row in marked] == [("A", "C", 0)]
 
 
-def test_of_windows_with_the_same_start_the_first_variation_counts() -> None:
+def test_windows_with_the_same_start_are_ordered_by_variation() -> None:
     chain = Chain()
     chain.arrive(exposure(0, "C"), exposure(0, "B"), outcome(10, "A"))
     closed = chain.close(1000)
@@ -346,7 +346,7 @@ def test_an_event_of_an_open_window_stays_undecided_at_any_age() -> None:
     ("make", "bound"), [(exposure, 25), (outcome, 25 - EARLINESS), (guardrail, 25 - EARLINESS)], ids=KINDS
 )
 def test_an_event_is_late_once_its_window_would_have_closed(make: Callable[..., Row], bound: float) -> None:
-    """A window may start after an outcome and end later, so it is late a little later than an exposure of its time."""
+    """A window may start just after its outcome, so outcomes become late slightly later than exposures."""
     chain = Chain()
     chain.close(50)
     chain.arrive(make(bound, value="at the bound"), make(bound + 0.001, unit_id="v"))
@@ -492,7 +492,7 @@ def test_lengthening_a_window_does_not_reopen_decided_times() -> None:
         ),
     ],
 )
-def test_the_first_event_of_an_id_counts_within_window_and_topic(first: Row, second: Row, fates: list[str]) -> None:
+def test_only_the_first_event_with_an_id_counts_per_window_and_topic(first: Row, second: Row, fates: list[str]) -> None:
     chain = close_all(exposure(0), first, second)
     assert [chain.decided[row["value"].decode()] for row in (first, second)] == fates
 
@@ -506,7 +506,7 @@ def test_equal_bytes_at_one_time_without_an_id_are_duplicates_and_the_lower_offs
     assert closed.facts["guardrails"].to_pylist() == [1]
 
 
-def test_equal_bytes_at_two_times_both_count() -> None:
+def test_identical_events_at_different_times_both_count() -> None:
     """Two alarms without ID and timestamp; only their record times differ."""
     chain = Chain()
     chain.arrive(exposure(0), guardrail(1, value="same"))
@@ -523,7 +523,7 @@ def test_a_copy_outside_the_window_has_its_own_fate() -> None:
     assert chain.decided["outcome A 30"] == "outside_window"
 
 
-def test_duplicates_count_nowhere() -> None:
+def test_duplicates_are_excluded_from_counts_and_metrics() -> None:
     contract = with_metrics("m: {event: done, field: x, kind: mean, aggregate: sum, window: 24h, goal: increase}")
     fact = the_fact(
         exposure(0, event_id="a"),
@@ -542,7 +542,7 @@ def test_duplicates_count_nowhere() -> None:
 
 
 @pytest.mark.parametrize("watermarks", [(1000,), (25, 49, 55, 1000), (60, 1000)])
-def test_an_outcome_after_a_window_is_outside_it_for_any_closes(watermarks: tuple[float, ...]) -> None:
+def test_outside_window_does_not_depend_on_when_closes_run(watermarks: tuple[float, ...]) -> None:
     chain = Chain()
     chain.arrive(exposure(0), outcome(30))
     for watermark in watermarks:
@@ -551,7 +551,7 @@ def test_an_outcome_after_a_window_is_outside_it_for_any_closes(watermarks: tupl
 
 
 @pytest.mark.parametrize("before", [True, False])
-def test_an_outcome_long_after_a_window_has_no_exposure_even_if_one_follows(before: bool) -> None:  # noqa: FBT001
+def test_an_outcome_long_after_a_window_has_no_exposure_despite_a_later_exposure(before: bool) -> None:  # noqa: FBT001
     chain = Chain()
     chain.arrive(exposure(0), outcome(53))
     chain.close(25)
@@ -588,7 +588,7 @@ def test_an_outcome_that_comes_before_its_exposure_joins() -> None:
     assert chain.decided == {"exposure A 5": "joined", "outcome A 10": "joined"}
 
 
-def test_late_and_no_exposure_leave_a_dead_letter_with_the_record_as_it_came() -> None:
+def test_late_and_unmatched_events_become_dead_letters_with_their_original_record() -> None:
     chain = Chain()
     chain.arrive(exposure(0), outcome(30))
     assert chain.close(55).dead_letters.num_rows == 0
@@ -678,12 +678,12 @@ def test_a_route_other_than_that_of_the_contract_is_route_drift(dimension: str) 
     assert the_fact(exposure(0), exposure(1) | {dimension: "other"})["flags"] == ["route_drift"]
 
 
-def test_a_failed_call_is_no_route_drift() -> None:
+def test_a_failed_call_is_not_route_drift() -> None:
     """A failed call may not know its route."""
     assert the_fact(exposure(0), exposure(1, failed=True, model_route="none"))["flags"] == []
 
 
-def test_a_dimension_that_the_contract_does_not_set_is_no_route_drift() -> None:
+def test_an_unspecified_route_dimension_never_drifts() -> None:
     contract = load_contract("flag: {key: f, type: string, owner: t, variations: {A: model_a}}\n", "f.yaml")
     fact = the_fact(exposure(0, prompt_version="any", retrieval_profile="any"), contract=contract)
     assert fact["flags"] == []
@@ -699,7 +699,7 @@ def test_overlapping_windows_of_two_variations_are_a_crossover() -> None:
     assert [fact["flags"] for fact in close_all(exposure(0, "A"), exposure(23, "B")).facts] == [["crossover"]] * 2
 
 
-def test_windows_that_only_touch_are_no_crossover() -> None:
+def test_adjacent_windows_are_not_a_crossover() -> None:
     assert [fact["flags"] for fact in close_all(exposure(0, "A"), exposure(24, "B")).facts] == [[], []]
 
 
@@ -724,7 +724,7 @@ ASSIGNED = VARIATIONS + "  assignment: {unit: conversation_id, eligibleSegment: 
         ("account", ["assignment_unit_mismatch"]),
     ],
 )
-def test_one_assignment_unit_has_several_spellings(unit: str, flags: list[str]) -> None:
+def test_spellings_of_an_assignment_unit_are_equivalent(unit: str, flags: list[str]) -> None:
     contract = load_contract(ASSIGNED, "f.yaml")
     assert the_fact(exposure(0, assignment_unit=unit), contract=contract)["flags"] == flags
 
@@ -775,7 +775,7 @@ def test_the_state_is_that_of_the_experiment_when_the_window_opened(
     assert (fact["state"], fact["flags"]) == (state, flags)
 
 
-def test_flags_have_a_fixed_order() -> None:
+def test_marks_have_a_fixed_order() -> None:
     contract = load_contract(ASSIGNED + LADDER.removeprefix(VARIATIONS), "f.yaml")
     fact = close_all(
         exposure(0, fallback_used=True),
@@ -926,7 +926,7 @@ def test_a_close_returns_the_positions_of_undecided_events() -> None:
     assert not len(closed.forgotten)
 
 
-def test_a_late_exposure_next_to_a_closed_window_is_marked_as_forgotten() -> None:
+def test_a_late_exposure_next_to_a_closed_window_must_be_dropped_from_its_segment() -> None:
     """Later closes cannot tell from its time or from a window of its variation that it was decided."""
     chain = Chain()
     chain.arrive(exposure(10))
@@ -955,7 +955,7 @@ def test_the_horizon_follows_the_watermark_and_never_moves_back() -> None:
     assert chain.join.horizons[FLAG] == Horizon(longest_window=48 * HOUR, decided_through=at(75 - EARLINESS))
 
 
-def test_residue_has_the_windows_closed_here() -> None:
+def test_residue_contains_the_newly_closed_windows() -> None:
     chain = Chain()
     chain.arrive(exposure(0), exposure(30, "B"))
     assert chain.close(25).residue.to_pylist() == [
@@ -980,7 +980,7 @@ def test_a_close_without_events_returns_empty_tables_with_their_schemas() -> Non
 
 
 def test_closing_everything_decides_all_events_and_still_accepts_later_ones() -> None:
-    """Only the windows that it closed are closed: other units, and windows that begin after them, go on."""
+    """Other units, and windows that begin after the closed windows, still accept events."""
     chain = Chain()
     chain.arrive(exposure(100), outcome(100, "B", unit_id="other"))
     closed = chain.close(101, everything=True)

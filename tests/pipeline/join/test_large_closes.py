@@ -107,7 +107,7 @@ def test_metrics_without_outcomes_take_little_memory() -> None:
         tracemalloc.stop()
 
 
-def test_a_close_in_many_parts_reads_each_event_of_a_segment_by_hash_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_close_in_parts_reads_each_event_of_a_hash_ordered_segment_once(monkeypatch: pytest.MonkeyPatch) -> None:
     count = 40_000
     monkeypatch.setattr("pipeline.join.parts.PART_EVENTS", count // 8)
     storage = MemoryStorage()
@@ -160,7 +160,7 @@ def test_large_values_of_one_unit_are_never_in_memory_all_at_once() -> None:
 def test_a_unit_that_does_not_fit_into_memory_is_an_error() -> None:
     count = 1_000
     events = rows("outcome", np.zeros(count, np.int64), START + np.arange(count), [], dict.fromkeys(TOPICS.values(), 0))
-    with pytest.raises(OutOfMemory, match=r"partition 0: to close a unit with up to 1,000 events takes .* are free"):
+    with pytest.raises(OutOfMemory, match=r"partition 0: closing a unit with up to 1,000 events takes .* are free"):
         close(due(events), lambda *_: None, memory=100_000, free=lambda: 200_000)
     assert closed(due(events), memory=100_000) == {"unjoined": count, "dead letters": count}
 
@@ -195,5 +195,5 @@ def test_in_a_container_without_a_limit_the_free_memory_of_the_machine_counts(ma
     assert free_memory(machine, container(tmp_path, "max")) == 4_000_000 * 1024
 
 
-def test_without_any_report_the_memory_is_unlimited(tmp_path: Path) -> None:
+def test_free_memory_is_unlimited_if_the_system_does_not_report_it(tmp_path: Path) -> None:
     assert free_memory(tmp_path / "missing", tmp_path) == sys.maxsize

@@ -28,7 +28,7 @@ def columns(entries: Sequence[tuple[int, ...]], width: int) -> list[Integers]:
 
 @SCALES
 @given(entries=ENTRIES, queries=ENTRIES)
-def test_a_timeline_counts_the_entries_before_a_time(
+def test_grouped_instants_count_the_entries_before_a_time(
     scale: int, entries: list[tuple[int, int]], queries: list[tuple[int, int]]
 ) -> None:
     (group, instant), (asked, at) = columns(entries, 2), columns(queries, 2)
@@ -37,7 +37,9 @@ def test_a_timeline_counts_the_entries_before_a_time(
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 40), st.integers(1, 9)), max_size=30))
-def test_an_exposure_opens_a_window_if_none_of_its_arm_is_open(exposures: list[tuple[int, int, int]]) -> None:
+def test_an_exposure_opens_a_window_unless_its_variation_has_an_open_window(
+    exposures: list[tuple[int, int, int]],
+) -> None:
     exposures.sort(key=lambda exposure: exposure[:2])
     expected, ends = [], dict[int, int]()
     for of, time, lasts in exposures:

@@ -1,4 +1,4 @@
-"""BackgroundTasks tasks that end or stand still, though nobody has stopped them, end the worker with an error."""
+"""A background task that ends or stalls unexpectedly ends the worker with an error."""
 # ruff: noqa: SLF001 - checks private members
 
 import asyncio
@@ -71,7 +71,7 @@ async def test_a_task_that_returns_early_is_an_error() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_part_that_was_stopped_and_started_again_is_fine() -> None:
+async def test_a_restarted_service_is_not_an_error() -> None:
     """Faust does so in a rebalance."""
     app, background = await started()
     await app.part.stop()
@@ -95,7 +95,7 @@ async def test_a_task_of_the_client_that_ends_is_an_error() -> None:
 
 @pytest.mark.asyncio
 async def test_a_pending_client_error_is_raised() -> None:
-    """Until then the client stands still, and Faust never takes it."""
+    """The client stalls until its error is retrieved, and Faust never retrieves it."""
     app, background = await started()
     app.client._coordinator._pending_exception = KafkaError("GroupMaxSizeReachedError()")
     with pytest.raises(KafkaUnavailable, match=r"refuses this worker in its group \(.*GroupMaxSizeReached"):
@@ -123,7 +123,7 @@ def test_a_refusal_names_its_fix(error: KafkaError, kind: type[EvidenceError], e
 
 
 @pytest.mark.asyncio
-async def test_faust_and_aiokafka_have_these_members() -> None:
+async def test_faust_and_aiokafka_have_the_private_members_that_we_use() -> None:
     consumer = aiokafka.AIOKafkaConsumer(bootstrap_servers="127.0.0.1:1", group_id="g")
     assert {"_client", "_fetcher", "_coordinator"} <= set(vars(consumer))
     assert "_sync_task" in vars(consumer._client)

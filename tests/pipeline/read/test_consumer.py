@@ -134,7 +134,7 @@ async def test_offsets_without_records_are_reported() -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_end_is_that_of_committed_records() -> None:
+async def test_the_reported_end_offset_excludes_uncommitted_records() -> None:
     reporter = Reporter()
     reporter.respond(1_000, position=12, highwater=20, stable=15)
     assert reporter.report(A) == PartitionFetch(HERE, 10, 12, (A,), 15, at_end=False)

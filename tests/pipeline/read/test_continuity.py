@@ -43,7 +43,7 @@ def manifest(next_offset: int = 7) -> Manifest:
     return first_manifest(partition=1, lake_id="lake", group="g", version="1", topics=topics)
 
 
-def test_a_partition_begins_at_the_first_record_that_is_there() -> None:
+def test_a_new_partition_starts_at_the_earliest_available_offset() -> None:
     mark = initial_topic_state("exposures", state(), 1)
     assert (mark.first_offset, mark.next_offset, mark.closed_offset) == (5, 5, 5)
     assert (mark.name, mark.topic_id, mark.partitions) == ("exposures", "a", 2)
@@ -104,7 +104,7 @@ def test_partitions_added_to_all_topics_are_an_error() -> None:
         check_continuity(manifest(), dict.fromkeys(STATES, state(partitions=3)), "lake")
 
 
-def test_other_topics_than_the_lakes_are_an_error() -> None:
+def test_topics_that_differ_from_the_lake_are_an_error() -> None:
     renamed = {"exposures-v2" if name == "exposures" else name: each for name, each in STATES.items()}
     with pytest.raises(TopicsUnfit, match="filled from topic exposures, which is not among"):
         check_continuity(manifest(), renamed, "lake")
@@ -118,7 +118,7 @@ def test_the_error_for_deleted_records_names_the_fix() -> None:
 
 
 def test_the_error_for_a_truncated_topic_says_how_many_records_are_gone() -> None:
-    assert "the topic was cut short by 2 records" in str(lost_offsets_error("outcomes", 1, 7, 0, 5))
+    assert "the topic was truncated by 2 records" in str(lost_offsets_error("outcomes", 1, 7, 0, 5))
 
 
 def test_equal_partition_counts_are_accepted() -> None:
@@ -176,7 +176,7 @@ def test_other_metadata_is_ignored(settings: Settings, metadata: str) -> None:
     check_group(settings, "a" * 32, 2)
 
 
-def test_no_broker_is_an_error(settings_for: Callable[..., Settings]) -> None:
+def test_an_unreachable_broker_is_an_error(settings_for: Callable[..., Settings]) -> None:
     began = monotonic()
     with pytest.raises(KafkaUnavailable, match="check that the brokers are up"):
         check_group(settings_for("127.0.0.1:1"), "a" * 32, 2)

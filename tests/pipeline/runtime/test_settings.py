@@ -100,7 +100,9 @@ def test_arguments_take_precedence_over_the_environment(monkeypatch: pytest.Monk
         pytest.param("LOG_FORMAT", "xml", "'text' or 'json'", id="no-format"),
     ],
 )
-def test_wrong_value_is_named(monkeypatch: pytest.MonkeyPatch, name: str, text: str, expected: str) -> None:
+def test_the_error_for_an_invalid_value_names_the_setting(
+    monkeypatch: pytest.MonkeyPatch, name: str, text: str, expected: str
+) -> None:
     """The error is one line with the name, the value and the valid form, and names no other setting."""
     monkeypatch.setenv(f"EVIDENCE_{name}", text)
     with pytest.raises(SettingsError) as error:
@@ -118,7 +120,7 @@ def test_all_wrong_values_are_named_at_once(monkeypatch: pytest.MonkeyPatch) -> 
         load()
 
 
-def test_wrong_argument_is_named_like_its_variable() -> None:
+def test_the_error_for_an_invalid_argument_names_its_environment_variable() -> None:
     with pytest.raises(SettingsError, match="EVIDENCE_WEB_PORT=-1: "):
         load(web_port=-1)
 
@@ -134,13 +136,13 @@ def test_unknown_name_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_the_error_for_an_unknown_name_lists_the_known_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EVIDENCE_ZZZZZZZZZZZZZZZ", "1")
-    with pytest.raises(SettingsError, match="the known ones are EVIDENCE_BOOTSTRAP_SERVERS, EVIDENCE_LAKE"):
+    with pytest.raises(SettingsError, match="the settings are EVIDENCE_BOOTSTRAP_SERVERS, EVIDENCE_LAKE"):
         load()
 
 
 def test_the_three_topics_must_differ(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EVIDENCE_OUTCOMES_TOPIC", "exposures")
-    with pytest.raises(SettingsError, match="must be three topics"):
+    with pytest.raises(SettingsError, match="must all differ"):
         load()
 
 
@@ -167,10 +169,10 @@ def test_settings_are_immutable() -> None:
             id="authority-without-tls",
         ),
         pytest.param({"KAFKA_SSL_CERT": "cert.pem"}, "go together", id="certificate-without-key"),
-        pytest.param({"KAFKA_SASL_MECHANISM": "OAUTHBEARER"}, "takes tokens from one place", id="no-tokens"),
+        pytest.param({"KAFKA_SASL_MECHANISM": "OAUTHBEARER"}, "needs exactly one source of tokens", id="no-tokens"),
         pytest.param(
             {"KAFKA_SASL_MECHANISM": "OAUTHBEARER", "KAFKA_MSK_REGION": "eu-west-1", "KAFKA_TOKEN_COMMAND": "x"},
-            "takes tokens from one place",
+            "needs exactly one source of tokens",
             id="two-sources-of-tokens",
         ),
         pytest.param({"KAFKA_TOKEN_COMMAND": "x"}, "tokens need EVIDENCE_KAFKA_SASL_MECHANISM", id="tokens-for-scram"),
@@ -232,7 +234,7 @@ def test_described_defaults_are_the_real_defaults(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize(("kept", "problem"), [("49h", None), ("2d", "set at least 3d")])
-def test_rows_are_kept_until_their_window_has_closed_and_the_day_has_passed(kept: str, problem: str | None) -> None:
+def test_retention_must_cover_the_metric_window_plus_a_day(kept: str, problem: str | None) -> None:
     """The window is a day long."""
     found = load(keep_events=kept, keep_facts="30d").retention_problem([contract()])
     assert (found or "").endswith(problem or "")

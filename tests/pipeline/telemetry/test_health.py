@@ -28,9 +28,9 @@ def test_a_worker_that_was_never_assigned_anything_is_not_ready() -> None:
     assert reasons_of(assigned=False) == [("unassigned", None)]
 
 
-def test_a_lake_that_does_not_answer_is_named() -> None:
+def test_readiness_reports_a_lake_that_does_not_respond() -> None:
     [reason] = why_not_ready(worker(assigned=False, taking_over_for=MAX_TAKEOVER_TIME + 1))
-    assert reason.message == "partitions have been taken over for 30 s; check that the lake's disk or bucket answers"
+    assert reason.message == "still taking over partitions after 30 s; check that the lake's disk or bucket answers"
     assert reasons_of(partition(0), taking_over_for=MAX_TAKEOVER_TIME) == []
 
 

@@ -161,7 +161,7 @@ def test_names_of_odd_fields_cannot_fill_the_memory() -> None:
     assert found["evidence_odd_fields_total|route|other|other"] == 400
 
 
-def test_counters_count() -> None:
+def test_counters_accumulate_increments() -> None:
     registry = metrics()
     registry.count("evidence_records_total", "outcomes", by=500)
     registry.count("evidence_storage_failures_total")

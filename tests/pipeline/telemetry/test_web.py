@@ -88,7 +88,7 @@ async def test_metrics_are_in_the_format_of_prometheus() -> None:
 @pytest.mark.asyncio
 async def test_other_requests_are_errors() -> None:
     async with serving() as port:
-        assert await get(port, "/") == (404, "text/plain", "there are /metrics, /livez, /readyz\n")
+        assert await get(port, "/") == (404, "text/plain", "available paths: /metrics, /livez, /readyz\n")
         assert (await get(port, "/livez", "POST"))[0] == 405
 
 

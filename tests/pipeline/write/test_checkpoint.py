@@ -133,7 +133,7 @@ def test_recovery_continues_from_the_newest_manifest() -> None:
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_a_crash_before_a_step_loses_and_doubles_nothing(step: str) -> None:
+def test_a_crash_before_any_step_causes_no_loss_or_duplicates(step: str) -> None:
     lab = lab_with_a_day()
 
     def die(reached: str) -> None:
@@ -151,7 +151,7 @@ def test_a_crash_before_a_step_loses_and_doubles_nothing(step: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_storage_failure_at_any_call_loses_and_doubles_nothing() -> None:
+def test_a_storage_failure_at_any_call_causes_no_loss_or_duplicates() -> None:
     """The next attempt checks whether the failed one has committed."""
     for failing in range(1, 200):
         lab = lab_with_a_day()
@@ -201,7 +201,7 @@ def test_the_slower_of_two_writers_is_fenced_and_publishes_nothing() -> None:
     assert lab.storage.list("tables") == before
 
 
-def test_a_zombie_is_fenced_even_where_its_number_was_pruned() -> None:
+def test_a_stale_writer_is_fenced_even_if_its_manifest_number_was_pruned() -> None:
     """The zombie hung while another writer committed many checkpoints and deleted old manifests."""
     lab = lab_with_a_day()
     zombie = lab.reader()

@@ -105,7 +105,7 @@ def test_a_file_is_dropped_once_its_newest_row_of_each_flag_is_decided(flags: di
 # ── Merging ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_nine_files_of_a_size_stay_and_ten_are_merged() -> None:
+def test_merging_needs_ten_files_of_similar_size() -> None:
     assert merge_plan([file(100)] * 9, PAST_50) == ([file(100)] * 9, [])
     assert merge_plan([file(100)] * 10, PAST_50) == ([], [[file(100)] * 10])
 

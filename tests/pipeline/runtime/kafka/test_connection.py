@@ -71,7 +71,7 @@ def test_aiokafka_gets_the_current_token_and_its_extensions() -> None:
 
 
 def test_aiokafka_tries_again_if_there_is_no_token() -> None:
-    """Any other error than its own ends its background tasks."""
+    """Any error that is not one of aiokafka's own types would end its background tasks."""
 
     def refuse() -> AccessToken:
         raise KafkaUnavailable("no token")
@@ -85,7 +85,7 @@ def test_plain_connection_has_no_tls_context() -> None:
     assert aiokafka_options(Settings())["ssl_context"] is None
 
 
-def test_tls_context_has_the_authority_and_the_client(tmp_path: Path) -> None:
+def test_the_tls_context_loads_the_ca_and_the_client_certificate(tmp_path: Path) -> None:
     """The context trusts only this authority and checks the broker's host name."""
     files = make_certificates(tmp_path)
     settings = Settings(
@@ -156,7 +156,7 @@ def test_a_token_is_renewed_before_it_expires(source: Source, tokens: TokenCache
     assert given == {1_000: "token 1", 1_074: "token 1", 1_075: "token 2", 1_149: "token 2", 1_150: "token 3"}
 
 
-def test_the_last_token_is_used_while_there_is_no_other(
+def test_the_previous_token_is_used_while_renewal_fails(
     source: Source, tokens: TokenCache, caplog: pytest.LogCaptureFixture
 ) -> None:
     tokens.current()
@@ -170,7 +170,7 @@ def test_the_last_token_is_used_while_there_is_no_other(
     assert tokens.current().value == "token 2"
 
 
-def test_no_text_shows_a_token() -> None:
+def test_tokens_are_hidden_in_string_representations() -> None:
     assert "secret" not in repr(AccessToken("secret", 0))
 
 
@@ -187,13 +187,13 @@ def by_command(program: str) -> AccessToken:
     return token_from(kafka_token_command=f"{sys.executable} -c '{program}'")
 
 
-def test_a_command_prints_a_token_that_says_when_it_expires() -> None:
+def test_the_expiry_is_read_from_a_token_that_a_command_prints() -> None:
     token = unsecured_token(1_000)
     assert by_command(f'print("{token}")').value == token
     assert by_command(f'print("{token}")').expires_at == pytest.approx(time.time() + 1_000, abs=60)
 
 
-def test_a_command_prints_the_answer_of_a_token_endpoint() -> None:
+def test_a_token_command_may_print_a_token_endpoint_response() -> None:
     token = by_command('print("""{"access_token": "t", "expires_in": 3600}""")')
     assert token.value == "t"
     assert token.expires_at == pytest.approx(time.time() + 3_600, abs=60)
@@ -202,7 +202,7 @@ def test_a_command_prints_the_answer_of_a_token_endpoint() -> None:
 @pytest.mark.parametrize(
     ("program", "why"),
     [
-        pytest.param("import sys; sys.exit(3)", "it ends with exit code 3: it says nothing", id="fails"),
+        pytest.param("import sys; sys.exit(3)", "it ends with exit code 3: no error output", id="fails"),
         pytest.param(
             'raise OSError("log in first")', "it ends with exit code 1: OSError: log in first", id="fails with a reason"
         ),
@@ -263,7 +263,7 @@ def test_an_openid_provider_gives_a_token(provider: tuple[str, list[Any]]) -> No
     assert asked == [{"grant_type": ["client_credentials"], "scope": ["kafka"]}]
 
 
-def test_the_error_has_the_provider_s_reason(provider: tuple[str, list[Any]]) -> None:
+def test_a_token_error_includes_the_reason_from_the_provider(provider: tuple[str, list[Any]]) -> None:
     with pytest.raises(
         KafkaUnavailable, match=r"no token from http.*\(it answers 401: unknown client\); correct"
     ) as error:
@@ -294,7 +294,7 @@ def test_no_credentials_for_amazon_msk_is_an_error(monkeypatch: pytest.MonkeyPat
         token_from(kafka_msk_region="eu-west-2")
 
 
-def test_without_the_extra_the_error_names_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_error_for_missing_msk_support_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "aws_msk_iam_sasl_signer", None)
     with pytest.raises(SettingsError, match=r"pip install 'evidence-pipeline\[msk\]'"):
         token_from(kafka_msk_region="eu-west-3")

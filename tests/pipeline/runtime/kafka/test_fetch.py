@@ -41,7 +41,7 @@ def test_private_members_have_the_expected_parameters(function: Callable[..., An
     assert list(inspect.signature(function).parameters) == arguments.split()
 
 
-def test_the_classes_are_looked_up_when_a_response_is_unpacked() -> None:
+def test_aiokafka_looks_up_the_replaced_classes_for_each_response() -> None:
     assert {"PartitionRecords", "MemoryRecords"} <= set(fetcher.Fetcher._proc_fetch_request.__code__.co_names)
 
 
@@ -108,14 +108,16 @@ def test_records_are_what_the_producer_sent(codec: str) -> None:
     assert list(map(same, records_in(batch_of(RECORDS, codec)))) == list(map(same, RECORDS))
 
 
-def test_record_times_are_the_brokers_if_it_sets_them() -> None:
+def test_log_append_time_overrides_record_times() -> None:
     records = records_in(batch_of(RECORDS, appended_at=7_000))
     assert {(record.timestamp, record.timestamp_type) for record in records} == {(7_000, 1)}
 
 
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("appended_at", [None, 7_000])
-def test_both_parsers_read_the_same(codec: str, appended_at: int | None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_streaming_parser_agrees_with_aiokafka(
+    codec: str, appended_at: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
     batch = batch_of(RECORDS, codec, appended_at=appended_at)
     fast = records_in(batch)
     monkeypatch.setattr(fetch, "MAX_UNPACKED_BYTES", 10)
@@ -204,7 +206,7 @@ def test_parts_have_all_records_and_no_gaps(cut: int, monkeypatch: pytest.Monkey
     ]
 
 
-def test_few_records_are_one_part() -> None:
+def test_a_small_fetch_has_one_part() -> None:
     assert parts(fetched(FEW[:3], FEW[3:])) == [part(9, 21, FEW, at_end=True)]
     assert parts(fetched()) == [part(9, 21, [], at_end=True)]
 
@@ -226,7 +228,7 @@ def test_large_records_make_small_parts() -> None:
         assert max(sizes) <= most
 
 
-def test_a_batch_that_cannot_be_unpacked_is_named() -> None:
+def test_the_error_for_a_corrupt_batch_names_its_position() -> None:
     data = bytearray(batch_of([arrived(7, b"not lz4")]))
     data[22] |= 3  # the codec in the attributes
     broken = replace(fetched(), batches=[memoryview(data)])

@@ -1,4 +1,4 @@
-"""The outbox keeps records until a broker acknowledges them."""
+"""The retrying producer keeps records until a broker acknowledges them."""
 
 import random
 import threading
@@ -86,7 +86,7 @@ def test_a_dead_letter_is_retried_until_its_topic_exists(
     box.send(letter(topic))
     flushing = threading.Thread(target=box.flush, args=[never])
     flushing.start()
-    until(lambda: "checkpoints wait until it accepts it" in caplog.text, what="the refusal in the log")
+    until(lambda: "checkpoints wait until the record is accepted" in caplog.text, what="the refusal in the log")
     assert flushing.is_alive()
     assert box.waiting_s() > 0.5
     until(lambda: f"{topic} [0] refuses a record: " in box.waiting_reason, what="the reason for waiting")

@@ -1,4 +1,4 @@
-"""A partition's watermark stays behind what the relays have published, and it has read."""
+"""A partition's watermark never passes the relayed events that the partition has read."""
 
 from itertools import count
 from types import SimpleNamespace

@@ -67,12 +67,12 @@ def test_dead_letter_topic_has_the_partitions_of_its_source() -> None:
     topics["outcomes.dlq"] = replace(topics["outcomes.dlq"], leaders={0: True})
     (problem,) = topic_problems(SOURCES, topics, NEEDED_MS)
     assert (problem.severity, problem.topic) == ("error", "outcomes.dlq")
-    assert problem.remedy == "add some: kafka-topics.sh --alter --topic outcomes.dlq --partitions 12"
+    assert problem.remedy == "add partitions: kafka-topics.sh --alter --topic outcomes.dlq --partitions 12"
 
 
 def test_topic_with_fewer_replicas_than_must_be_in_sync_is_an_error() -> None:
     (problem,) = topic_problems(SOURCES, configured("outcomes", {"min.insync.replicas": "2"}), NEEDED_MS)
-    assert problem.message == "accepts no records: min.insync.replicas is 2, but it has 1 of them"
+    assert problem.message == "accepts no records: min.insync.replicas is 2, but the replication factor is 1"
 
 
 def test_single_replica_is_a_problem_only_if_there_are_more_brokers() -> None:
@@ -121,7 +121,7 @@ def test_suitable_topic_configuration_is_accepted(name: str, configs: dict[str, 
     assert topic_problems(SOURCES, configured(name, configs), NEEDED_MS) == []
 
 
-def test_records_kept_for_ever_need_dead_letters_kept_for_ever() -> None:
+def test_unlimited_source_retention_needs_unlimited_dead_letter_retention() -> None:
     (problem,) = topic_problems(SOURCES, configured("exposures", {"retention.ms": "-1"}), NEEDED_MS)
     assert (problem.severity, problem.topic) == ("warning", "exposures.dlq")
     assert problem.remedy == "set retention.ms=-1 on exposures.dlq"

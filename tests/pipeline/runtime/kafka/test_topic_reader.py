@@ -108,7 +108,7 @@ def test_deleted_records_are_an_error(apache: ApacheKafka, settings_for: Setting
 
 
 @pytest.mark.usefixtures("embedded")  # skipped without it
-def test_no_broker_is_an_error(settings_for: SettingsFor) -> None:
+def test_an_unreachable_broker_is_an_error(settings_for: SettingsFor) -> None:
     with embedded_broker() as bootstrap:
         settings = settings_for(bootstrap)
         _make(settings)
@@ -117,7 +117,7 @@ def test_no_broker_is_an_error(settings_for: SettingsFor) -> None:
         list(_read(reader, {(settings.exposures_topic, 0): OffsetSpan(0, 1)}))
 
 
-def test_the_reader_in_memory_reads_the_same_way() -> None:
+def test_the_in_memory_reader_behaves_like_the_kafka_reader() -> None:
     log = [arrived(offset, b"") for offset in range(5)]
     reader = MemoryReader({"t": {0: log, 1: []}}, first={("t", 0): 2}, batch=2)
     assert (reader.topic_id("t"), reader.topic_id("u"), reader.spans("u")) == ("t", None, {})

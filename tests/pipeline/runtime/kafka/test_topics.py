@@ -69,7 +69,10 @@ def test_creating_again_changes_nothing(bootstrap: str, settings_for: SettingsFo
 
 
 def test_new_topics_match_an_existing_topic(apache: ApacheKafka, settings_for: SettingsFor) -> None:
-    """All get its partitions; its dead letters a longer retention, and a larger limit for the added headers."""
+    """New topics get the same partition count.
+
+    Its dead-letter topic gets a longer retention and a larger size limit.
+    """
     settings = settings_for(apache.bootstrap)
     source = settings.outcomes_topic
     make(settings, source, 5, {"max.message.bytes": "3000000", "retention.ms": str(30 * DAY_MS)})
@@ -93,7 +96,7 @@ def test_long_windows_get_long_retention(apache: ApacheKafka, settings_for: Sett
     assert check_topics(settings, [Flag(60 * DAY_US)]) == []
 
 
-def test_large_values_get_large_messages(apache: ApacheKafka, settings_for: SettingsFor) -> None:
+def test_a_larger_value_limit_raises_the_topic_message_limit(apache: ApacheKafka, settings_for: SettingsFor) -> None:
     """The largest accepted value fits into its topic and, as a dead letter, into the dead-letter topic."""
     settings = settings_for(apache.bootstrap, max_value_bytes=4_000_000)
     create_topics(settings, [], partitions=1, replication=1)
@@ -134,7 +137,7 @@ def test_create_says_how_to_fix_a_dead_letter_topic_with_too_few_partitions(
     letters = f"{settings.outcomes_topic}.dlq"
     make(settings, letters, 1, {})
     made = {one.topic: one.problem for one in create_topics(settings, [], partitions=4, replication=1) if one.problem}
-    remedy = f"add some: kafka-topics.sh --alter --topic {letters} --partitions 4"
+    remedy = f"add partitions: kafka-topics.sh --alter --topic {letters} --partitions 4"
     assert made == {letters: f"has fewer partitions (1) than {settings.outcomes_topic} (4); {remedy}"}
 
 
@@ -210,7 +213,7 @@ def test_a_topic_that_is_deleted_while_its_offsets_are_read_is_left_out(
 # errors of the cluster
 
 
-def test_no_broker_is_an_error_within_the_timeout(settings_for: SettingsFor) -> None:
+def test_an_unreachable_broker_is_an_error_within_the_timeout(settings_for: SettingsFor) -> None:
     settings = settings_for("127.0.0.1:1")
     started = time.monotonic()
     with pytest.raises(KafkaUnavailable, match=r"127\.0\.0\.1:1 .*refused.*EVIDENCE_BOOTSTRAP_SERVERS") as error:
@@ -230,13 +233,13 @@ def test_too_many_replicas_are_refused_in_one_line(apache: ApacheKafka, settings
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
-def test_sasl_over_tls(apache: ApacheKafka, settings_for: SettingsFor, mechanism: str) -> None:
+def test_clients_connect_with_sasl_over_tls(apache: ApacheKafka, settings_for: SettingsFor, mechanism: str) -> None:
     settings = settings_for(apache.secure, **sasl(apache, PASSWORD), kafka_sasl_mechanism=mechanism)
     create_topics(settings, [], partitions=1, replication=1)
     assert check_topics(settings, []) == []
 
 
-def test_client_certificate(apache: ApacheKafka, settings_for: SettingsFor) -> None:
+def test_clients_connect_with_a_client_certificate(apache: ApacheKafka, settings_for: SettingsFor) -> None:
     settings = settings_for(
         apache.mutual,
         kafka_security_protocol="SSL",
