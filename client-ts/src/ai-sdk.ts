@@ -32,9 +32,9 @@ export interface Middleware {
 
 /** `streamText` returns at once and never throws. Only the SDK's tracing channel says when its last step has ended. */
 export class AiSdk {
-  /** For each `streamText` that is running in a request, the function that releases its hold; the latest is last. */
+  /** For each running `streamText`, oldest first: the function that stops it from keeping the request open. */
   readonly #traced = new WeakMap<Request, Set<() => void>>();
-  /** With the SDK's telemetry off, a stream that failed or called a tool holds its request until the next step. */
+  /** Without the SDK's telemetry, a request stays open after a failure or a tool call, until its next step begins. */
   readonly #awaitingStep = new WeakMap<Request, () => void>();
 
   constructor(current: () => Request | undefined) {
@@ -97,7 +97,7 @@ export class AiSdk {
     };
   }
 
-  /** Holds the request during one streamed call. `mayContinue` says that a retry or a further step may follow. */
+  /** Keeps the request open during a streamed call. `mayContinue` means that a retry or another step may follow. */
   #holdStep(request: Request, role: Role, signal?: AbortSignal): (mayContinue: boolean) => void {
     const release = request.hold();
     this.#awaitingStep.get(request)?.();

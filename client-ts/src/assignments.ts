@@ -1,4 +1,4 @@
-/** What a flag has decided for a unit. */
+/** Assignments: the variation and the route that a flag has chosen for a unit. */
 
 import { checkOptions, warnOnce } from "./warnings.ts";
 
@@ -15,7 +15,7 @@ export interface Assignment {
   flagKey: string;
   unitId: string;
   variation: string;
-  /** What a unit is: conversation, user, account. */
+  /** The kind of unit, such as conversation, user or account. */
   assignmentUnit: string;
   experimentKey?: string;
   attributes?: Record<string, string>;
@@ -29,7 +29,7 @@ export interface FlagOptions {
   unit: string;
   /** The context's string fields to publish as attributes. Other fields stay private. */
   attributes?: string[];
-  /** The name of the context's list of segments. */
+  /** The name of the context field that lists the unit's segments. */
   segments?: string;
   /** Maps the provider's variants, such as indexes or IDs, to the variation names in the flag file. */
   variations?: Record<string, string>;
@@ -45,7 +45,7 @@ interface Details {
 
 const UNDECIDED = /^(error|default|disabled)$/i;
 
-/** Returns the assignment in an evaluation of OpenFeature; none after an error, a default or a disabled flag. */
+/** Converts an OpenFeature evaluation to an assignment; undefined after an error, a default or a disabled flag. */
 export function assignmentOf(
   details: Details,
   context: { targetingKey?: string; [name: string]: unknown },

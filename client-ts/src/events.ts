@@ -1,4 +1,4 @@
-/** Builds the three kinds of event by the evidence contract. Errors name the field, never its value. */
+/** Builds and validates the three kinds of event. Errors name the field, never its value. */
 
 import { randomUUID } from "node:crypto";
 import type { Assignment, Route } from "./assignments.ts";
@@ -7,7 +7,7 @@ import type { Kind, Message } from "./publisher.ts";
 export type Metrics = Record<string, number | boolean | null | undefined>;
 
 export interface EventOptions {
-  /** When it happened. Default: now. */
+  /** The event time. Default: now. */
   at?: Date;
   /** With an ID, an event that is recorded twice counts once. */
   eventId?: string;
@@ -15,11 +15,11 @@ export interface EventOptions {
 
 export interface Guardrail extends EventOptions {
   severity: "info" | "warning" | "severe";
-  /** Whether a person or a second system agrees. */
+  /** Whether a person or a second system has confirmed the result. */
   confirmed?: boolean;
 }
 
-/** What really ran. */
+/** The route that actually ran, and how the request ended. */
 export interface Exposure extends Route {
   fallbackUsed: boolean;
   ending: "answered" | "failed" | "cancelled";
@@ -44,7 +44,7 @@ export function exposure(assignment: Assignment, ran: Exposure, options: EventOp
   });
 }
 
-/** Leaves out all metrics but numbers and booleans, so that no text leaves the service. */
+/** Builds an outcome. Only numbers and booleans are kept, so that no text leaves the service. */
 export function outcome(unit: Assignment | string, event: string, metrics: Metrics, options: EventOptions): Message {
   const values = Object.entries(metrics).filter(([, value]) => isValue(value));
   for (const [name] of values) {
@@ -97,7 +97,7 @@ function encode(kind: Kind, unit: Assignment | string, event: string, options: E
 
 function flagFields({ flagKey, experimentKey, variation, attributes, segments }: Assignment): object {
   for (const [name, value] of Object.entries(attributes ?? {})) {
-    if (typeof value !== "string") throw new TypeError(`the attribute ${name} should be a text`);
+    if (typeof value !== "string") throw new TypeError(`the attribute ${name} should be a string`);
   }
   return {
     flagKey: text(flagKey, "flagKey"),
@@ -110,7 +110,7 @@ function flagFields({ flagKey, experimentKey, variation, attributes, segments }:
 
 function text(value: unknown, field: string, maxLength = 256): string {
   if (typeof value === "string" && value && value.length <= maxLength) return value;
-  throw new TypeError(`${field} should be a text of 1 to ${maxLength} characters`);
+  throw new TypeError(`${field} should be a string of 1 to ${maxLength} characters`);
 }
 
 function unlessEmpty<T extends object>(collection: T | undefined): T | undefined {

@@ -43,7 +43,7 @@ export class Evidence {
     this.#idleMs = idleMs;
   }
 
-  /** Calls the handler of one request, and returns or throws what it does. The run lasts until its streams end. */
+  /** Calls the handler of one request, and passes on its result or error. The run lasts until its streams end. */
   run<T>(assignment: Assignment | null | undefined, handler: (run: Run) => T, options?: { traceId?: string }): T {
     checkOptions("evidence.run()", options, ["traceId"]);
     const request: Request = new Request({ ...assignment?.promised }, () => {
@@ -110,7 +110,7 @@ export class Evidence {
     return structuredClone(this.#publisher.counts);
   }
 
-  /** Waits until nothing is queued, for at most `timeoutMs`; returns how many events still are. */
+  /** Waits up to `timeoutMs` for the queue to empty; returns the number of events that are still queued. */
   async flush(timeoutMs = 10_000): Promise<number> {
     const deadline = performance.now() + timeoutMs;
     do await sleep(5);
@@ -147,7 +147,7 @@ export class Evidence {
   }
 
   #skipOutsideRun(): void {
-    const fix = "make it inside evidence.run(), whose handler must await it or return its stream";
+    const fix = "make the call inside evidence.run(), whose handler must await it or return its stream";
     this.#publisher.skip("outside_run", `a model call is outside a run, or its run has ended; ${fix}`);
   }
 

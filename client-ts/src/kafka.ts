@@ -87,7 +87,7 @@ class KafkaPublisher extends Publisher {
     try {
       await this.#producer.connect?.(); // the service may have started while the brokers were down
     } catch {
-      // The next attempt to send reports it.
+      // The next attempt to send reports the error.
     }
   }
 

@@ -6,7 +6,7 @@ import type { Request } from "./request.ts";
 // biome-ignore lint/suspicious/noExplicitAny: the package is optional, and gateways deviate from its types
 type Json = any;
 
-/** Reads a response, a stream, or a promise of either. The service keeps using the object that it has. */
+/** Measures a response, a stream, or a promise of either. The service keeps using the original object. */
 export function measure(result: Json, request: Request, role: Role): void {
   if (isApiPromise(result)) followApiPromise(result, request, role);
   else if (typeof result?.then === "function") followPromise(result, request, role);
@@ -24,7 +24,7 @@ export function isApiPromise(result: Json): boolean {
   return Boolean(result?.responsePromise && result.parse && result.asResponse);
 }
 
-/** Holds a request whose handler returned the package's promise, without consuming the body. */
+/** Keeps a request open until the response headers arrive, without consuming the body. */
 export function awaitHeaders(call: Json, request: Request): void {
   const release = request.hold(() => true);
   call.responsePromise.catch((error: unknown) => request.fail(error)).then(release);
@@ -99,7 +99,7 @@ class ChunkReader {
     this.#request.noteActivity();
   }
 
-  /** Handles an end without an error. The package throws none after an abort, or if a proxy closes the stream. */
+  /** Handles a stream that ended without an error. That includes aborted streams, and streams that a proxy closed. */
   finish(signal?: AbortSignal): void {
     if (this.reply && !this.reply.isRecognised && !signal?.aborted) this.reply.finishUnread();
     else this.interrupt(undefined, signal);
@@ -143,7 +143,7 @@ function followStream(stream: Json, request: Request, role: Role): void {
   const reader = new ChunkReader(request, role); // last, so that a frozen stream does not hold the request
 }
 
-/** Follows the helpers `stream` and `runTools`, which read by themselves. `runTools` makes several model calls. */
+/** Follows the helpers `stream` and `runTools`, which consume their stream. `runTools` makes several model calls. */
 function followRunner(runner: Json, request: Request, role: Role): void {
   if (runner.ended) {
     for (const completion of runner.allChatCompletions?.() ?? [undefined]) readWhole(completion, request.add(role));
@@ -203,7 +203,7 @@ function read(item: Json, reply: Reply): void {
     if (body.object === "response") readOutput(body, reply);
     if (body.usage) readUsage(body.usage, reply);
   } catch {
-    // Fields of another form stay unknown; the service must get its response.
+    // Fields in an unexpected format stay unknown; the service must still get its response.
   }
 }
 

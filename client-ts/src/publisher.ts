@@ -1,4 +1,4 @@
-/** Where events go, and how many were dropped or skipped. */
+/** The publisher interface, with its counts of delivered, dropped and skipped events. */
 
 export type Kind = "exposure" | "outcome" | "guardrail";
 export type DropReason = "invalid" | "too_large" | "queue_full" | "timed_out";
@@ -24,7 +24,7 @@ export abstract class Publisher {
   readonly counts: Counts = { acknowledged: 0, queued: 0, dropped: {}, skipped: {} };
   readonly #warnedAt = new Map<string, number>();
 
-  /** Takes a message without waiting. */
+  /** Queues a message without waiting. */
   abstract publish(message: Message): void;
 
   drop(reason: DropReason, why: string): void {

@@ -1,4 +1,4 @@
-/** What is known of one response of a model. Content is only tested for presence, and never copied. */
+/** The measurements of one model response. Its content is only tested for presence, and never copied. */
 
 import { warnOnce } from "./warnings.ts";
 
@@ -45,7 +45,7 @@ export class Reply {
     this.firstTokenAt ??= performance.now();
   }
 
-  /** Completes a reply whose format is unknown. That is no failure. */
+  /** Completes a reply whose format is unknown. The reply does not count as failed. */
   finishUnread(): void {
     this.isComplete = true;
     warnOnce(

@@ -1,4 +1,4 @@
-/** What happens in one request of a user: its route, its replies, and how and when it ends. */
+/** The state of one user request: its route, its replies, and how and when it ends. */
 
 import type { Route } from "./assignments.ts";
 import type { Exposure, Metrics } from "./events.ts";
@@ -13,13 +13,13 @@ export class Request {
   readonly settings: Record<string, string> = {};
   readonly replies: Record<Role, Reply[]> = { step: [], helper: [] };
   route: Route;
-  /** Whether the service has said what ran. */
+  /** Whether the service has reported the route explicitly. */
   isReported = false;
   isCached = false;
   fellBack = false;
   /** The reply that the user gets, unless the service has reported another route since. */
   #answer?: Reply;
-  /** What has stopped the last attempt. */
+  /** Why the last attempt was interrupted, if it was. */
   #problem?: Interruption;
   readonly #promised: Route;
   readonly #started = performance.now();
@@ -146,7 +146,7 @@ export class Request {
     return { ...this.route, modelRoute, fallbackUsed: this.fellBack, ending: this.ending, settings };
   }
 
-  /** Returns the metrics of all model calls. A total is unknown if one of its parts is. */
+  /** Returns the metrics of all model calls. A total is unknown if any call's value is unknown. */
   measure(prices: Prices[]): Metrics {
     const usages = [...this.replies.step, ...this.replies.helper].map((reply) => reply.usage);
     const total = (parts: (number | undefined)[]) =>
@@ -180,7 +180,7 @@ function modelsOf(replies: Reply[]): string[] {
   return replies.flatMap(({ failed, usage }) => (failed ? [] : (usage.model ?? [])));
 }
 
-/** Includes the name of the class, because all errors of the openai package have the name `Error`. */
+/** Returns an error's name and class name, because all errors of the openai package have the name `Error`. */
 function namesOf(error: unknown): string {
   return error instanceof Error ? `${error.name} ${error.constructor.name}` : "";
 }

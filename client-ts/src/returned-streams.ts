@@ -6,7 +6,7 @@ import type { Request } from "./request.ts";
 /** Calls a function inside the run. Otherwise a generator's code would run in the async context of its reader. */
 export type InRun = <T>(action: () => T) => T;
 
-/** Returns the handler's result. A web stream, or a Response that has one, is replaced by an equivalent. */
+/** Returns the handler's result. A web stream, or a Response with a streamed body, is replaced by an observed copy. */
 export function followReturned<T>(result: T, request: Request, inRun: InRun): T {
   try {
     if (result instanceof Response) return followResponse(result, request, inRun) as T;
@@ -19,7 +19,7 @@ export function followReturned<T>(result: T, request: Request, inRun: InRun): T 
   return result;
 }
 
-/** Holds a request on behalf of a stream. The request is not idle while the reader waits for the next item. */
+/** Keeps a request open while a stream lasts. The request is not idle while the reader waits for the next item. */
 class StreamHold {
   readonly #request: Request;
   readonly #release: () => void;

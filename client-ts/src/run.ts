@@ -1,4 +1,4 @@
-/** What a service can report about the request that it is answering. No method throws. */
+/** The methods with which a service reports on the request that it is answering. No method throws. */
 
 import { ROUTE_FIELDS, type Route } from "./assignments.ts";
 import { measure } from "./openai.ts";

@@ -11,7 +11,7 @@ function recording(options = {}) {
   return { published, evidence: new Evidence(published, options) };
 }
 
-test("a retry has the same IDs, and a full queue drops and counts", async () => {
+test("a retry has the same IDs, and a full queue drops and counts events", async () => {
   const sent: unknown[] = [];
   const producer: Producer = {
     async send(record) {
@@ -26,7 +26,7 @@ test("a retry has the same IDs, and a full queue drops and counts", async () => 
   assert.deepEqual(evidence.counts(), { acknowledged: 2, queued: 0, dropped: { queue_full: 1 }, skipped: {} });
 });
 
-test("a topic that fails expires its events and delays no other; batches fit into a request", async () => {
+test("events of a failing topic expire without delaying other topics; batches fit into a request", async () => {
   const producer: Producer = {
     async send({ topic, messages }) {
       assert(topic === "outcomes" && messages.map(({ value }) => value).join("").length < 1e6);
@@ -63,7 +63,7 @@ test("wrong arguments are counted, and never thrown or published", () => {
   });
 });
 
-test("the handler's error is thrown on, and recorded as a failure of the assigned route", () => {
+test("the handler's error is rethrown, and recorded as a failure of the assigned route", () => {
   const { evidence, published } = recording();
   assert.throws(() => evidence.run(assignment, () => JSON.parse("{")), SyntaxError);
   assert.partialDeepStrictEqual(published.exposures, [{ ...promised, failed: true }]);
@@ -83,7 +83,7 @@ test("other clients, caches and settings are reported by hand; unknown costs sta
   assert.partialDeepStrictEqual(published.exposures[3], { modelRoute: "cache", settings: { temperature: "0.2" } });
 });
 
-test("a stream of the Responses API outlives its handler, and one that nobody reads is cancelled", async () => {
+test("a stream of the Responses API outlives its handler, and an unread stream is cancelled", async () => {
   async function* events() {
     yield { type: "response.output_text.delta", delta: "a" };
     const usage = { input_tokens: 7, output_tokens: 3 };

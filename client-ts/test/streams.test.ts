@@ -118,7 +118,7 @@ test("a tool may take longer than idleMs", async () => {
   assert.deepEqual(await recorded(), ["answered", 20]);
 });
 
-test("a whole response keeps its head, and ends its run without being read", async () => {
+test("a complete response keeps its status and headers, and ends its run without being read", async () => {
   const { evidence, call, recorded } = service(["stop"]);
   const head = { status: 201, headers: { "set-cookie": "a=b" } };
   const response = await evidence.run(assignment, async () => new Response((await generateText(call)).text, head));
@@ -156,7 +156,7 @@ for (const stream of [false, true]) {
   }
 }
 
-test("an unknown format is no failure, and mistakes give warnings", async () => {
+test("an unknown format is not a failure, and mistakes give warnings", async () => {
   const { evidence, call, recorded } = service(["stop"]);
   async function* unknown() {
     yield { token: "Your" };

@@ -1,4 +1,4 @@
-"""Publishes what AI features really ran, what came of it and what went wrong.
+"""Publishes the exposures, outcomes and guardrail events of AI features.
 
     evidence = Evidence(KafkaPublisher({"bootstrap.servers": "localhost:9092"}))
     with evidence.run(assignment) as run:

@@ -1,4 +1,4 @@
-"""What flags decided: the assignment of a unit, the route of a variation, and the latest assignments by unit."""
+"""The decisions of flags: a unit's assignment, a variation's route, and a cache of the latest assignments."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -13,7 +13,7 @@ _WIRE_NAMES = {"model_route": "modelRoute", "prompt_version": "promptVersion", "
 
 @dataclass(frozen=True)
 class Route:
-    """A model route: the model, its prompt, its retrieval. None if a variation does not define it."""
+    """A model with its prompt version and retrieval profile. A part is None if the variation does not define it."""
 
     model_route: str | None = None
     prompt_version: str | None = None
@@ -21,7 +21,7 @@ class Route:
 
     @classmethod
     def promised_by(cls, value: object) -> "Route":
-        """Return the route in a flag's value: a text is a model route, a mapping has its parts as in flag files.
+        """Return the route in a flag's value. A string names the model. A mapping has the same keys as in flag files.
 
         Ignores everything else in the value. Raises nothing.
         """
@@ -45,9 +45,9 @@ class Assignment:
     unit_id: str
     variation: str
     assignment_unit: str
-    """What a unit is: conversation, user, account, ..."""
+    """The kind of unit, such as conversation, user or account."""
     experiment_key: str | None = None
-    """Replaces the flag key, which may then be None, or is given as well."""
+    """The experiment's key. It can be given in addition to the flag key, or instead of it."""
     attributes: Mapping[str, str] = field(default_factory=dict)
     segments: Sequence[str] = ()
     reason: str | None = None
@@ -90,10 +90,10 @@ class VariationNames:
 
 
 class Assignments:
-    """Remembers the last assignment of each unit by each flag, for a while and in this process only.
+    """Caches each unit's last assignment for each flag, for a limited time and in this process only.
 
-    An evaluation that decided nothing (an error, a default) hides the earlier assignment from runs, because the flag
-    did not choose what runs then. Events that are tracked later still belong to the earlier one.
+    After an evaluation that assigned nothing (an error or a default), runs get no assignment, because the flag did not
+    choose their route. Events that are tracked later still belong to the earlier assignment.
     """
 
     def __init__(
@@ -108,25 +108,24 @@ class Assignments:
         """Remember the assignments of `flags`, which maps each flag key to its kind of unit, such as "user".
 
         Name only flags that have a flag file. For a GrowthBook experiment without a feature, use its own key.
-        `attributes` names the texts of the evaluation context that events contain, and `segments` its list of the
-        unit's segments; nothing else of the context is published. If the segments are not a list of texts, events are
-        `invalid`, so that an excluded unit cannot count. Assignments beyond `most`, or older than `ttl_s` seconds, are
-        deleted.
+        `attributes` names the string fields of the evaluation context to publish, and `segments` names the field that
+        lists the unit's segments. No other field is published. If the segments are not a list of strings, events are
+        dropped as `invalid`, so that an excluded unit cannot count. The cache keeps up to `most` assignments, each for
+        `ttl_s` seconds.
         """
         self.flags = dict(flags)
         self._attributes = tuple(attributes)
         self._segments = segments
-        self._last: ExpiringCache[tuple[str, str], tuple[Assignment, bool]] = ExpiringCache(
-            most, ttl_s
-        )  # and if it is valid
+        # The boolean is False if a later evaluation has assigned nothing.
+        self._last: ExpiringCache[tuple[str, str], tuple[Assignment, bool]] = ExpiringCache(most, ttl_s)
 
     def of(self, flag: str, unit_id: str) -> Assignment | None:
-        """Return the assignment of the unit by the flag's last evaluation; None if that decided nothing."""
+        """Return the unit's assignment from the flag's last evaluation; None if that evaluation assigned nothing."""
         assignment, is_valid = self._last.get((flag, unit_id)) or (None, False)
         return assignment if is_valid else None
 
     def all_of(self, unit_id: str) -> list[Assignment]:
-        """Return the last assignment of the unit by each flag, even if a later evaluation decided nothing."""
+        """Return the unit's last assignment for each flag, even if a later evaluation assigned nothing."""
         entries = [self._last.get((flag, unit_id)) for flag in self.flags]
         return [entry[0] for entry in entries if entry is not None]
 
@@ -159,7 +158,7 @@ class Assignments:
         return assignment
 
     def decided_nothing(self, flag: str, unit_id: str) -> None:
-        """Hide the unit's assignment by the flag from runs: its last evaluation decided nothing."""
+        """Record that the flag's last evaluation assigned nothing to the unit, so that `of` returns None."""
         entry = self._last.get((flag, unit_id))
         if entry is not None:
             self._last.put((flag, unit_id), (entry[0], False))

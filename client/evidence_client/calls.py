@@ -46,7 +46,7 @@ class CallState:
         return None if self.answer_reader is None else self.answer_reader.reply
 
     def report(self, route: Route) -> None:
-        """Take the route from the service. If a stream broke or stalled before, something else has answered."""
+        """Record the route that the service reports. It replaces an earlier stream that failed or was cancelled."""
         self.reported = route
         self.names_model = True
         if self.failed or self.cancelled:
@@ -91,7 +91,7 @@ class CallState:
 
     @property
     def cancelled(self) -> bool:
-        """Whether its task was cancelled before the answer was whole, or its reader left before any output.
+        """Whether the task was cancelled before the answer was complete, or the reader left before any output.
 
         asyncio cancels a task in the same way for a deadline and for a user who left, so neither counts as failed.
         """
@@ -109,7 +109,7 @@ class CallState:
 
     @property
     def awaits_stream(self) -> bool:
-        """Whether the block has passed on an unread stream, as a web handler does."""
+        """Whether the block has returned an unread stream, as a web handler does."""
         answer = self.answer
         if self.raised is not None or answer is None or not answer.is_passed_on:
             return False
@@ -147,7 +147,7 @@ class CallState:
         return next((model for model in models if not _is_same_model(model, promised.model_route)), None)
 
     def measure(self, prices: Prices | None) -> dict[str, float | None]:
-        """Return the metrics of the call. A total is unknown if one of its parts is."""
+        """Return the metrics of the call. A total is unknown if any model call's value is unknown."""
         ended_at = time.perf_counter()
         first_token_at = None
         if self.answer is not None:

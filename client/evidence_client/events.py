@@ -1,7 +1,7 @@
 """Builds the three kinds of event and checks them against the evidence contract.
 
-The rules are those of the pipeline, so it accepts what is built here. Types are strict (no number in a string, no NaN),
-lengths count characters, times have a zone. `InvalidEvent` names the field and the error, never the value.
+The rules are the same as the worker's, so workers accept these events. Types are strict (no numeric strings, no NaN),
+lengths count characters, and times need a zone. `InvalidEvent` names the field and the error, never the value.
 """
 
 import json
@@ -25,8 +25,8 @@ SEVERITIES: Final = ("info", "warning", "severe")
 NOT_USED: Final = "none"  # a prompt or retrieval profile that a route does not have
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
-EARLIEST: Final = datetime(2000, 1, 1, tzinfo=timezone.utc)  # earlier ones come from clocks that were never set
-MAX_AHEAD: Final = timedelta(minutes=5)  # of this machine's clock; workers accept 10 minutes ahead of theirs
+EARLIEST: Final = datetime(2000, 1, 1, tzinfo=timezone.utc)  # earlier times come from clocks that were never set
+MAX_AHEAD: Final = timedelta(minutes=5)  # ahead of this machine's clock; workers allow 10 minutes
 SECOND: Final = timedelta(seconds=1)
 
 # The fields of every event; a metric cannot have these names.
@@ -91,7 +91,7 @@ def trace(trace_id: object) -> Body:
 def settings(values: object) -> tuple[dict[str, str], list[str]]:
     """Return the valid settings as texts, and a problem for each invalid setting. Values of None are omitted."""
     if not isinstance(values, Mapping):
-        return {}, [f"settings should map names to texts, numbers and booleans, not be a {_type_name(values)}"]
+        return {}, [f"settings should map names to strings, numbers and booleans, not be a {_type_name(values)}"]
     texts = {}
     problems = []
     for name, value in values.items():
@@ -151,9 +151,9 @@ def encode(kind: Kind, body: Body, event_id: object, timestamp: str) -> Message:
     try:
         value = json.dumps(event, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
     except UnicodeEncodeError:
-        raise InvalidEvent("a text holds half of a surrogate pair, which UTF-8 does not have") from None
+        raise InvalidEvent("a string contains half of a surrogate pair, which UTF-8 cannot encode") from None
     if len(value) > MAX_VALUE_BYTES:
-        raise TooLarge(f"the event has {len(value)} bytes, more than the {MAX_VALUE_BYTES} that are sent")
+        raise TooLarge(f"the event has {len(value)} bytes, more than the limit of {MAX_VALUE_BYTES}")
     return Message(kind, body["unitId"].encode(), value)
 
 
@@ -189,7 +189,7 @@ def _common_fields(assignment: Assignment | str, event: object) -> Body:
     body["variation"] = _validate_text(assignment.variation, "variation")
     if attributes := assignment.attributes:
         if not isinstance(attributes, Mapping):
-            raise InvalidEvent(f"attributes should map names to texts, not be a {_type_name(attributes)}")
+            raise InvalidEvent(f"attributes should map names to strings, not be a {_type_name(attributes)}")
         body["attributes"] = {
             _validate_text(name, "the name of an attribute"): _validate_text(
                 value, f"the attribute {name!r}", MAX_VALUE_BYTES, min_length=0
@@ -209,7 +209,7 @@ def _or_not_used(value: str | None) -> str:
 
 def _validate_text(value: object, field: str, max_length: int = MAX_NAME_LENGTH, *, min_length: int = 1) -> str:
     if not isinstance(value, str):
-        raise InvalidEvent(f"{field} should be a text, not {_type_name(value)}")
+        raise InvalidEvent(f"{field} should be a string, not {_type_name(value)}")
     if not min_length <= len(value) <= max_length:
         raise InvalidEvent(f"{field} should have {min_length} to {max_length} characters, not {len(value)}")
     return str.__str__(value)

@@ -1,6 +1,6 @@
 """The interface for services.
 
-No method blocks or raises in the request path, whatever it gets.
+No method blocks or raises in the request path, whatever its arguments are.
 """
 
 import hashlib
@@ -22,7 +22,7 @@ from evidence_client.recent import ExpiringCache
 from evidence_client.run import Run
 
 EXPOSURE: Final = "ai_model_route_exposure"
-CALL: Final = "ai_model_call"  # an event of its own, so that no metric on a service's own outcomes counts twice
+CALL: Final = "ai_model_call"  # a separate event name, so that metrics on a service's own outcomes do not count it
 GUARDRAIL: Final = "ai_guardrail"
 NO_METRICS: Final[Metrics] = MappingProxyType({})
 
@@ -34,7 +34,7 @@ class Evidence:
     callback is called. An assignment of None (no flag decided anything) is counted as `no_assignment`.
     """
 
-    def __init__(  # noqa: PLR0913  # few services name more than the first
+    def __init__(  # noqa: PLR0913  # all arguments except the publisher are optional
         self,
         publisher: Publisher,
         *,
@@ -48,7 +48,7 @@ class Evidence:
     ) -> None:
         """Record events with the publisher.
 
-        Measured runs publish the outcome `call_event`. `prices` is asked for their cost before any other source.
+        Measured runs publish the outcome `call_event`. `prices` overrides list prices and costs in responses.
 
         An exposure that differs from a recent exposure only in time, ID and trace is not published again within
         `repeat_s` seconds, even if the first was queued and then lost; 0 publishes all. The last `repeat_entries`
@@ -70,8 +70,8 @@ class Evidence:
         """Return a run for one request: `with evidence.run(assignment) as run:`, or `async with`.
 
         With None the block still runs, but records no exposure. An exposure names the trace of the request:
-        `trace_id`, or else that of the current OpenTelemetry span, if it is sampled. A `hedged` call is one of several
-        that race; it records nothing if it is cancelled before its answer is whole.
+        `trace_id`, or else the current OpenTelemetry trace, if it is sampled. A `hedged` call is one of several calls
+        that race for the same answer. It records nothing if it is cancelled before its answer is complete.
         """
         return Run(self, assignment, trace_id, hedged=hedged)
 
@@ -85,7 +85,7 @@ class Evidence:
         at: datetime | None = None,
         event_id: str | None = None,
     ) -> None:
-        """Record an outcome: values by the field names that the metrics of the flag file read.
+        """Record an outcome. The keys of `metrics` are the field names that the flag file's metrics read.
 
         Call it at any time after the run, in any process that has the assignment. `at` is when it happened; default:
         now. If you pass an `event_id`, an outcome that is recorded twice counts once.
@@ -116,7 +116,7 @@ class Evidence:
     ) -> None:
         """Record the result of a check for something that must not happen; `severity` is info, warning or severe.
 
-        `confirmed` is whether a person or a second system agrees. The other arguments are as in `outcome`.
+        `confirmed` is whether a person or a second system has confirmed it. Other arguments are as in `outcome`.
         """
         if assignment is None:
             self._skip_unassigned()
@@ -129,7 +129,7 @@ class Evidence:
         return self._publisher.counts()
 
     def flush(self, timeout: float = 10.0) -> int:
-        """Wait until nothing is queued, for at most `timeout` seconds; return how many events still are."""
+        """Wait up to `timeout` seconds for the queue to empty; return the number of events that are still queued."""
         return self._publisher.flush(timeout)
 
     def close(self, timeout: float = 10.0) -> int:
@@ -141,7 +141,7 @@ class Evidence:
     def _record(self, assignment: Assignment | None, route: Route, call: CallState) -> None:
         """Record the exposure of a run that has ended, and its measurements. Raises InvalidEvent.
 
-        The ID of the measurements names the exposure: times cannot pair them if a unit has concurrent calls.
+        The measurements' event ID contains the exposure's ID, because timestamps cannot pair a unit's concurrent calls.
         """
         event_id = self._new_id()
         self.expose(
@@ -173,7 +173,7 @@ class Evidence:
         event_id: str | None = None,
         settings: Mapping[str, str] | None = None,
     ) -> None:
-        """Record the exposure of a run, unless it repeats a recent one. Raises InvalidEvent."""
+        """Record the exposure of a run, unless it repeats a recent exposure. Raises InvalidEvent."""
         if assignment is None:
             self._skip_unassigned()
             if not (failed or cancelled):
@@ -193,9 +193,9 @@ class Evidence:
         message = events.encode("exposure", body, event_id or self._new_id(), events.time_of(None, began_at))
         if trace_id is not None:
             if failed or cancelled:
-                self._failed_traces.put(trace_id, True)  # noqa: FBT003  # of a set
+                self._failed_traces.put(trace_id, True)  # noqa: FBT003  # the cache is used as a set
             may_repeat |= bool(self._failed_traces.get(trace_id))  # without its retry, a request would count as failed
-        if not may_repeat and not self._recent_exposures.put_new(key, True):  # noqa: FBT003  # of a set
+        if not may_repeat and not self._recent_exposures.put_new(key, True):  # noqa: FBT003  # used as a set
             self.skip("repeated", "")
         elif not self._publisher.publish(message):
             self._recent_exposures.forget(key)
@@ -205,10 +205,10 @@ class Evidence:
         self._publisher.skip(reason, why)
 
     def fail(self, error: Exception) -> None:
-        """Count an event that could not be built, by the error."""
+        """Count an event that could not be built as dropped. The type of the error determines the reason."""
         if isinstance(error, TooLarge):
             self._publisher.drop("too_large", str(error))
-        elif isinstance(error, (InvalidEvent, TypeError)):  # a TypeError: the call does not fit the method
+        elif isinstance(error, (InvalidEvent, TypeError)):  # a TypeError means that the caller passed wrong arguments
             self._publisher.drop("invalid", str(error))
         else:
             self._publisher.drop("internal", type(error).__name__)

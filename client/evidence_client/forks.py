@@ -6,17 +6,17 @@ from weakref import WeakSet
 
 
 class ResetsAfterFork(Protocol):
-    """Something with locks or threads."""
+    """An object whose locks or threads must be reset in a forked child."""
 
     def after_fork(self) -> None:
         """Reset the object; called in the child before anything else."""
 
 
 class DelaysFork(Protocol):
-    """Something whose start takes locks that a child cannot reset."""
+    """An object whose startup takes locks that a forked child cannot reset."""
 
     def before_fork(self) -> None:
-        """Wait until a start that is under way has ended; called in the parent."""
+        """Wait until the object's startup has finished, if it has begun. Called in the parent."""
 
 
 _reset_after_fork: "WeakSet[ResetsAfterFork]" = WeakSet()

@@ -31,7 +31,7 @@ class Views:
     """
 
     def __init__(self, assignments: Assignments, variations: NamesOfVariations | None = None) -> None:
-        """Store assignments in `assignments`; `variations` has names by GrowthBook's keys, for all flags or by flag."""
+        """`variations` maps GrowthBook's variation keys to the flag file's names, for all flags or per flag."""
         self.assignments = assignments
         self._variations = VariationNames(variations)
         self._units: dict[str, str] = {}  # the hash attribute of each flag
@@ -59,7 +59,7 @@ class Views:
         )
 
     def used(self, key: str, result: "FeatureResult[Any]", user_context: "UserContext") -> None:
-        """Store the assignment, or that no experiment decided; the callback for `on_feature_usage`."""
+        """Store the assignment, or record that the unit is in no experiment; the callback for `on_feature_usage`."""
         if result.experiment is not None and result.experimentResult is not None:
             self.viewed(experiment=result.experiment, result=result.experimentResult, user_context=user_context)
         elif key in self._units:

@@ -20,7 +20,7 @@ def never_raises(method: Callable[P, None]) -> Callable[P, None]:
             method(*args, **kwargs)
         except Exception as error:  # noqa: BLE001  # any error: the request must continue
             owner: Any = args[0]
-            owner._on_error(error)  # noqa: SLF001  # of the class whose method this is
+            owner._on_error(error)  # noqa: SLF001  # the decorated method belongs to the same class
 
     return call
 

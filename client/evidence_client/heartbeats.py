@@ -20,7 +20,7 @@ DURATION_S: Final = 3_600.0
 
 
 class HeartbeatSchedule:
-    """Knows which flags this process has exposed lately. Threads may share it; at worst, a heartbeat is sent twice."""
+    """Tracks the flags with recent exposures. Threads may share it; at worst, a heartbeat is sent twice."""
 
     def __init__(self) -> None:
         self._exposed_at: dict[str, float] = {}
@@ -31,7 +31,7 @@ class HeartbeatSchedule:
         self._exposed_at[flag] = now
 
     def take_due(self, route: str, now: float) -> list[str]:
-        """Return the units that need a heartbeat, now that this route has answered without an assignment."""
+        """Return the unit IDs of the heartbeats that are due, after this route has answered without an assignment."""
         silent = [flag for flag, at in self._exposed_at.copy().items() if INTERVAL_S <= now - at < DURATION_S]
         if not silent:
             return []

@@ -26,8 +26,8 @@ librdkafka_log = logging.getLogger("evidence_client.librdkafka")
 
 TOPICS: Final[Mapping[Kind, str]] = {"exposure": "exposures", "outcome": "outcomes", "guardrail": "guardrails"}
 
-LOG_S: Final = 10.0  # between two log lines of librdkafka, which writes several a second while brokers are down
-WAIT_INTERVAL_S: Final = 0.01  # between two looks at whether the queue is empty
+LOG_S: Final = 10.0  # the minimum interval between librdkafka's log lines; it logs constantly while brokers are down
+WAIT_INTERVAL_S: Final = 0.01  # the interval for checking whether the queue is empty
 START_S: Final = 2.0  # how long after the first event a fork waits for brokers that do not answer
 END_S: Final = 1.0  # how long closing may take beyond its timeout
 
@@ -44,18 +44,18 @@ FIXED: Final[Mapping[str, Any]] = {
     "enable.idempotence": True,
     "partitioner": "murmur2_random",
     "max.in.flight": 1,  # with more, librdkafka (2.16) counts a batch as acknowledged that a new leader has refused
-    "queue.buffering.max.messages": 2_147_483_647,  # the ledger has the bounds
+    "queue.buffering.max.messages": 2_147_483_647,  # `DeliveryLedger` enforces the queue's limits
     "queue.buffering.max.kbytes": 2_147_483_647,
 }
-PARTITIONER_ADVICE: Final = "the records of a unit only meet where Java's murmur2 places them; leave it out"
+PARTITIONER_ADVICE: Final = "workers expect a unit's records in the partition that Java's murmur2 chooses; leave it out"
 REFUSED: Final[Mapping[str, tuple[str, ...]]] = {
     "enable.idempotence": ("without it events are published twice, or out of order; leave it out", "true"),
     "partitioner": (PARTITIONER_ADVICE, "murmur2_random", "murmur2"),
     **dict.fromkeys(
         ("max.in.flight", "max.in.flight.requests.per.connection"),
-        ("with more than one, events may be lost that count as acknowledged; leave it out", "1"),
+        ("with more than one request in flight, lost events may count as acknowledged; leave it out", "1"),
     ),
-    "default.topic.config": ("give its properties beside the others",),
+    "default.topic.config": ("put its properties at the top level of the configuration",),
     "topic.partitioner": (PARTITIONER_ADVICE,),
     "transactional.id": ("the client has no transactions; leave it out",),
     "queue.buffering.max.messages": ("give max_messages to the publisher instead",),
@@ -67,13 +67,13 @@ REFUSED: Final[Mapping[str, tuple[str, ...]]] = {
 """Properties that would break keys, order or counts. Each has the reason, followed by the allowed values."""
 
 
-POLL_S: Final = 0.01  # how long it waits for acknowledgements before it checks for new events
+POLL_S: Final = 0.01  # how long the sender waits for acknowledgements before it checks for new events
 BATCH: Final = 100  # events produced between two polls: 0.3 ms in which other threads may have to wait
-PURGE_S: Final = 0.5  # to get the reports of purged events, which takes 10 ms
+PURGE_S: Final = 0.5  # the timeout for the delivery reports of purged events, which usually take 10 ms
 
 STOP: Final = "stop"
 QueueEntry = Message | str | None
-"""An entry of the queue: an event; None, which only wakes the thread; or STOP, the last one."""
+"""An entry of the queue: an event, None to wake the sender thread, or STOP to end that thread."""
 
 REASONS: Final[Mapping[int, DropReason]] = {
     KafkaError._MSG_TIMED_OUT: "timed_out",  # noqa: SLF001  # librdkafka's names for its own errors
@@ -91,7 +91,7 @@ class KafkaPublisher(Publisher):
 
     _first_at: float | None  # when this process queued its first event
 
-    def __init__(  # noqa: PLR0913  # few services name more than the first
+    def __init__(  # noqa: PLR0913  # all arguments except the configuration are optional
         self,
         configuration: Mapping[str, Any],
         *,
@@ -104,9 +104,9 @@ class KafkaPublisher(Publisher):
         """Check the configuration, which is librdkafka's, without connecting.
 
         While `max_messages` events or `max_bytes` bytes wait for acknowledgement, further events are dropped. `on_loss`
-        is called from the publisher's own thread (after `close`, from the recording one), at most once a second for
-        each reason. When the interpreter exits, it waits up to `exit_timeout` seconds for the rest. Raises ValueError
-        for a configuration that cannot work.
+        is called from the publisher's thread (after `close`, from the caller's thread), at most once per second for
+        each reason. When the interpreter exits, it waits up to `exit_timeout` seconds for queued events. Raises
+        ValueError for a configuration that cannot work.
         """
         self._configuration = _validate_configuration(configuration)
         if not all(isinstance(limit, int) and limit > 0 for limit in (max_messages, max_bytes)):
@@ -134,7 +134,9 @@ class KafkaPublisher(Publisher):
         if self._closed:
             self.drop("closed", "recorded after close()")
         else:
-            self.drop("queue_full", "as many events wait for their brokers as max_messages or max_bytes allow")
+            self.drop(
+                "queue_full", "the queue has reached max_messages or max_bytes, because the brokers are down or slow"
+            )
         return False
 
     def drop(self, reason: DropReason, why: str) -> None:
@@ -163,7 +165,7 @@ class KafkaPublisher(Publisher):
             is_first_close = not self._closed
             self._closed = True
             thread = self._thread
-        if thread is not None and thread is not threading.current_thread():  # on_loss may close, but not wait
+        if thread is not None and thread is not threading.current_thread():  # on_loss may call close() itself
             if is_first_close:
                 self.flush(timeout)
                 self._queue.put(STOP)
@@ -180,7 +182,7 @@ class KafkaPublisher(Publisher):
         """Wait for the first acknowledgement.
 
         As librdkafka's threads start and connect, they take locks of OpenSSL and of the resolver. A child that inherits
-        one of these locked can never send.
+        such a lock while it is held can never send.
         """
         while self._first_at and not self.counts().acknowledged and time.monotonic() < self._first_at + START_S:
             time.sleep(WAIT_INTERVAL_S)
@@ -252,7 +254,7 @@ class SenderLoop:
         self._in_flight = 0  # events that the producer has not reported yet
 
     def run(self) -> None:
-        """Send queued events until STOP; then drop those that are not acknowledged."""
+        """Send queued events until STOP; then drop the events that are not acknowledged."""
         is_running = True
         while is_running:
             try:
@@ -307,7 +309,7 @@ class SenderLoop:
             self._hand_over(self._replace_producer(refusal.args[0]), message)
 
     def _replace_producer(self, error: KafkaError) -> Producer:
-        """Replace a producer that will never send again, and return the next one."""
+        """Replace a producer that will never send again, and return the new producer."""
         log.error("the producer has failed and is replaced: %s", error.str())
         self._purge()
         self._producer = self._make_producer()
@@ -332,7 +334,7 @@ class SenderLoop:
         """Drop the producer's events, and wait for their reports."""
         if self._producer is not None:
             self._producer.purge()
-            with suppress(KafkaException):  # if `produce` was the first to raise that the producer has failed
+            with suppress(KafkaException):  # `poll` raises a fatal error again, even if `produce` has raised it
                 self._producer.poll(0)
             self._producer.flush(PURGE_S)
 
@@ -353,12 +355,14 @@ librdkafka_log.addFilter(_RateLimitFilter())
 
 
 def _validate_topics(topics: Mapping[Kind, str]) -> dict[Kind, str]:
-    """Return the topics; raises ValueError if a kind has none, or one with an invalid name."""
+    """Return the topics. Raises ValueError if the topic for a kind of event is missing or has an invalid name."""
     names = dict(topics) if isinstance(topics, Mapping) else {}
     for kind in TOPICS:
         name = names.get(kind)
         if not isinstance(name, str) or not TOPIC.fullmatch(name):
-            raise ValueError(f"topics should name one for {kind}: 1 to 249 letters, digits, dots, hyphens, underscores")
+            raise ValueError(
+                f"topics should name a topic for {kind}: 1 to 249 letters, digits, dots, hyphens, underscores"
+            )
     return names
 
 
@@ -366,7 +370,7 @@ def _validate_configuration(configuration: Mapping[str, Any]) -> dict[str, Any]:
     """Return the whole configuration; raises ValueError for values that break keys or counts, or that are invalid."""
     if not isinstance(configuration, Mapping):
         kind = type(configuration).__name__
-        raise ValueError(f"configuration should map properties to values, not be a {kind}")  # noqa: TRY004  # one error for all
+        raise ValueError(f"configuration should map properties to values, not be a {kind}")  # noqa: TRY004  # all configuration errors are ValueErrors
     for name, (why, *allowed) in REFUSED.items():
         if name in configuration and str(configuration[name]).lower() not in allowed:
             raise ValueError(f"{name} cannot be {configuration[name]!r}: {why}")

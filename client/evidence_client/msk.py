@@ -1,4 +1,4 @@
-"""Amazon MSK: tokens of IAM for the publisher. Needs aws-msk-iam-sasl-signer-python.
+"""Amazon MSK: IAM tokens for the publisher. Needs aws-msk-iam-sasl-signer-python.
 
     KafkaPublisher({
         "bootstrap.servers": ...,
@@ -7,7 +7,7 @@
         "oauth_cb": iam_tokens("eu-west-1"),
     })
 
-The publisher's own thread asks for a token before the last one expires.
+The publisher's thread requests a new token before the current token expires.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ __all__ = ["iam_tokens"]
 
 
 def iam_tokens(region: str) -> Callable[[str], tuple[str, float]]:
-    """Return the `oauth_cb` for a cluster in this AWS region; credentials come from where the AWS SDK looks."""
+    """Return the `oauth_cb` for a cluster in this AWS region. It uses the default AWS credential chain."""
 
     def token(_: str) -> tuple[str, float]:
         value, expires_ms = MSKAuthTokenProvider.generate_auth_token(region)

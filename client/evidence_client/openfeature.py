@@ -42,7 +42,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _contexts: ContextVar[Mapping[str, "EvaluationContext | None"]] = ContextVar("contexts", default=MappingProxyType({}))
-"""By flag: the contexts that were passed to providers in running evaluations."""
+"""The evaluation context of each evaluation in progress, by flag key."""
 
 
 class EvidenceHook(Hook):
@@ -52,7 +52,7 @@ class EvidenceHook(Hook):
     """
 
     def __init__(self, assignments: Assignments, variations: NamesOfVariations | None = None) -> None:
-        """Store assignments in `assignments`; `variations` has names by the provider's variants."""
+        """Store assignments in `assignments`; `variations` maps the provider's variants to the flag file's names."""
         self._assignments = assignments
         self._variations = VariationNames(variations)
         self._warned_flags: set[str] = set()
@@ -61,9 +61,9 @@ class EvidenceHook(Hook):
         self,
         hook_context: HookContext,
         details: "FlagEvaluationDetails[Any]",
-        hints: HookHints,  # noqa: ARG002  # so the SDK calls it
+        hints: HookHints,  # noqa: ARG002  # the SDK passes this argument by name
     ) -> None:
-        """Store the assignment, or that the evaluation decided nothing."""
+        """Store the assignment, or record that the evaluation assigned nothing."""
         flag = details.flag_key
         context = _pop_context(flag) or hook_context.evaluation_context
         unit_id = context.targeting_key
@@ -87,8 +87,8 @@ class EvidenceProvider:
 
     A tracked event is an outcome of each flag that was evaluated for its targeting key in this process. The event's
     value becomes the metric `value`, and its attributes with booleans and numbers become metrics of the same names.
-    If this process has evaluated none, the outcome names the unit alone. Without a targeting key it is counted as
-    `no_assignment`.
+    If this process has evaluated no flag for that key, the outcome is published without a flag. An event without a
+    targeting key is counted as `no_assignment`.
     """
 
     def __init__(
@@ -98,7 +98,7 @@ class EvidenceProvider:
         assignments: Assignments,
         variations: NamesOfVariations | None = None,
     ) -> None:
-        """Wrap the provider, which evaluates and tracks as before; `variations` has names by its variants."""
+        """Wrap a provider without changing its behaviour. `variations` maps its variants to the flag file's names."""
         self._provider = provider
         self._evidence = evidence
         self._assignments = assignments
@@ -153,7 +153,7 @@ def _with_context(resolve: Callable[P, R]) -> Callable[P, R]:
 
     @functools.wraps(resolve)
     def call(*args: P.args, **kwargs: P.kwargs) -> R:
-        _store_context(*args, **kwargs)  # type: ignore[arg-type]  # the arguments that all of them have
+        _store_context(*args, **kwargs)  # type: ignore[arg-type]  # all resolve methods take these arguments
         return resolve(*args, **kwargs)
 
     return call

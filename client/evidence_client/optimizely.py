@@ -29,9 +29,9 @@ class Decisions:
         *,
         deliveries: Collection[str] = (),
     ) -> None:
-        """Ask `optimizely` for rules. `variations` has names by variation key, for all flags or by flag.
+        """`optimizely` is the SDK's client. `variations` maps its keys to the flag file's names, optionally per flag.
 
-        `deliveries` are the keys of targeted deliveries that assign too, such as that of a canary.
+        `deliveries` are the keys of targeted deliveries whose users also count as assigned, such as a canary.
         """
         self.assignments = assignments
         self._optimizely = optimizely

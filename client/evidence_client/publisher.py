@@ -20,7 +20,7 @@ log = logging.getLogger("evidence_client")
 DropReason = Literal[
     "invalid",  # breaks the evidence contract, or the call was wrong; the log line names the field
     "too_large",  # larger than brokers accept
-    "queue_full",  # the brokers are down, or slower than the service, for longer than the queue lasts
+    "queue_full",  # the queue filled up, because the brokers are down or slower than the service
     "timed_out",  # no broker acknowledged it in time (message.timeout.ms); it may still have been written
     "delivery_failed",  # a broker refused it, or there is no such topic
     "unsent",  # not acknowledged when the publisher was closed; it may still have been written
@@ -38,10 +38,9 @@ SkipReason = Literal[
     "odd_value",  # a value was left out of an outcome, which was still published
 ]
 
-EXPECTED_SKIPS: Final[frozenset[SkipReason]] = frozenset(
-    {"no_assignment"}
-)  # for example if a flag assigns one unit in ten
-REPORT_S: Final = 1.0  # between two reports of losses
+# These skips are normal, for example if a flag assigns only one unit in ten, so they are logged at INFO.
+EXPECTED_SKIPS: Final[frozenset[SkipReason]] = frozenset({"no_assignment"})
+REPORT_S: Final = 1.0  # the minimum interval between two reports of losses
 UNBOUNDED = 1 << 62
 
 
@@ -57,7 +56,7 @@ class Loss:
 
 @dataclass(frozen=True)
 class Counts:
-    """The ledger at one instant."""
+    """A snapshot of how many events were recorded, acknowledged, queued, dropped and skipped."""
 
     recorded: int
     acknowledged: int
@@ -112,14 +111,14 @@ class DeliveryLedger:
             self._note(reason, why)
 
     def drop(self, reason: DropReason, why: str) -> bool:
-        """Record an event that is dropped at once; return whether it is the first for the next report."""
+        """Count an event that is dropped without being queued. Return True if nothing else awaits reporting."""
         with self._lock:
             self._recorded += 1
             self._dropped[reason] += 1
             return self._note(reason, why)
 
     def skip(self, reason: SkipReason, why: str) -> bool:
-        """Count a call that should not publish an event; return whether it is the first for the next report."""
+        """Count a call that should not publish an event. Return True if it is the first item of the next report."""
         with self._lock:
             self._skipped[reason] += 1
             return reason not in ("repeated", "hedged") and self._note(reason, why)  # these are normal, and frequent
@@ -156,14 +155,14 @@ class DeliveryLedger:
             skipped = [(reason, *unreported[reason]) for reason in self._skipped if reason in unreported]
         for reason, count, why in skipped:
             level = logging.INFO if reason in EXPECTED_SKIPS else logging.WARNING
-            log.log(level, "no evidence of %d: %s (%s)", count, reason, why)
+            log.log(level, "%d not recorded: %s (%s)", count, reason, why)
         for loss in losses:
             log.error("%d events lost: %s (%s)", loss.count, loss.reason, loss.why)
             try:
                 if self._on_loss is not None:
                     self._on_loss(loss)
             except BaseException:  # also SystemExit, which would end the thread that sends
-                log.exception("the callback for losses raised")
+                log.exception("the on_loss callback raised an exception")
 
     def _note(self, reason: DropReason | SkipReason, why: str) -> bool:
         is_first = not self._unreported
@@ -187,7 +186,7 @@ class Publisher(Protocol):
         """Return how many events were acknowledged, queued, dropped and skipped so far."""
 
     def flush(self, timeout: float) -> int:
-        """Wait until nothing is queued, for at most `timeout` seconds; return how many events still are."""
+        """Wait up to `timeout` seconds for the queue to empty; return the number of events that are still queued."""
 
     def close(self, timeout: float) -> int:
         """Flush, drop the events that are left as `unsent`, and return their number; a second call returns the same.
@@ -203,7 +202,7 @@ class MemoryPublisher(Publisher):
     """
 
     def __init__(self, on_loss: Callable[[Loss], object] | None = None, max_messages: int = UNBOUNDED) -> None:
-        """After `max_messages` events, further ones are dropped as `queue_full`, as in an outage."""
+        """After `max_messages` events, further events are dropped as `queue_full`, as in an outage."""
         self.messages: list[Message] = []
         self._lock = threading.RLock()
         self._ledger = DeliveryLedger(on_loss, UNBOUNDED, UNBOUNDED)
@@ -212,17 +211,17 @@ class MemoryPublisher(Publisher):
 
     @property
     def exposures(self) -> list[dict[str, Any]]:
-        """The exposures."""
+        """The published exposures, oldest first."""
         return self._bodies("exposure")
 
     @property
     def outcomes(self) -> list[dict[str, Any]]:
-        """The outcomes."""
+        """The published outcomes, oldest first."""
         return self._bodies("outcome")
 
     @property
     def guardrails(self) -> list[dict[str, Any]]:
-        """The guardrail events."""
+        """The published guardrail events, oldest first."""
         return self._bodies("guardrail")
 
     def publish(self, message: Message) -> bool:
@@ -252,7 +251,7 @@ class MemoryPublisher(Publisher):
         return self._ledger.counts()
 
     def flush(self, timeout: float = 10.0) -> int:  # noqa: ARG002  # nothing to wait for
-        """Return 0."""
+        """Return 0, because events are never queued."""
         return 0
 
     def close(self, timeout: float = 10.0) -> int:  # noqa: ARG002  # nothing to wait for

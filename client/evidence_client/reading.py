@@ -53,7 +53,7 @@ class ReplyReader:
         if part in ("chunk", "first_chunk"):
             if reply.ended_at is None:
                 self.read_chunk(payload)
-        elif pydantic_ai.is_streaming(payload):  # it exists once output begins; `read_end` reads it
+        elif pydantic_ai.is_streaming(payload):  # output has already begun; `read_end` reads the result later
             self.stream = payload
             reply.is_streamed = True
             reply.has_output = True
@@ -93,13 +93,13 @@ class ReplyReader:
             if pydantic_ai.is_streaming(self.stream):
                 pydantic_ai.read_response(self.stream, self.reply)
         for name in _SNAPSHOTS:
-            with suppress(Exception):  # other streams have none, and the SDKs assert that a chunk has arrived
+            with suppress(Exception):  # most streams have no snapshot, and SDKs raise an error before the first chunk
                 self._read_snapshot(getattr(self.stream, name))
         with suppress(Exception):
             self.read_gateway(self._last_chunk)
 
     def read_exhausted(self) -> None:
-        """Judge a stream that ended without an error: SDKs raise none if a proxy closes it in the middle."""
+        """Check whether a stream that ended without an error is complete. A proxy may have closed it early."""
         reply = self.reply
         if reply.expects_end or self._last_chunk is None:
             reply.failed |= not reply.is_complete
@@ -107,7 +107,7 @@ class ReplyReader:
             reply.is_complete = True
 
     def read_gateway(self, response: object) -> None:
-        """Read what LiteLLM adds. Its chunks name the requested model, not the one that answered."""
+        """Read what LiteLLM adds. Its chunks name the requested model, not the model that answered."""
         reply = self.reply
         if hidden := get(response, "_hidden_params"):
             reply.fell_back |= bool(count(get(hidden, "additional_headers"), "x-litellm-attempted-fallbacks"))
@@ -118,7 +118,7 @@ class ReplyReader:
 
         if reply.usage.output_tokens is None:
             chat.read_usage(get(hidden, "usage"), reply)
-        if reply.stated_cost is None and not reply.is_streamed:  # that of a stream is set before any output
+        if reply.stated_cost is None and not reply.is_streamed:  # a stream's cost is set too early to be right
             reply.stated_cost = get(hidden, "response_cost") or None  # 0 stands for an unknown price
 
     def _read_snapshot(self, snapshot: object) -> None:
@@ -150,7 +150,7 @@ def http_status(payload: object) -> int | None:
 
 
 def _read_unknown(payload: object, reply: ModelReply) -> None:
-    """Read only what means the same everywhere: a model's name, token counts, and an error in place of an answer."""
+    """Read the fields that most APIs share: the model's name, token counts, and an error instead of an answer."""
     if isinstance(payload, (str, bytes)):
         return
     reply.set_model(get(payload, "model"))
@@ -162,4 +162,4 @@ def _read_unknown(payload: object, reply: ModelReply) -> None:
 
     if error := get(payload, "error"):
         reply.failed |= text(get(error, "message")) is not None or (isinstance(payload, dict) and len(payload) == 1)
-        reply.failed |= getattr(payload, "model", "") is None  # SDKs make an empty response of any body
+        reply.failed |= getattr(payload, "model", "") is None  # SDKs parse an unexpected body as an empty response

@@ -61,9 +61,9 @@ class ExpiringCache(Generic[K, V]):
             self._entries.pop(key, None)
 
     def __len__(self) -> int:
-        """Return the number of keys, including expired ones."""
+        """Return the number of keys, including expired keys."""
         return len(self._entries)
 
     def after_fork(self) -> None:
-        """Create a new lock: a thread of the parent may have held the old one."""
+        """Create a new lock: a thread of the parent may have held the old lock."""
         self._lock = threading.RLock()

@@ -1,4 +1,4 @@
-"""What is known of a model's response, whatever its protocol. Content is only tested for presence, and never copied."""
+"""The measurements of a model's response, in any protocol. Content is only tested for presence, and never copied."""
 
 from dataclasses import dataclass, field
 from typing import Final, Literal, SupportsFloat
@@ -43,9 +43,9 @@ class BillingDetails:
     report: Json = field(default_factory=dict)
     """The usage as that API reports it."""
     counts: dict[str, int] = field(default_factory=dict)
-    """What is billed but not in the report, by the names of genai-prices."""
+    """Billed quantities that `report` lacks, such as web searches, under the names that genai-prices uses."""
     options: dict[str, str] = field(default_factory=dict)
-    """What changes the rates, such as the service tier."""
+    """Options that change the rates, such as the service tier."""
     is_complete: bool = True
     """False if something was billed that no price list covers."""
 
@@ -73,9 +73,9 @@ class ModelReply:
     """Whether its protocol marks the end of a stream, so that a stream without that mark was cut."""
     is_streamed: bool = False
     is_observed: bool = False
-    """Whether its chunks pass through this package, so that seeing no output means that there was none."""
+    """Whether the client sees the stream's chunks. Only then can it tell that the stream had no output."""
     is_passed_on: bool = False
-    """Whether the service holds a stand-in for the stream."""
+    """Whether the service holds the wrapper through which the client observes the stream."""
     is_complete: bool = False
     has_output: bool = False
     calls_tool: bool = False

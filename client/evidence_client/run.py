@@ -1,4 +1,4 @@
-"""`RecordRun`, the block around one request."""
+"""`Run`, the context manager around one request."""
 
 import inspect
 import sys
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 Response = TypeVar("Response")
 
 _NO_MODEL: Final = (
-    "the response ({}) names no model, so the assigned one is recorded; pass the SDK's parsed response, "
+    "the response ({}) names no model, so the assigned model is recorded; pass the SDK's parsed response, "
     "or call run.executed()"
 )
 
@@ -49,7 +49,7 @@ class Run:
     def __init__(
         self, evidence: "Evidence", assignment: Assignment | None, trace_id: str | None = None, *, hedged: bool = False
     ) -> None:
-        """With the assignment None the run records nothing. Without a trace, it takes the current one."""
+        """Without an assignment, the run records no exposure. `trace_id` defaults to the current trace."""
         self.assignment = assignment
         self._evidence = evidence
         self._given_trace = trace_id
@@ -74,7 +74,7 @@ class Run:
     ) -> Response:
         """Measure the model's response, and return it. For a stream, read the returned stream, not the original.
 
-        The model comes from the response; prompt version and retrieval profile default to the assigned ones. `cost`
+        The model comes from the response; prompt version and retrieval profile default to the assigned values. `cost`
         replaces the computed price.
         """
         return self._measure(response, cost, Route(None, prompt_version, retrieval_profile))
@@ -105,9 +105,9 @@ class Run:
     def executed(
         self, *, model_route: str, prompt_version: str | None = None, retrieval_profile: str | None = None
     ) -> None:
-        """Report the route that ran, not the one that should have run.
+        """Report the route that actually ran, even if it differs from the assigned route.
 
-        Without a prompt version or retrieval profile the exposure has "none": none was used.
+        An omitted prompt version or retrieval profile is published as "none".
         """
         if self._is_open():
             self._call.report(Route(model_route, prompt_version, retrieval_profile))
@@ -171,7 +171,7 @@ class Run:
             self._overlapping = False
             call = self._call
         if overlapping:
-            self._evidence.skip("overlapping", "a run was entered while it was open; make one for each request")
+            self._evidence.skip("overlapping", "a run was entered while it was open; create a run for each request")
             return
 
         call.raised = kind
@@ -270,7 +270,7 @@ class Run:
 def _would_measure(trace: TracebackType | None) -> bool:
     """Return whether the interrupted code uses `answered`, which a failing model call never reaches.
 
-    Such a failure needs its latency, while a service that only uses `executed` must not get events that it never had.
+    If so, the failure is published with its latency. A service that only uses `executed` gets no `ai_model_call`.
     """
     return any("answered" in frame.f_code.co_names for frame, _ in traceback.walk_tb(trace))
 
@@ -278,7 +278,7 @@ def _would_measure(trace: TracebackType | None) -> bool:
 def _current_trace() -> str | None:
     """Return the ID of the current OpenTelemetry trace, None without one or if it is not sampled.
 
-    This package does not import OpenTelemetry. If the service has not, there is no trace.
+    This package does not import OpenTelemetry. If the service has not imported it either, there is no trace.
     """
     api = sys.modules.get("opentelemetry.trace")
     if api is None:

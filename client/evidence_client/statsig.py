@@ -22,7 +22,7 @@ class Experiments:
     """Stores assignments in `assignments`. The unit is the user's ID of the experiment's ID type."""
 
     def __init__(self, statsig: Any, assignments: Assignments, variations: NamesOfVariations | None = None) -> None:
-        """Ask `statsig` for groups. `variations` has names by group, for all flags or by flag; Control is `control`."""
+        """`variations` maps group names to the flag file's names, optionally per flag. "Control" becomes "control"."""
         self.assignments = assignments
         self._statsig = statsig
         self._variations = VariationNames(variations)

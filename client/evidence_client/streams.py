@@ -10,9 +10,9 @@ from evidence_client.reading import ReplyReader, http_status
 
 
 def observe(response: object, reader: ReplyReader, on_end: Callable[[], None]) -> object | None:
-    """Return a stand-in for a stream, or for a context manager that opens one; None for any other response.
+    """Return a wrapper for a stream, or for a context manager that opens a stream; None for any other response.
 
-    It iterates as the stream does, because frameworks test whether it is asynchronous.
+    The wrapper is synchronous or asynchronous like the original, because frameworks test for that.
     """
     if isinstance(response, dict):  # boto3's `converse_stream` has the stream in a field
         stream = observe(response["stream"], reader, on_end) if "stream" in response else None
@@ -38,7 +38,7 @@ def _has_any_method(response: object, *methods: str) -> bool:
 
 
 def _is_read_as_a_whole(response: object) -> bool:
-    """Return whether a service reads it through methods of its own, although it may look like a stream."""
+    """Return whether an object only looks like a stream, such as an HTTP response, and must not be wrapped."""
     return http_status(response) is not None or is_streaming(response)
 
 
@@ -189,4 +189,4 @@ class _AsyncStream(ObservedStream):
 
 
 class _DualStream(_SyncStream, _AsyncStream):
-    """LiteLLM's streams have both protocols."""
+    """A stream that supports both `for` and `async for`, as LiteLLM's streams do."""

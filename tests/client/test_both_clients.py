@@ -97,7 +97,7 @@ def assert_published(events, name):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("name", SCENARIOS)
-async def test_python(url, name):
+async def test_the_python_client_passes_the_shared_scenarios(url, name):
     published, address = MemoryPublisher(), f"{url}/python/{name}"
     async with openai.AsyncOpenAI(base_url=address, api_key="dummy", max_retries=1) as client:
         service = {"stream": name.endswith("stream"), **SCENARIOS[name].service}
@@ -111,7 +111,7 @@ async def test_python(url, name):
 
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.parametrize("service", ["ai", "ai-without-telemetry", "openai", "openai-helpers"])
-def test_typescript(played_in_typescript, service, name):
+def test_the_typescript_client_passes_the_shared_scenarios(played_in_typescript, service, name):
     assert_published(played_in_typescript[f"{service}/{name}"], name)
 
 

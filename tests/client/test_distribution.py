@@ -85,13 +85,13 @@ def test_the_tested_versions_satisfy_the_client(checkout: Path, project: dict[st
     assert unmet == []
 
 
-def test_the_licence_is_that_of_the_pipeline(checkout: Path, project: dict[str, Any]) -> None:
+def test_the_client_has_the_same_licence_as_the_pipeline(checkout: Path, project: dict[str, Any]) -> None:
     assert (checkout / "client" / "LICENSE").read_bytes() == (checkout / "LICENSE").read_bytes()
     assert project["license"] == "Apache-2.0"
 
 
-def test_the_wheel_imports_alone(built: Path) -> None:
-    """Without the pipeline, and without the SDKs of the extras."""
+def test_the_wheel_can_be_imported_without_the_pipeline(built: Path) -> None:
+    """Neither the pipeline nor the SDKs of the extras are installed."""
     (wheel,) = built.glob("*.whl")
     program = f"""
 import sys

@@ -169,7 +169,7 @@ def test_arbitrary_arguments_never_raise_or_produce_invalid_events(drawn: list[E
 
 
 @pytest.mark.slow
-def test_five_thousand_random_calls() -> None:
+def test_five_thousand_random_calls_never_raise_or_produce_invalid_events() -> None:
     """Each value is valid for some argument, but may be passed for any."""
     rng = random.Random(7)  # noqa: S311  # made-up calls
     published = MemoryPublisher()
@@ -212,7 +212,7 @@ def test_five_thousand_random_calls() -> None:
         max_size=5,
     ),
 )
-def test_all_that_the_contract_allows_is_published(
+def test_every_event_that_the_contract_allows_is_published(
     unit_id: str, attributes: dict[str, str], segments: list[str], metrics: dict[str, float]
 ) -> None:
     published = MemoryPublisher()
@@ -228,17 +228,17 @@ def test_all_that_the_contract_allows_is_published(
 
 
 WRONG = [
-    pytest.param({"unit_id": 98271}, "unitId should be a text, not int", id="unit ID"),
+    pytest.param({"unit_id": 98271}, "unitId should be a string, not int", id="unit ID"),
     pytest.param({"unit_id": ""}, "unitId should have 1 to 1024 characters, not 0", id="empty unit ID"),
     pytest.param({"unit_id": "x" * 1025}, "unitId should have 1 to 1024 characters, not 1025", id="long unit ID"),
     pytest.param(
-        {"unit_id": "\ud800"}, "a text holds half of a surrogate pair, which UTF-8 does not have", id="surrogate"
+        {"unit_id": "\ud800"}, "a string contains half of a surrogate pair, which UTF-8 cannot encode", id="surrogate"
     ),
     pytest.param({"flag_key": None}, "an assignment should have a flag_key or an experiment_key", id="no flag"),
-    pytest.param({"attributes": {"plan": 3}}, "the attribute 'plan' should be a text, not int", id="attribute"),
-    pytest.param({"attributes": "plan"}, "attributes should map names to texts, not be a str", id="attributes"),
+    pytest.param({"attributes": {"plan": 3}}, "the attribute 'plan' should be a string, not int", id="attribute"),
+    pytest.param({"attributes": "plan"}, "attributes should map names to strings, not be a str", id="attributes"),
     pytest.param({"segments": "paid"}, "segments should be a list of names, not a str", id="segments"),
-    pytest.param({"variation": None}, "variation should be a text, not NoneType", id="variation"),
+    pytest.param({"variation": None}, "variation should be a string, not NoneType", id="variation"),
 ]
 
 
@@ -254,7 +254,7 @@ def test_an_invalid_assignment_is_dropped_and_the_field_is_named(changes: dict[s
     ("metrics", "why"),
     [
         pytest.param({"unitId": 3}, "a metric cannot have the name unitId, which every event has", id="field"),
-        pytest.param({3: 3}, "the name of a metric should be a text, not int", id="name"),
+        pytest.param({3: 3}, "the name of a metric should be a string, not int", id="name"),
         pytest.param(3, "metrics should map names to booleans and numbers, not be a int", id="no metrics"),
     ],
 )
@@ -311,7 +311,7 @@ def test_calls_with_wrong_arguments_are_reported_as_dropped() -> None:
     assert evidence.counts().skipped == {"not_executed": 1}
 
 
-def test_an_event_that_brokers_would_refuse_is_too_large() -> None:
+def test_an_event_above_the_size_limit_is_dropped_as_too_large() -> None:
     losses: list[Loss] = []
     evidence = Evidence(MemoryPublisher(losses.append))
     evidence.outcome(assigned(attributes={"essay": "x" * (MAX_VALUE_BYTES - 500)}), "answered", {})
@@ -340,7 +340,7 @@ def test_every_event_has_an_id_of_its_own() -> None:
         ("s3cret", None, True),
     ],
 )
-def test_one_odd_value_does_not_drop_its_outcome(value, cost, is_odd, caplog) -> None:
+def test_one_invalid_value_does_not_drop_the_whole_outcome(value, cost, is_odd, caplog) -> None:
     published = MemoryPublisher()
     Evidence(published).outcome(assigned(), "answered", {"resolved": True, "cost": value})
     assert [(outcome["resolved"], outcome.get("cost")) for outcome in published.outcomes] == [(True, cost)]
@@ -358,7 +358,7 @@ def test_loss_reports_do_not_contain_event_values() -> None:
     assert "s3cret" not in json.dumps([loss.why for loss in losses])
 
 
-def test_zones_of_any_kind_become_utc() -> None:
+def test_times_in_any_zone_are_converted_to_utc() -> None:
     published = MemoryPublisher()
     evidence = Evidence(published)
     odd = timezone(timedelta(hours=-11, minutes=-7, seconds=-13))
@@ -366,7 +366,7 @@ def test_zones_of_any_kind_become_utc() -> None:
     assert published.outcomes[0]["timestamp"] == "2026-06-07T12:09:16.000004Z"
 
 
-def test_a_unit_alone_is_enough_where_the_flag_is_unknown() -> None:
+def test_events_can_be_published_with_only_a_unit_id() -> None:
     published = MemoryPublisher()
     evidence = Evidence(published)
     evidence.outcome("conv_1", "ticket_reopened")

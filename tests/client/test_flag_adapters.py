@@ -46,7 +46,7 @@ def test_statsig_assigns_neither_users_outside_the_test_nor_overrides(start, pac
 
 
 @both_sdks
-def test_statsig_assigns_by_the_id_type_until_a_decision(start, package, assignments):
+def test_statsig_assigns_by_id_type_until_the_experiment_is_decided(start, package, assignments):
     user = package.StatsigUser("u", custom_ids={"accountID": "acme"}, custom={"plan": "pro", "email": "a@b.c"})
     with start(statsig_specs(100, id_type="accountID")) as sdk:
         assignment = by_statsig(sdk, assignments, user)

@@ -55,7 +55,7 @@ GEMINI_CALL = ("gemini-2.5-flash", 100, 20, pytest.approx((100 * 0.3 + 20 * 2.5)
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_gemini(provider, gemini, recorder, way):
+def test_gemini_calls_are_measured(provider, gemini, recorder, way):
     provider.answers_with(gemini_chunks()[-1] if way == "whole" else gemini_chunks())
     models = gemini.models
     with recorder.run() as run:
@@ -80,7 +80,7 @@ def test_gemini_finish_reasons_are_mapped(provider, gemini, recorder, chunks, ma
 
 
 @pytest.mark.parametrize("as_json", [False, True])
-def test_audio_costs_more_at_gemini(provider, gemini, recorder, as_json):
+def test_gemini_audio_tokens_are_priced_higher_than_text(provider, gemini, recorder, as_json):
     body = gemini_chunks(promptTokensDetails=[{"modality": "AUDIO", "tokenCount": 100}], trafficType="ON_DEMAND")[-1]
     body["modelVersion"] = "gemini-2.0-flash"
     provider.answers_with(body)
@@ -199,7 +199,7 @@ def chat_model(provider, monkeypatch):
 @pytest.mark.parametrize(
     ("vendor", "call"), [("openai", GPT_CALL), ("anthropic", CLAUDE_CALL), ("ollama", OLLAMA_CALL)]
 )
-def test_langchain(provider, chat_model, recorder, vendor, call, way):
+def test_langchain_calls_are_measured(provider, chat_model, recorder, vendor, call, way):
     if vendor == "ollama":
         send_ollama(provider)
     else:
@@ -214,7 +214,7 @@ def test_langchain(provider, chat_model, recorder, vendor, call, way):
     assert recorder.call["truncated"] is False
 
 
-def test_langchain_with_the_responses_api(provider, chat_model, recorder):
+def test_langchain_calls_through_the_responses_api_are_measured(provider, chat_model, recorder):
     provider.answers_with(responses("gpt-4.1")[0])
     with recorder.run() as run:
         run.answered(chat_model("openai", use_responses_api=True).invoke("Hello"))
@@ -269,7 +269,7 @@ def connect(provider):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("way", ["run", "run_stream", "opened stream", "events"])
 @pytest.mark.parametrize(("reason", "marks"), [("stop", set()), ("length", {"truncated"})])
-async def test_pydantic_ai(provider, agent_model, recorder, way, reason, marks):
+async def test_pydantic_ai_calls_are_measured(provider, agent_model, recorder, way, reason, marks):
     provider.answers_with(ending_with(reason, content="Hello")[way != "run"])
     async with connect(provider) as sdk, recorder.run() as run:
         agent = import_module("pydantic_ai").Agent(agent_model(sdk))

@@ -64,7 +64,7 @@ def test_an_experiment_view_creates_an_assignment_but_publishes_nothing(views: V
     assert found.promised == Route("support_model_b", "support_v3", "baseline")
 
 
-def test_either_callback_is_enough(views: Views) -> None:
+def test_either_callback_alone_stores_the_assignment(views: Views) -> None:
     for callback in ({"on_experiment_viewed": views.viewed}, {"on_feature_usage": views.used}):
         client = GrowthBook(attributes={"conversation_id": str(callback)}, features=features(split()), **callback)
         client.get_feature_value(FLAG, None)
@@ -72,7 +72,7 @@ def test_either_callback_is_enough(views: Views) -> None:
         assert views.assignments.of(FLAG, str(callback)) is not None
 
 
-def test_variations_without_a_key_are_named_by_the_service(opened: list[GrowthBook]) -> None:
+def test_variations_without_a_key_are_mapped_to_configured_names(opened: list[GrowthBook]) -> None:
     views = Views(Assignments({FLAG: "conversation"}), variations={"0": "control", "1": "candidate"})
     client_for(views, opened, split(meta=None)).get_feature_value(FLAG, None)
     found = views.assignments.of(FLAG, "conv_1")
@@ -104,7 +104,7 @@ def test_an_experiment_without_a_feature_has_its_own_key(views: Views, opened: l
         pytest.param([split(meta=[META[0], META[1] | {"passthrough": True}])], {}, id="holdout"),
     ],
 )
-def test_a_value_that_no_experiment_assigned_is_no_assignment(
+def test_a_value_that_no_experiment_chose_creates_no_assignment(
     views: Views, opened: list[GrowthBook], rules: list[dict[str, Any]], more: dict[str, Any]
 ) -> None:
     """An earlier assignment does not count either."""
@@ -120,7 +120,7 @@ def test_other_features_are_ignored(views: Views, opened: list[GrowthBook]) -> N
     assert views.assignments.all_of("conv_1") == []
 
 
-def test_the_asynchronous_client(views: Views) -> None:
+def test_the_asynchronous_client_creates_assignments(views: Views) -> None:
     """It calls `on_experiment_viewed` only once; `on_feature_usage` reports later evaluations."""
 
     async def serve() -> None:
@@ -137,7 +137,7 @@ def test_the_asynchronous_client(views: Views) -> None:
     asyncio.run(serve())
 
 
-def test_a_run_with_an_assignment_of_growthbook(views: Views, opened: list[GrowthBook]) -> None:
+def test_a_run_publishes_a_growthbook_assignment(views: Views, opened: list[GrowthBook]) -> None:
     published = MemoryPublisher()
     evidence = Evidence(published)
     route = client_for(views, opened, split()).get_feature_value(FLAG, ROUTES[0])

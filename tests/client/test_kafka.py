@@ -93,7 +93,7 @@ def test_units_are_in_the_partitions_that_java_clients_choose(topics: Topics) ->
         pytest.param({"enable.idempotence": False}, "enable.idempotence cannot be False: ", id="idempotence"),
         pytest.param({"acks": 1}, "`acks` must be set to `all`", id="acks"),
         pytest.param({"max.in.flight": 5}, "max.in.flight cannot be 5: ", id="loss"),
-        pytest.param({"max.in.flight.requests.per.connection": 2}, "may be lost", id="loss by another name"),
+        pytest.param({"max.in.flight.requests.per.connection": 2}, "lost events may count", id="loss by another name"),
         pytest.param({"default.topic.config": {}}, "default.topic.config cannot be {}: ", id="topic"),
         pytest.param({"transactional.id": "t"}, "transactional.id cannot be 't': ", id="transactions"),
         pytest.param({"queue.buffering.max.messages": 1}, "give max_messages to the publisher", id="bound"),
@@ -164,7 +164,7 @@ def test_security_settings_are_used(apache: ApacheKafka, settings_for: Callable[
 
 
 def test_a_publisher_starts_nothing_before_its_first_event() -> None:
-    """So a server may fork after it has made the publisher."""
+    """A server can therefore fork after it has created the publisher."""
     before = threading.active_count()
     publisher = KafkaPublisher({"bootstrap.servers": NO_BROKER})
     assert threading.active_count() == before
@@ -178,7 +178,7 @@ def test_a_publisher_starts_nothing_before_its_first_event() -> None:
 
 
 @pytest.mark.parametrize("bounds", [{"max_messages": 100}, {"max_bytes": 100 * 1_032}], ids=["messages", "bytes"])
-def test_the_queue_has_bounds(bounds: dict[str, Any]) -> None:
+def test_events_beyond_the_queue_limits_are_dropped(bounds: dict[str, Any]) -> None:
     losses: list[Loss] = []
     publisher = KafkaPublisher({"bootstrap.servers": NO_BROKER}, on_loss=losses.append, **bounds)
     taken = [publisher.publish(message(100 + number, 1_000)) for number in range(150)]
@@ -339,7 +339,7 @@ class Service:
             self.sent += sent
 
 
-def test_a_broker_crashes_returns_and_crashes_for_good(
+def test_events_are_accounted_for_across_broker_crashes(
     own_apache: ApacheKafka, settings_for: Callable[..., Settings]
 ) -> None:
     """Acknowledged events are stored once; every other event is counted as dropped."""
@@ -439,7 +439,7 @@ def test_each_forked_process_sends_its_own_events(topics: Topics) -> None:
 
 
 def test_children_of_multiprocessing_send_their_events_at_exit(topics: Topics) -> None:
-    """They end without running the interpreter's exit handlers."""
+    """Such child processes end without running the interpreter's exit handlers."""
     program = """
         import multiprocessing
         def work(child):
@@ -459,7 +459,7 @@ def test_children_of_multiprocessing_send_their_events_at_exit(topics: Topics) -
 
 @pytest.mark.parametrize("acknowledged", [1, 0], ids=["broker", "no broker"])
 def test_a_fork_waits_until_the_producer_has_started(topics: Topics, acknowledged: int) -> None:
-    """Its starting threads hold locks, which a child would inherit."""
+    """While the producer's threads start, they hold locks that a child would inherit."""
     program = f"""
         import logging, evidence_client.kafka
         logging.disable()

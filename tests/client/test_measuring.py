@@ -69,13 +69,13 @@ def service(request):
             yield service
 
 
-def test_a_whole_response(service):
+def test_a_complete_response_is_measured(service):
     with service.run() as run:
         assert run.answered(service.create()).model == DATED[service.model]
     service.assert_whole()
 
 
-def test_a_stream_that_is_read_after_the_block(service):
+def test_a_stream_that_is_read_after_the_block_is_measured(service):
     with service.run() as run:
         stream = run.answered(service.create(stream=True))
     assert not isinstance(stream, AsyncIterable)
@@ -84,7 +84,7 @@ def test_a_stream_that_is_read_after_the_block(service):
     assert 0 < service.recorded()["timeToFirstTokenMs"] < service.recorded()["latencyMs"]
 
 
-def test_chunks_that_are_reported_one_by_one(service):
+def test_chunks_that_are_reported_one_by_one_count_as_one_call(service):
     with service.run() as run:
         for chunk in service.create(stream=True):
             run.answered(chunk)
@@ -92,7 +92,7 @@ def test_chunks_that_are_reported_one_by_one(service):
 
 
 @pytest.mark.asyncio
-async def test_an_asynchronous_stream(service):
+async def test_an_asynchronous_stream_is_measured(service):
     async with service.asynchronous(**service.options) as sdk, service.run() as run:
         async for _ in await run.answered(service.create(sdk, stream=True)):
             pass
@@ -109,7 +109,7 @@ def test_a_text_stream_and_its_final_message_count_once(service):
 
 @pytest.mark.parametrize("service", ["chat", "messages"], indirect=True)
 @pytest.mark.parametrize("reads_original", [False, True])
-def test_the_stream_helper_of_an_sdk(service, reads_original):
+def test_the_stream_helper_of_an_sdk_is_measured(service, reads_original):
     with service.run() as run, service.resource(service.sdk).stream(**service.request) as stream:
         observed = run.answered(stream)
         list(stream if reads_original else observed)
@@ -174,7 +174,7 @@ def test_a_helper_adds_its_cost_and_keeps_the_route(helper, stated, cost):
     assert [(call["inputTokens"], call.get("estimatedCost")) for call in published.outcomes] == [(200, cost)]
 
 
-def test_every_measured_call_is_an_exposure_with_the_gateways_fallback():
+def test_each_measured_call_publishes_an_exposure_that_reports_gateway_fallbacks():
     published = MemoryPublisher()
     evidence = Evidence(published)
     for fallbacks in (0, 0, 1):

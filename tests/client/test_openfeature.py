@@ -148,7 +148,7 @@ class Enriching(Hook):
 
 
 @pytest.mark.parametrize("asynchronous", [False, True])
-def test_the_unit_is_the_one_that_the_provider_evaluated(
+def test_the_unit_comes_from_the_context_that_the_provider_evaluated(
     client: OpenFeatureClient, assignments: Assignments, *, asynchronous: bool
 ) -> None:
     """Other hooks may change the unit in the context."""
@@ -205,7 +205,7 @@ def test_the_hook_works_without_the_provider(inner: InMemoryProvider, assignment
 
 
 @pytest.mark.parametrize("how", ["default", "disabled", "error", "no variant", "wrong type", "fail"])
-def test_a_value_that_no_experiment_assigned_is_no_assignment(
+def test_a_value_that_no_experiment_chose_creates_no_assignment(
     client: OpenFeatureClient, assignments: Assignments, evidence: Evidence, published: MemoryPublisher, how: str
 ) -> None:
     """An earlier assignment does not count either."""
@@ -217,7 +217,9 @@ def test_a_value_that_no_experiment_assigned_is_no_assignment(
     assert evidence.counts().skipped == {"no_assignment": 1}
 
 
-def test_a_reason_may_be_missing(client: OpenFeatureClient, assignments: Assignments) -> None:
+def test_an_evaluation_without_a_reason_creates_an_assignment(
+    client: OpenFeatureClient, assignments: Assignments
+) -> None:
     client.get_object_value(FLAG, {}, context_of("no reason"))
     found = assignments.of(FLAG, "conv_1")
     assert found is not None
@@ -261,7 +263,7 @@ def test_events_tracked_after_an_error_belong_to_the_earlier_assignment(
     assert [outcome["variation"] for outcome in published.outcomes] == ["candidate"]
 
 
-def test_events_tracked_without_an_assignment_name_the_unit_alone(
+def test_events_tracked_without_an_assignment_are_published_without_a_flag(
     client: OpenFeatureClient, evidence: Evidence, published: MemoryPublisher
 ) -> None:
     client.track("answered")

@@ -1,4 +1,4 @@
-"""A cost is what the response states, or the list price of all that was billed, or absent."""
+"""A call's cost comes from its response or from the price list. It is absent if any billed part has no price."""
 
 import genai_prices
 import pytest
@@ -62,7 +62,7 @@ def test_cached_tokens_of_claude_behind_a_gateway_cost_the_same():
     assert cost_of(completion("anthropic/claude-sonnet-4-6", cache_read_input_tokens=19_000)) == cost_of(direct)
 
 
-def test_an_embedding_has_no_output():
+def test_an_embedding_has_no_output_tokens():
     embedding = {"model": "text-embedding-3-small", "usage": {"prompt_tokens": 1000, "total_tokens": 1000}}
     assert cost_of(embedding | {"model": "openai/text-embedding-3-small"}) == pytest.approx(0.00002)
 
@@ -97,7 +97,7 @@ def test_a_stated_cost_is_preferred_to_the_list_price(body, cost):
     assert cost_of(body) == cost
 
 
-def test_the_services_own_prices_come_first():
+def test_custom_prices_take_precedence():
     body = completion("gpt-4.1", cost=0.5)
     assert [cost_of(body, lambda _: 2, 1), cost_of(body, lambda _: 2), cost_of(body, lambda _: None)] == [1, 2, 0.5]
 
@@ -113,7 +113,7 @@ def test_the_services_own_prices_come_first():
         ("claude-opus-4-6@default", "anthropic"),
     ],
 )
-def test_names_of_bedrock_and_vertex_have_their_price(name, vendor):
+def test_bedrock_and_vertex_model_names_have_list_prices(name, vendor):
     usage = genai_prices.Usage(input_tokens=3000, output_tokens=300)
     price = genai_prices.calc_price(usage, name.rpartition("/")[2].removesuffix("@default"), provider_id=vendor)
     assert cost_of(message(name)) == pytest.approx(float(price.total_price))

@@ -1,4 +1,4 @@
-"""Runs judge only what they recognise: errors, endings and fallbacks in the APIs of OpenAI and Anthropic, and HTTP."""
+"""Runs detect errors, finish reasons and fallbacks only in protocols that they recognise: OpenAI, Anthropic, HTTP."""
 # ruff: noqa: PLR0917 - fixtures and parameters
 
 from contextlib import suppress
@@ -64,7 +64,7 @@ def test_an_unfamiliar_finish_reason_is_an_unknown_ending(recorder):
         ({"status": "failed"}, "failed"),
     ],
 )
-def test_the_ending_of_a_response(provider, gpt, recorder, fields, mark):
+def test_the_finish_reason_of_a_response_is_recorded(provider, gpt, recorder, fields, mark):
     provider.answers_with(responses("gpt-4.1")[0] | fields)
     with recorder.run() as run:
         run.answered(gpt.responses.create(model="gpt-4.1", input=""))
@@ -72,7 +72,7 @@ def test_the_ending_of_a_response(provider, gpt, recorder, fields, mark):
 
 
 @pytest.mark.parametrize(("reason", "mark"), [("refusal", "refused"), ("max_tokens", "truncated")])
-def test_the_ending_of_a_text_stream(provider, claude, recorder, reason, mark):
+def test_the_finish_reason_of_a_text_stream_is_recorded(provider, claude, recorder, reason, mark):
     events = messages("claude-haiku-4-5")[1]
     events[-2]["delta"]["stop_reason"] = reason
     provider.answers_with(events)
@@ -124,7 +124,7 @@ async def test_an_asynchronous_stream_is_drained_too(provider, recorder):
     assert recorder.call["timeToFirstTokenMs"] > 0
 
 
-def test_a_drained_stream_that_reports_a_failure(provider, gpt, recorder):
+def test_a_failure_in_a_drained_stream_is_recorded(provider, gpt, recorder):
     provider.answers_with(helper_events("failed"))
     with recorder.run() as run, run.answered(gpt.responses.stream(model="m", input="")) as stream:
         stream.until_done()
@@ -154,7 +154,7 @@ def with_fallback():
 
 
 @pytest.mark.parametrize("read", [list, lambda stream: list(stream.text_stream), lambda stream: stream.until_done()])
-def test_a_fallback_inside_a_stream(provider, claude, recorder, read):
+def test_a_fallback_inside_a_stream_is_recorded(provider, claude, recorder, read):
     provider.answers_with(with_fallback())
     with recorder.run() as run, run.answered(claude.beta.messages.stream(**CLAUDE)) as stream:
         read(stream)

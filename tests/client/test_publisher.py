@@ -1,4 +1,4 @@
-"""The contract of all publishers: the one for Kafka, and the one in memory for the tests of services."""
+"""The behaviour that `KafkaPublisher` and `MemoryPublisher` have in common."""
 
 import threading
 import time
@@ -54,14 +54,14 @@ def test_published_events_are_acknowledged(make: Make) -> None:
 def test_dropped_events_are_counted_and_reported(make: Make) -> None:
     losses: list[Loss] = []
     publisher = make(losses.append)
-    publisher.drop("invalid", "unitId should be a text, not int")
+    publisher.drop("invalid", "unitId should be a string, not int")
     until(lambda: losses, what="the callback")
-    assert losses == [Loss("invalid", 1, "unitId should be a text, not int")]
+    assert losses == [Loss("invalid", 1, "unitId should be a string, not int")]
     assert publisher.counts().dropped == {"invalid": 1}
     assert publisher.counts().recorded == 1
 
 
-def test_skipped_events_are_counted_and_are_no_losses(make: Make) -> None:
+def test_skipped_events_are_counted_but_not_reported_as_losses(make: Make) -> None:
     losses: list[Loss] = []
     publisher = make(losses.append)
     publisher.skip("repeated", "")
@@ -77,12 +77,12 @@ def test_skips_and_losses_are_logged(make: Make, caplog: pytest.LogCaptureFixtur
     publisher.drop("internal", "RuntimeError")
     publisher.close(5)
     lines = {record.getMessage() for record in caplog.records if record.name == "evidence_client"}
-    assert "no evidence of 1: not_executed (call run.executed())" in lines
+    assert "1 not recorded: not_executed (call run.executed())" in lines
     assert "1 events lost: internal (RuntimeError)" in lines
 
 
-def test_a_missing_assignment_is_no_warning(make: Make, caplog: pytest.LogCaptureFixture) -> None:
-    """Most units have none while a flag assigns one in ten."""
+def test_a_missing_assignment_logs_no_warning(make: Make, caplog: pytest.LogCaptureFixture) -> None:
+    """If a flag assigns only one unit in ten, most requests have no assignment."""
     caplog.set_level("INFO", "evidence_client")
     publisher = make(None)
     publisher.skip("no_assignment", "")
@@ -99,7 +99,7 @@ def test_a_callback_that_raises_does_not_stop_the_publisher(
 
     publisher = make(fail)
     publisher.drop("invalid", "")
-    until(lambda: "the callback for losses raised" in caplog.text, what="the log line")
+    until(lambda: "the on_loss callback raised" in caplog.text, what="the log line")
     assert publisher.publish(message(1))
     assert publisher.flush(20) == 0
     assert publisher.counts().acknowledged == 1

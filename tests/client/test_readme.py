@@ -88,7 +88,7 @@ def test_every_reason_is_documented(readme: str) -> None:
     assert [reason for reason in get_args(SkipReason) if f"`{reason}`" not in readme] == []
 
 
-def test_numbers_are_those_of_the_code(readme: str) -> None:
+def test_the_numbers_in_the_readme_match_the_code(readme: str) -> None:
     publisher, evidence = inspect.signature(KafkaPublisher), inspect.signature(Evidence)
     assert f"over {MAX_VALUE_BYTES:,} bytes" in readme
     assert f"`exit_timeout` ({publisher.parameters['exit_timeout'].default:.0f} s)" in readme
@@ -96,7 +96,7 @@ def test_numbers_are_those_of_the_code(readme: str) -> None:
     assert f"`message.timeout.ms` ({DEFAULTS['message.timeout.ms'] // 60_000} min)" in readme
 
 
-def test_the_table_of_runs_is_that_of_the_docstring(readme: str) -> None:
+def test_the_readme_and_the_docstring_have_the_same_table_of_runs(readme: str) -> None:
     coded = re.findall(r"^\| (?:nothing|`\w+`.*?) \| (.+) \| (.+) \|$", str(inspect.getdoc(Run)), re.MULTILINE)
     assert len(coded) == 3
     documented = re.findall(r"^\| (?:nothing|`\w+`.*?) \| (.+) \| (.+) \|$", readme, re.MULTILINE)[: len(coded)]

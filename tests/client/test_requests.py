@@ -99,7 +99,7 @@ def test_every_cache_hit_has_a_latency_and_costs_only_its_helpers(run, published
     assert all("latencyMs" in each for each in published.outcomes)
 
 
-def test_settings_are_spelt_as_flag_files_spell_them_and_odd_ones_lose_no_exposure(run, published):
+def test_settings_use_flag_file_spelling_and_invalid_settings_keep_the_exposure(run, published):
     with run:
         run.configured({"effort": "high", "temperature": Decimal("0.20"), "tools": [], "seed": None})
         run.configured({"topP": 1.0, "search": True, "steps": 10})

@@ -1,4 +1,4 @@
-"""A run records the route that was executed, not the one that was only assigned, however the block ends."""
+"""A run records the route that was executed, not just the assigned route, however its block ends."""
 
 import asyncio
 import threading
@@ -62,7 +62,7 @@ PATHS = [
 
 @pytest.mark.parametrize("asynchronous", [False, True], ids=["sync", "async"])
 @pytest.mark.parametrize(("steps", "exposed"), PATHS)
-def test_every_way_through_a_run(
+def test_each_combination_of_calls_and_endings_records_the_documented_exposure(
     evidence: Evidence,
     published: MemoryPublisher,
     steps: list[Step],
@@ -159,7 +159,7 @@ def test_outcomes_of_a_run_are_not_earlier_than_its_exposure(evidence: Evidence,
         pytest.param(None, Route(), id="nothing"),
     ],
 )
-def test_the_route_in_a_flag_value(value: object, promised: Route) -> None:
+def test_the_route_is_read_from_the_flag_value(value: object, promised: Route) -> None:
     assert Route.promised_by(value) == promised
 
 
@@ -169,7 +169,9 @@ def test_an_assigned_route_is_not_reported_as_having_run(evidence: Evidence, pub
     assert published.messages == []
 
 
-def test_a_route_without_prompt_or_retrieval_has_none_for_them(evidence: Evidence, published: MemoryPublisher) -> None:
+def test_a_missing_prompt_version_or_retrieval_profile_is_published_as_none(
+    evidence: Evidence, published: MemoryPublisher
+) -> None:
     with evidence.run(assigned()) as run:
         run.executed(model_route="support_model_b")
     assert (published.exposures[0]["promptVersion"], published.exposures[0]["retrievalProfile"]) == ("none", "none")
@@ -245,7 +247,7 @@ def test_runs_in_threads_are_independent(evidence: Evidence, published: MemoryPu
     assert evidence.counts().acknowledged == 400
 
 
-def test_a_cancelled_task_is_no_failure(evidence: Evidence, published: MemoryPublisher) -> None:
+def test_a_cancelled_task_is_not_recorded_as_failed(evidence: Evidence, published: MemoryPublisher) -> None:
     async def serve(executed: asyncio.Event) -> None:
         async with evidence.run(assigned()) as run:
             run.executed(**RAN)
@@ -270,12 +272,12 @@ def stream(evidence: Evidence) -> Iterator[str]:
         yield from ("Your", " order", " is on its way")
 
 
-def test_a_stream_that_is_read_to_its_end(evidence: Evidence, published: MemoryPublisher) -> None:
+def test_a_stream_that_is_read_to_its_end_records_one_exposure(evidence: Evidence, published: MemoryPublisher) -> None:
     assert "".join(stream(evidence)) == "Your order is on its way"
     assert len(published.exposures) == 1
 
 
-def test_a_stream_that_is_closed_early(evidence: Evidence, published: MemoryPublisher) -> None:
+def test_a_stream_that_is_closed_early_records_one_exposure(evidence: Evidence, published: MemoryPublisher) -> None:
     chunks = stream(evidence)
     next(chunks)
     assert published.exposures == []  # the run may still fall back
@@ -283,7 +285,9 @@ def test_a_stream_that_is_closed_early(evidence: Evidence, published: MemoryPubl
     assert len(published.exposures) == 1
 
 
-def test_an_asynchronous_stream_that_is_closed_early(evidence: Evidence, published: MemoryPublisher) -> None:
+def test_an_asynchronous_stream_that_is_closed_early_records_one_exposure(
+    evidence: Evidence, published: MemoryPublisher
+) -> None:
     async def chunks() -> AsyncIterator[str]:
         async with evidence.run(assigned()) as run:
             run.executed(**RAN)

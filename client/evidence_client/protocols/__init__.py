@@ -32,7 +32,7 @@ _PROTOCOLS: Final[tuple[ModelProtocol, ...]] = (
 
 
 def recognise(payload: object) -> tuple[ModelProtocol, PayloadKind] | tuple[None, None]:
-    """Return the protocol of a response or chunk, and which of them it is."""
+    """Return a payload's protocol, and whether the payload is a response or a chunk."""
     if not isinstance(payload, (str, bytes)):
         for protocol in _PROTOCOLS:
             if part := protocol.classify(payload):

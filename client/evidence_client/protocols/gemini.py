@@ -23,7 +23,7 @@ def read_response(response: object, reply: ModelReply) -> None:
         reply.has_output |= bool(parts)
         reply.calls_tool |= any(_get(part, "function_call") for part in parts)
         reply.finish(_get(candidate, "finish_reason"))
-        if _get(_get(candidate, "grounding_metadata"), "web_search_queries"):  # their fees are not in the usage
+        if _get(_get(candidate, "grounding_metadata"), "web_search_queries"):  # the usage omits search fees
             reply.bill.is_complete = False
     if _is_blocked(response):
         reply.finish("content_filter")

@@ -32,7 +32,7 @@ def read_response(response: object, reply: ModelReply) -> None:
     reply.fell_back |= any(get(attempt, "kind") == "fallback" for attempt in attempts)
 
     if get(last, "state") in ("incomplete", "interrupted"):
-        reply.failed |= get(response, "is_complete") is not False  # it was read to its end, which came too early
+        reply.failed |= get(response, "is_complete") is not False  # the stream was read to its end, so it was cut
         return
     details = get(last, "provider_details")
     if get(details, "refusal") or get(details, "finish_reason") == "refusal":
@@ -73,6 +73,6 @@ def _read_usage(requests: list[object], reply: ModelReply) -> None:
 
 
 def _cost(request: Any) -> float:  # noqa: ANN401
-    """Return the cost that pydantic-ai has recorded, or compute it: a stream's is recorded only after its block."""
+    """Return the cost that pydantic-ai has recorded. Compute it for an open stream, which has no recorded cost yet."""
     cost = get(get(request, "usage"), "cost")
     return float(request.cost().total_price if cost is None else cost)

@@ -7,9 +7,9 @@ from evidence_client.protocols.chat import stated_cost
 from evidence_client.responses import ModelReply, PayloadKind
 
 BILLED_TOOLS: Final = ("code_interpreter_call", "file_search_call", "image_generation_call")
-"""Their fees are not in the usage."""
+"""Tools whose fees are not included in the reported usage."""
 _OWN_TOOLS: Final = ("function_call", "custom_tool_call", "computer_call", "local_shell_call", "apply_patch_call")
-"""The service runs these, and then calls the model again."""
+"""Tools that the service runs itself, before it calls the model again."""
 _LAST_EVENTS: Final = ("response.completed", "response.incomplete", "response.failed")
 
 
