@@ -1,4 +1,4 @@
-"""What every command shares: exit codes, errors in one line, progress, and text that any terminal prints safely.
+"""Code that all commands share: exit codes, one-line errors, progress bars, and safe terminal output.
 
 Results go to stdout, everything else to stderr.
 """
@@ -41,7 +41,7 @@ def _on_json_option(is_set: bool) -> bool:  # noqa: FBT001 - typer calls it
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON instead of text.", callback=_on_json_option)]
 
 _ASCII_SUBSTITUTES: Final = str.maketrans("…–−→─━┄│├└▁▂▃▄▅▆▇█▲○●✓✗", "~-->-=-||`.:-=+*#@^ooyx")
-"""An ASCII substitute for each special character that commands print. One for one, so that tables stay aligned."""
+"""Replaces each special character that commands print with one ASCII character, so that tables stay aligned."""
 
 _MAX_LINE_WIDTH: Final = 10_000  # characters of a line that goes to a file or a pipe
 

@@ -36,16 +36,16 @@ _EFFECT_NAMES: Final[Mapping[ChangeEffect, str]] = {
     "additive": "additive",
 }
 _EFFECT_MEANINGS: Final[Mapping[ChangeEffect, str]] = {
-    "breaking": ": events of services are refused, or names that queries use are gone",
+    "breaking": ": events that services send will be refused, or names that queries use will disappear",
     "epoch": ": do not pool facts from before and after the change",
 }
-_SECRET: Final = "looks like a key, a token or a password; remove it, and replace it where it is used"  # noqa: S105 - a message
+_SECRET: Final = "looks like a key, a token or a password; remove it, and rotate the secret"  # noqa: S105 - a message
 _EPOCH: Final = date(1970, 1, 1)
 
 
 @dataclass(frozen=True, slots=True)
 class RuleFinding:
-    """A broken rule. `line` is 1-based, 0 where there is none; `field` is dotted, empty where there is none."""
+    """A violation of a rule. `line` starts at 1, or is 0 if unknown. `field` is a dotted path, and may be empty."""
 
     rule: str
     severity: Severity
@@ -183,7 +183,7 @@ def source_findings(sources: Texts, settings: Settings) -> Iterator[RuleFinding]
 
 
 def missing_source_topics(settings: Settings, sources: Texts) -> Iterator[RuleFinding]:
-    """Yield the topics of source files that do not exist; raises KafkaError where the brokers do not answer."""
+    """Yield a finding for each source topic that does not exist. Raises KafkaError if no broker answers."""
     from pipeline.runtime.kafka.topics import await_brokers, offsets_of  # noqa: PLC0415 - loads the Kafka client
 
     for file, source in check_sources(sources, settings.topics)[0].items():
@@ -193,7 +193,7 @@ def missing_source_topics(settings: Settings, sources: Texts) -> Iterator[RuleFi
 
 
 def check_files(files: Mapping[str, str | ContractError], today: date) -> tuple[list[RuleFinding], list[Contract]]:
-    """Return the findings in flag files, by file and line, and their contracts as far as they are valid.
+    """Return the findings, sorted by file and line, and a contract for the valid part of each flag file.
 
     `files` maps each file name to its text, or to the error from reading it.
     """
@@ -216,7 +216,7 @@ def check_files(files: Mapping[str, str | ContractError], today: date) -> tuple[
 
 
 def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFinding]:
-    """Yield the tables of metrics that cannot be read from here."""
+    """Yield a finding for each metric whose table cannot be read from this machine."""
     from unit_metrics.warehouse.rows import read_table_rows  # noqa: PLC0415 - loads DuckDB
 
     for contract in contracts:
@@ -232,7 +232,7 @@ def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFin
 
 
 def topic_findings(settings: Settings, contracts: Iterable[Contract]) -> Iterator[RuleFinding]:
-    """Yield what is wrong with the topics; raises KafkaError where the brokers do not answer."""
+    """Yield a finding for each problem of the topics. Raises KafkaError if no broker answers."""
     from pipeline.runtime.kafka.topics import check_topics  # noqa: PLC0415 - loads the Kafka client
 
     for problem in check_topics(settings, contracts):

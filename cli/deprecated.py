@@ -16,11 +16,11 @@ from contracts.errors import SettingsError
 
 @dataclass(frozen=True, slots=True)
 class DeprecatedCommand:
-    """A command that has nothing to do any more."""
+    """A removed command, which now only prints advice."""
 
     advice: str
     json: str | None
-    """What it prints with --json; None if using it is an error."""
+    """The command's output with --json; None if calling the command is an error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,10 +29,10 @@ class DeprecatedOption:
 
     advice: str
     is_refused: bool = False
-    """Whether ignoring it would do something other than was asked."""
+    """Whether the option is an error, because ignoring it would change the command's effect."""
     takes_value: bool = True
     values: Mapping[str, str | None] = field(default_factory=dict)
-    """The accepted values, if restricted. Each maps to the current parameter that it switches on, or None."""
+    """The accepted values, if restricted. A value maps to the current parameter that it enables, or to None."""
 
 
 _NO_BREAKER_ADVICE: Final = "refused records do not stop a partition; `evidence dlq ls` counts them"
@@ -56,7 +56,7 @@ OPTIONS: Final = {
     },
     "demo": {"--json": DeprecatedOption("query its lake with: evidence query --json", takes_value=False)},
     "dlq ls": {"--topic": DeprecatedOption("all dead letters are counted")},
-    "dlq show": {"--topic": DeprecatedOption("the place of the record names its topic")},
+    "dlq show": {"--topic": DeprecatedOption("the record's position already names its topic")},
     "dlq replay": {
         "--anyway": DeprecatedOption(
             "only valid records are sent; fix the flag file", is_refused=True, takes_value=False
@@ -68,8 +68,8 @@ OPTIONS: Final = {
         "--topic": DeprecatedOption(_FILTER_ADVICE, is_refused=True),
     },
     "traffic": {
-        "--seed": DeprecatedOption("no two runs are alike"),
-        "--units": DeprecatedOption("--rate decides how many units come"),
+        "--seed": DeprecatedOption("every run uses a random seed"),
+        "--units": DeprecatedOption("--rate determines the number of units"),
     },
 }
 

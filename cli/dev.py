@@ -18,17 +18,19 @@ from operations.respond.services import ServiceName
 
 def dev(  # noqa: PLR0913 - the options of the command
     *,
-    port: Annotated[int, typer.Option(min=0, max=65_535, help="The port of the pages; 0 picks a free one.")] = 8080,
-    broker_port: Annotated[int, typer.Option(min=0, max=65_535, help="The port to publish to.")] = BROKER_PORT,
+    port: Annotated[int, typer.Option(min=0, max=65_535, help="The port of the pages; 0 picks a free port.")] = 8080,
+    broker_port: Annotated[int, typer.Option(min=0, max=65_535, help="The port of the Kafka broker.")] = BROKER_PORT,
     flags: Annotated[Path, typer.Option(envvar="EVIDENCE_FLAGS", help="The folder of flag files.")] = Path("flags"),
-    traffic: Annotated[bool, typer.Option("--traffic", help="Play a release with an outage and a rollback.")] = False,
+    traffic: Annotated[
+        bool, typer.Option("--traffic", help="Simulate a release with an outage and a rollback.")
+    ] = False,
     apply: Annotated[bool, typer.Option("--apply", help="Roll flags back in the flag service.")] = False,
     service: Annotated[
         ServiceName | None, typer.Option(metavar="NAME", help="The flag service, as for evidence respond.")
     ] = None,
     url: Annotated[str, typer.Option(help="The flag service's URL, or flagd's file.")] = "",
     project: Annotated[str, typer.Option(help="The project in the flag service.")] = "",
-    environment: Annotated[str, typer.Option(help="The environment there.")] = "",
+    environment: Annotated[str, typer.Option(help="The environment in the flag service.")] = "",
 ) -> None:
     """Run a broker, a worker, the responder and the pages on this machine, until Ctrl-C. All data is temporary.
 

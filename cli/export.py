@@ -50,7 +50,7 @@ def results(
     stopped = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopped.set())
-    _export_flags(lake, flags or (), destination, as_json=as_json)  # a wrong option or place ends the command
+    _export_flags(lake, flags or (), destination, as_json=as_json)  # an error in the first export ends the command
     while not stopped.wait(pause_s):
         try:
             _export_flags(lake, flags or (), destination, as_json=as_json)

@@ -26,17 +26,17 @@ from pipeline.runtime.kafka.topics import describe_topics
 from pipeline.runtime.settings import load
 from unit_metrics.files.ids import read_ids
 
-_MAX_SHOWN: Final = 20  # of a list; --json has all
+_MAX_SHOWN: Final = 20  # items printed per list; --json prints all items
 
 
 class ForgetResult(msgspec.Struct, frozen=True, kw_only=True):
-    """What the command did; the fields are those of its JSON."""
+    """The result of the command, as --json prints it."""
 
     units: int
     """The number of requested units that had rows."""
     dry_run: bool
     removed: Mapping[str, int]
-    """The number of rows by fate: `facts`, and those of records."""
+    """The number of removed rows by the fate of their record. The key `facts` counts the removed facts."""
     renamed: Mapping[str, int]
     """The number of rows that stay under a random unit ID."""
     copies: Sequence[ExternalCopy]
@@ -61,12 +61,15 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     ] = None,
     attribute: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME=VALUE", help="Forget all units with this attribute, and the unit VALUE."),
+        typer.Option(
+            metavar="NAME=VALUE", help="Forget all units with this attribute, and the unit with the ID VALUE."
+        ),
     ] = None,
     keep_facts: Annotated[
         bool,
         typer.Option(
-            "--keep-facts", help="Keep facts and decided records under a random ID. Metrics from tables still change."
+            "--keep-facts",
+            help="Keep the data of closed windows under a random unit ID. Metrics from external tables still change.",
         ),
     ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be removed.")] = False,

@@ -45,10 +45,10 @@ def gate(  # noqa: PLR0913 - the options of the command
     ] = None,
     error: Annotated[str | None, typer.Option(metavar="COLUMN", help="The column of errors. Default: error.")] = None,
     score: Annotated[
-        list[str] | None, typer.Option(metavar="NAME=COLUMN", help="Where a score is, if not under its own name.")
+        list[str] | None, typer.Option(metavar="NAME=COLUMN", help="The column of a score, if the two names differ.")
     ] = None,
     label: Annotated[
-        list[str] | None, typer.Option(metavar="VARIATION=LABEL", help="What the results call a variation.")
+        list[str] | None, typer.Option(metavar="VARIATION=LABEL", help="The label that a variation has in the results.")
     ] = None,
     where: Annotated[
         list[str] | None,
@@ -80,9 +80,9 @@ def gate(  # noqa: PLR0913 - the options of the command
         evaluation, inputs, skipped = read_evaluation(labels, files, columns)
     except UnreadableTable as problem:
         fix = "; name another with --case or --score NAME=COLUMN" if " has no column " in str(problem) else ""
-        raise SettingsError(f"{problem}{fix}") from None  # the exit code 1 is a verdict
+        raise SettingsError(f"{problem}{fix}") from None  # exit code 1 is reserved for a gate that did not pass
     if skipped:
-        typer.echo(f"Left out {skipped.total():,} rows that are of no variation: {shortlist([*skipped])}.", err=True)
+        typer.echo(f"Left out {skipped.total():,} rows that belong to no variation: {shortlist([*skipped])}.", err=True)
 
     now = datetime.now(UTC)
     results = [
@@ -125,7 +125,7 @@ def _parse_pairs(option: str, form: str, texts: Iterable[str], names: Collection
 def _record(lake: str, contract: Contract, results: Iterable[GateResult]) -> None:
     storage = open_storage(lake)
     open_lake(storage, lambda: uuid4().hex)
-    if not stored_contracts(storage, (), contract.flag_key):  # so that it has a readout before any worker has run
+    if not stored_contracts(storage, (), contract.flag_key):  # so that the flag has a readout without a worker
         ContractStore(storage).save(contract)
     for result in results:
         record_result(storage, result)

@@ -38,20 +38,29 @@ def import_files(  # noqa: PLR0913 - the options of the command
     *,
     local: Annotated[bool, typer.Option("--local", help="Use no Kafka: write the lake and print the readout.")] = False,
     flag: Annotated[
-        str | None, typer.Option(metavar="KEY", help="The flag of the tables; by default, one that fits, or a new one.")
+        str | None,
+        typer.Option(metavar="KEY", help="The flag to import into. Default: a flag that fits the data, or a new flag."),
     ] = None,
     replace: Annotated[
         bool, typer.Option("--replace", help="With --local: replace the flag's earlier imports.")
     ] = False,
     single_look: Annotated[
         bool,
-        typer.Option("--single-look", help="The test is over, and was not stopped for its figures: needs fewer units."),
+        typer.Option(
+            "--single-look",
+            help="Use a fixed-horizon test, which needs fewer units. Only for a finished test that was not "
+            "stopped because of its results.",
+        ),
     ] = False,
-    control: Annotated[str | None, _data_option("The control, for a new flag file.", "NAME")] = None,
-    unit: Annotated[str | None, _data_option("The ID of what was assigned. Without one, each row is a unit.")] = None,
-    rows_are_units: Annotated[bool, _data_option("Each row was assigned by itself.", None, "--rows-are-units")] = False,
-    variation: Annotated[str | None, _data_option("The variation. Without one, each file is a variation.")] = None,
-    time: Annotated[str | None, _data_option("When it happened.")] = None,
+    control: Annotated[str | None, _data_option("The control variation, for a new flag file.", "NAME")] = None,
+    unit: Annotated[str | None, _data_option("The unit ID. Without such a column, each row is a unit.")] = None,
+    rows_are_units: Annotated[
+        bool, _data_option("Each row was randomized separately.", None, "--rows-are-units")
+    ] = False,
+    variation: Annotated[
+        str | None, _data_option("The variation. Without such a column, each file is a variation.")
+    ] = None,
+    time: Annotated[str | None, _data_option("The event time.")] = None,
     dates: Annotated[DateOrder | None, _data_option("The order of dates such as 06/07/2026.", None)] = None,
     model: Annotated[str | None, _data_option("The model that answered.")] = None,
     failed: Annotated[str | None, _data_option("Whether the call failed, or its status or error.")] = None,
@@ -64,7 +73,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
         ),
     ] = None,
     attribute: Annotated[list[str] | None, _data_option("An attribute for segments. Can be repeated.")] = None,
-    ignore: Annotated[list[str] | None, _data_option("A column that does not matter. Can be repeated.")] = None,
+    ignore: Annotated[list[str] | None, _data_option("A column to ignore. Can be repeated.")] = None,
     where: Annotated[
         list[str] | None, _data_option("Only rows with this value; != negates. Can be repeated.", "COLUMN=VALUE")
     ] = None,
@@ -78,8 +87,8 @@ def import_files(  # noqa: PLR0913 - the options of the command
 ) -> None:
     """Import past data: tables with one row per unit or call, or events. Writes a flag file if there is none.
 
-    Asks about what the data leaves open; without a terminal, it then gives no recommendation. Exits 4 if some rows or
-    values were skipped.
+    Asks questions if the data is ambiguous. Without a terminal it cannot ask, and the readout then gives no
+    recommendation. Exits 4 if some rows or values were skipped.
     """
     column_options: dict[ColumnRole, str | None] = {
         "unit": unit,
@@ -124,7 +133,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
         _report(result, local=local)
     else:
         _print_note(
-            "Nothing was imported. Check the columns; if the data is of another test, name a new flag with --flag."
+            "Nothing was imported. Check the columns; if the data belongs to another test, name a new flag with --flag."
         )
 
     if skipped:
@@ -155,7 +164,7 @@ def _ask(question: ImportQuestion) -> ImportAnswer | None:
 def _report(result: ImportResult, *, local: bool) -> None:
     summary = f"{'Imported' if local else 'Published'} {result.events:,} events."
     if result.replaced:
-        summary += f" They replace those of {', '.join(Path(name).name for name in result.replaced)}."
+        summary += f" They replace the events of {', '.join(Path(name).name for name in result.replaced)}."
     if result.known_events:
         summary += f" The lake already had {result.known_events:,}."
     if result.bad_rows:

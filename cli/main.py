@@ -25,7 +25,9 @@ class CommandEntry(NamedTuple):
 
 _GROUPS: Final = {
     "Get started": {
-        "init": CommandEntry("cli.init", "init", "Write a first flag file, and print the code that publishes to it."),
+        "init": CommandEntry(
+            "cli.init", "init", "Write a first flag file, and print the code that publishes its events."
+        ),
         "dev": CommandEntry("cli.dev", "dev", "Run the whole pipeline on this machine, with temporary data."),
         "demo": CommandEntry("cli.demo", "demo", "Run a sample A/B test on an embedded broker."),
         "import": CommandEntry("cli.importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
@@ -126,7 +128,7 @@ def _hide_type_of_switches(command: Any, ctx: typer.Context) -> None:  # noqa: A
 class _LazyCommandGroup(TyperGroup):
     """Lists all commands, and imports only the one that is called."""
 
-    def __init__(self, **options: Any) -> None:  # noqa: ANN401 - those of typer
+    def __init__(self, **options: Any) -> None:  # noqa: ANN401 - the options of TyperGroup
         super().__init__(**options)
         self.commands = {
             name: TyperCommand(name, help=entry.summary, rich_help_panel=title)

@@ -31,22 +31,24 @@ def plan(
     flag: Annotated[str, typer.Argument(help="The key of the flag.")],
     detect: Annotated[
         str | None,
-        typer.Option(metavar="CHANGE", help='The change to show: "2 points", or 10%. Default: the metrics\' margins.'),
+        typer.Option(
+            metavar="CHANGE", help='The change to detect: "2 points", or 10%. Default: the metrics\' margins.'
+        ),
     ] = None,
     baseline: Annotated[
         list[str] | None,
         typer.Option(
             metavar="VALUE",
-            help="What control has, where the lake has no figures: 64% for the primary metric, corrected=11.4% for "
-            "another, cost=0.02+-0.01 for a mean and its standard deviation. Repeat it for each metric.",
+            help="Control's value, if the lake has no data yet: 64% for the primary metric, corrected=11.4% for "
+            "another metric, cost=0.02+-0.01 for a mean and its standard deviation. Repeat it for each metric.",
         ),
     ] = None,
     units_a_day: Annotated[
-        float | None, typer.Option(min=1, help="Units that come in a day. Default: as in the last week.")
+        float | None, typer.Option(min=1, help="New units per day. Default: the rate of the last week.")
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Say how many units and days a test takes until each metric can show a change."""
+    """Estimate how many units and days a test needs to detect a change in each metric."""
     from readout.plan import plan as compute_plan  # noqa: PLC0415 - loads NumPy
 
     change = _parse_change(detect) if detect else None
@@ -57,7 +59,7 @@ def plan(
     baselines = dict(_parse_baseline(text, contract, control_units) for text in baseline or ())
     figures = replace(figures, arms={**figures.arms, **baselines}, units_a_day=units_a_day or figures.units_a_day)
     if not figures.arms:
-        raise SettingsError(f"the lake has no figures of {flag} yet; say what control has, such as --baseline 64%")
+        raise SettingsError(f"the lake has no figures of {flag} yet; give control's value, such as --baseline 64%")
     result = compute_plan(contract, figures, change)
     if as_json:
         metrics = [{**asdict(metric), "change": str(metric.change)} for metric in result.metrics]
@@ -67,7 +69,7 @@ def plan(
 
 
 def _load_flag(flag: str) -> "tuple[Contract, PlanningInputs]":
-    """Return the flag file, or else the contract in the lake, and what the lake knows of the test so far."""
+    """Return the flag's contract, from its file or else from the lake, and the test's statistics so far."""
     from readout.lake import observe  # noqa: PLC0415 - loads DuckDB
     from readout.plan import PlanningInputs, planning_inputs  # noqa: PLC0415
 
@@ -99,7 +101,7 @@ def _parse_change(text: str) -> Margin:
 
 
 def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, ArmStats]:
-    """Return the metric that a baseline is about, and its statistics, as if all `units` so far had had a value."""
+    """Parse --baseline into a metric's name and statistics. Assumes that all `units` have a value."""
     name, _, value = text.rpartition("=")
     if name:
         matches = (metric for metric in contract.all_metrics if metric.name == name)
@@ -156,7 +158,8 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
         label(metric.name).lower() for metric in result.metrics if metric.control is not None and not metric.units
     ]:
         lines.append(
-            f"No test gets enough new units for {join_names(unreachable)}: choose a larger change, or one in points."
+            f"No test gets enough new units for {join_names(unreachable)}: "
+            "choose a larger change, or a change in points."
         )
     if not result.units_a_day:
         lines.append("For the number of days, add --units-a-day.")

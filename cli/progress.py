@@ -1,4 +1,4 @@
-"""Shows on a terminal how far a command is, once it has taken a while."""
+"""Shows a command's progress on a terminal, if the command takes more than two seconds."""
 
 import sys
 from collections.abc import Callable, Iterator
@@ -28,7 +28,7 @@ def delayed_progress(after: float = _DELAY_S) -> Iterator[Callable[[str, float |
 
     def show(step: str, share: float | None) -> None:
         [task] = line.tasks
-        task.total = None if share is None else 1  # `update` cannot take a total back
+        task.total = None if share is None else 1  # `update` cannot reset the total to None
         line.update(task.id, description=step, completed=share or 0)
 
     timer = Timer(after, line.start)

@@ -24,10 +24,10 @@ def readout(  # noqa: PLR0913, PLR0917 - options
         str | None, typer.Option(metavar="KEY", help="Read an earlier experiment of the flag. Default: the newest.")
     ] = None,
     as_json: JsonOption = False,
-    html: Annotated[Path | None, typer.Option(metavar="FILE", help="Write the readout as a page.")] = None,
+    html: Annotated[Path | None, typer.Option(metavar="FILE", help="Write the readout as an HTML page.")] = None,
     save: Annotated[Path | None, typer.Option(metavar="FILE", help="Save the statistics behind the readout.")] = None,
     saved: Annotated[
-        Path | None, typer.Option("--from", metavar="FILE", help="Compute it again from what --save wrote.")
+        Path | None, typer.Option("--from", metavar="FILE", help="Recompute the readout from a file that --save wrote.")
     ] = None,
 ) -> None:
     """Show the next step of a release, such as expand, continue, pause or roll back, and the evidence for it."""

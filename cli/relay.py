@@ -44,23 +44,24 @@ def relay(  # noqa: PLR0913 - the options of the command
     ] = None,
     retry: Annotated[bool, typer.Option("--retry", help="Relay the records of dead letters again, then exit.")] = False,
     since: Annotated[
-        str | None, typer.Option(metavar="DURATION", help="With --retry: all records of this last time, such as 2d.")
+        str | None,
+        typer.Option(metavar="DURATION", help="With --retry: relay all records up to this age again, such as 2d."),
     ] = None,
     retires: Annotated[
         bool, typer.Option("--retire", help="Delete the relays' offsets, so that workers no longer wait for them.")
     ] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Read other systems' topics, and publish their records as events, by the files in EVIDENCE_SOURCES.
+    """Read other systems' topics, and publish their records as events, as defined by the files in EVIDENCE_SOURCES.
 
-    Exits 4 if it ends by itself and has left dead letters. With --try, exits 1 if a record would be refused.
+    With --stop-at-end or --retry, exits 4 if there are dead letters. With --try, exits 1 if a record would be refused.
     """
     if sum((stop_at_end, count is not None, retry, retires)) > 1:
         raise SettingsError("--stop-at-end, --try, --retry and --retire exclude each other; choose one")
     if topic and count is None:
-        raise SettingsError("--topic is only for --try; add --try 20")
+        raise SettingsError("--topic requires --try; add --try 20")
     if since is not None and not retry:
-        raise SettingsError("--since is only for --retry; add it")
+        raise SettingsError("--since requires --retry")
     settings = load()
     configure(settings)
 
@@ -70,7 +71,9 @@ def relay(  # noqa: PLR0913 - the options of the command
         _retry(settings, since, as_json=as_json)
     elif retires:
         retire_relay(settings)
-        print_result("Workers no longer wait for a relay. One that starts now reads its sources from the beginning.")
+        print_result(
+            "Workers no longer wait for a relay. A relay that starts now reads its sources from the beginning."
+        )
     else:
         _run(settings, stop_at_end=stop_at_end, as_json=as_json)
 
@@ -108,7 +111,7 @@ def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
     if count := job.corrections.uncorrected:
         problem = (
             f"{_plural(count, 'changed event')} cannot be corrected; "
-            "the first form may count, unless workers refused it"
+            "the original version may still count, unless workers refused it"
         )
         typer.echo(f"evidence: {problem}. Relay into new topics and a new lake before you decide", err=True)
     _report(job.publisher.tallies, job.sources, job.expired_letters, as_json=as_json)

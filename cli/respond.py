@@ -43,7 +43,9 @@ def respond(  # noqa: PLR0913 - the options of the command
     ] = None,
     url: Annotated[str, typer.Option(envvar="FLAGS_URL", help="The flag service's URL, or flagd's file.")] = "",
     project: Annotated[str, typer.Option(envvar="FLAGS_PROJECT", help="The project in the flag service.")] = "",
-    environment: Annotated[str, typer.Option(envvar="FLAGS_ENVIRONMENT", help="The environment there.")] = "",
+    environment: Annotated[
+        str, typer.Option(envvar="FLAGS_ENVIRONMENT", help="The environment in the flag service.")
+    ] = "",
     notify: Annotated[
         list[str] | None, typer.Option(envvar="APPRISE_URLS", metavar="URL", help="An Apprise URL; can be repeated.")
     ] = None,
@@ -51,9 +53,11 @@ def respond(  # noqa: PLR0913 - the options of the command
         str, typer.Option(envvar="PAGES_URL", metavar="URL", help="The address of `evidence serve`, for links.")
     ] = "http://localhost:8080",
     verify_for: Annotated[
-        str, typer.Option(metavar="DURATION", help="Time without exposures that verifies a rollback.")
+        str, typer.Option(metavar="DURATION", help="A rollback is verified after this long without exposures.")
     ] = "1m",
-    grace: Annotated[str, typer.Option(metavar="DURATION", help="Escalate if exposures continue for longer.")] = "2m",
+    grace: Annotated[
+        str, typer.Option(metavar="DURATION", help="Escalate if exposures continue this long after a rollback.")
+    ] = "2m",
     readouts: Annotated[bool, typer.Option(help="Also notify when a readout's next step changes.")] = True,
     as_json: JsonOption = False,
 ) -> None:

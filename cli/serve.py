@@ -14,7 +14,7 @@ from pipeline.runtime.settings import load
 
 def serve(
     host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
-    port: Annotated[int, typer.Option(min=0, max=65_535, help="The port; 0 picks a free one.")] = 8080,
+    port: Annotated[int, typer.Option(min=0, max=65_535, help="The port; 0 picks a free port.")] = 8080,
     prefix: Annotated[str, typer.Option(metavar="PATH", help="Serve all pages below a path, such as /evidence.")] = "",
     require_password: Annotated[
         bool, typer.Option("--require-password", help="Refuse to start without EVIDENCE_SERVE_PASSWORD.")
@@ -27,7 +27,8 @@ def serve(
 
     JSON is at /api/overview and /api/readouts/FLAG, a health check at /healthz.
 
-    Pages show single units. Before you listen beyond loopback, set EVIDENCE_SERVE_PASSWORD or use a login proxy.
+    Pages show the data of individual units. Before you listen on an address other than loopback, set
+    EVIDENCE_SERVE_PASSWORD or use a login proxy.
     """
     settings = load()
     if require_password and not settings.serve_password:

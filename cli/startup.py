@@ -12,7 +12,7 @@ from operations.memory import gc_disabled
 
 
 def trim_libraries() -> None:
-    """Keep NumPy and Arrow from loading what no command uses. Call it before they are imported."""
+    """Stop NumPy from starting threads, and Arrow from loading pandas. Call it before they are imported."""
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing multiplies matrices; NumPy's threads take 0.2 s
     sys.meta_path.insert(0, _WithoutPandas())
 
@@ -24,7 +24,7 @@ def collect_rarely() -> None:
 
 @cache
 def import_command(module: str) -> ModuleType:
-    """Import the module of a command, and exempt all that is loaded by then from garbage collection."""
+    """Import a command's module, and exempt all objects that exist by then from garbage collection."""
     with gc_disabled():
         imported = import_module(module)
         gc.freeze()
@@ -35,14 +35,14 @@ def import_command(module: str) -> ModuleType:
 def _shorten_exit(*, is_duckdb_frozen: bool) -> None:
     """Skip the garbage collection of all modules at exit, which takes up to 0.3 s."""
     gc.disable()
-    if is_duckdb_frozen:  # it prints a warning if any of its objects is not freed
+    if is_duckdb_frozen:  # DuckDB prints a warning if any of its objects is not freed
         gc.unfreeze()
     elif "duckdb" not in sys.modules:
         gc.freeze()
 
 
 class _WithoutPandas:
-    """Hides pandas, which Arrow imports wherever it is installed: 0.25 s and 35 MB."""
+    """Hides pandas. Arrow would import it if it is installed, which costs 0.25 s and 35 MB."""
 
     def find_spec(self, name: str, *_: object) -> None:
         if name == "pandas":

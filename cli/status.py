@@ -1,4 +1,4 @@
-"""The command `evidence status`, and its screen: whether all is well, and if not, what is wrong and what to type."""
+"""The command `evidence status`: shows the pipeline's health, and each problem with the command that fixes it."""
 
 import json
 import sys
@@ -29,7 +29,7 @@ _MAX_SIGNALS: Final = 3
 _MAX_FLAGS: Final = 3
 
 _MAX_REFUSED: Final = 8
-"""Rows that are shown; `evidence dlq ls` has all of them."""
+"""The number of rows shown for refused records; `evidence dlq ls` shows all rows."""
 
 
 def status(
@@ -61,7 +61,7 @@ def status(
 def watch_status(
     settings: Settings, console: Console, seconds: float, keep_running: Callable[[], bool] = lambda: True
 ) -> PipelineStatus:
-    """Show the status on the whole terminal until Ctrl-C; return the last one."""
+    """Show the status on the whole terminal until Ctrl-C; return the last status."""
     current = read_status(settings, Clock().now())
     with suppress(KeyboardInterrupt), Live(console=console, screen=True, auto_refresh=False) as live:
         live.update(render_status(current), refresh=True)
@@ -80,7 +80,9 @@ def render_status(status: PipelineStatus) -> RenderableType:
     parts += _rules_behind(status)
     if status.refused:
         parts += [Text(), Text("Refused in the last hour", "bold yellow"), _refusals_table(status)]
-        parts.append(Text.assemble(_command_hint("evidence dlq ls --since 1h"), ", for those not replayed yet"))
+        parts.append(
+            Text.assemble(_command_hint("evidence dlq ls --since 1h"), ", for the records that are not replayed yet")
+        )
     return Group(*parts, Text(), _progress_table(status))
 
 
@@ -89,7 +91,7 @@ def _verdict(status: PipelineStatus) -> Text:
         return Text("✗ Needs attention", "bold red")
     if not any(partition.checkpoint for partition in status.partitions):
         message = "○ No checkpoint yet; workers save records within EVIDENCE_CHECKPOINT_INTERVAL\n"
-        return Text.assemble((message, "bold"), _command_hint("evidence worker"), ", if none runs")
+        return Text.assemble((message, "bold"), _command_hint("evidence worker"), ", if no worker is running")
     count = len(status.partitions)
     if status.harm:
         return Text(f"The pipeline works: {count} of {count} partitions are healthy")
@@ -115,12 +117,13 @@ def _rules_behind(status: PipelineStatus) -> Iterator[RenderableType]:
         yield Text()
         yield Text.assemble(("! Rollback rules are behind  ", "bold yellow"), _name_flags(behind))
         yield Text.assemble(
-            _command_hint("evidence worker"), ", if none runs; otherwise see the log of the owner of partition 0"
+            _command_hint("evidence worker"),
+            ", if no worker is running; otherwise see the log of the worker that owns partition 0",
         )
 
 
 def _describe_rule_progress(status: PipelineStatus, rules: RuleGroup) -> str:
-    """Say how far one kind of rules has been evaluated: a line for each time, the oldest first."""
+    """Describe up to which time a group of rules has been evaluated. Flags with the same time share a line."""
     flags: dict[int, list[str]] = {}
     for progress in status.rules:
         if progress.rules == rules:
@@ -162,7 +165,7 @@ def _refusals_table(status: PipelineStatus) -> Table:
 
 
 def _progress_table(status: PipelineStatus) -> Table:
-    """Return a table of the pipeline's progress. "windows closed" is that of the partition that is furthest behind."""
+    """Return a table of the pipeline's progress. "windows closed" shows the partition that is furthest behind."""
     partitions = status.partitions
     waiting = Counter[str]()
     for partition in partitions:

@@ -28,7 +28,7 @@ topics = typer.Typer(
 
 @topics.command("create")
 def create(
-    partitions: Annotated[int, typer.Option(min=1, help="Partitions per topic, unless one already exists.")] = 12,
+    partitions: Annotated[int, typer.Option(min=1, help="Partitions per topic, if no input topic exists yet.")] = 12,
     replication: Annotated[int, typer.Option(help="Replication factor; -1 for the brokers' default.")] = -1,
     as_json: JsonOption = False,
 ) -> None:
@@ -67,7 +67,7 @@ def adopt(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only explain the changes and their cost.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Continue the lake after its topics changed or records were lost, with its facts and open windows.
+    """Continue to use the lake after its topics changed or records were lost. Keeps its facts and open windows.
 
     Covers added partitions, renamed or recreated topics, a new cluster, expired records and lost segments. If it is
     interrupted, run it again.
@@ -154,5 +154,5 @@ def _describe_gap(gap: Gap) -> str:
 
 
 def _contracts(settings: Settings) -> ContractBook:
-    """Return the flags that workers know: how long their windows are decides how long topics must keep records."""
+    """Return the flags that workers know. Their metric windows determine the retention that the topics need."""
     return known_flags(settings.flags, open_storage(settings.lake)).usable_contracts()

@@ -1,4 +1,4 @@
-"""The command `evidence unit`, and what it prints: the answer, a timeline with metric windows, and the metrics."""
+"""The command `evidence unit`: prints whether a unit counts, a timeline of its records, and its metrics."""
 
 import sys
 import textwrap
@@ -22,11 +22,11 @@ from readout.unit.result import PathOfUnit, UnitUnderFlag
 from readout.unit.words import headline, metric_value, numbers, timeline
 
 _WIDTH: Final = 120  # columns of a line that goes to a file or a pipe
-_FIXED_COLUMNS_WIDTH: Final = 48  # columns of a timeline beside the details
+_FIXED_COLUMNS_WIDTH: Final = 48  # the width of a timeline without its details column
 _MIN_DETAILS_WIDTH: Final = 30
 _STYLES: Final = {"joined": "green", "by unit": "green", "open": "cyan", "unjoined": "yellow", "refused": "red"}
 _BRACKET_CONTINUATIONS: Final = str.maketrans("┌└", "│ ")
-"""The brackets beside further lines of details."""
+"""Continues the brackets that mark metric windows when the details wrap onto further lines."""
 
 
 def unit(

@@ -23,7 +23,9 @@ def worker(
 ) -> None:
     """Read the topics and write the lake, until SIGTERM or the end of input."""
     if close_windows and not stop_at_end:
-        raise SettingsError("--close-windows needs --stop-at-end: input that never ends is never complete; add it")
+        raise SettingsError(
+            "--close-windows needs --stop-at-end, because windows can be closed early only when the input has ended"
+        )
     settings = load()
     configure(settings)
     retain_freed_memory()

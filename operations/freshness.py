@@ -20,12 +20,12 @@ from sinks.committing.manifest import Manifest
 from sinks.storage import open_storage
 
 MAX_DATA_GROWTH: Final = 0.1
-"""A tenth more data narrows an interval by 5%."""
+"""The growth in records that makes a readout outdated. 10% more data narrows a confidence interval by 5%."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadoutInputs:
-    """What a flag's readout is computed from."""
+    """A summary of the data from which a flag's readout is computed."""
 
     at: int
     state: Hashable

@@ -1,4 +1,4 @@
-"""Decides whether a readout uses the flag file on this machine, or the one in the lake."""
+"""Decides whether a readout uses the flag file on this machine, or the version in the lake."""
 
 from pathlib import Path
 from typing import NamedTuple
@@ -15,7 +15,7 @@ class LocalFlagFile(NamedTuple):
     """The result of comparing the local flag file with the lake's."""
 
     newer: Contract | None = None
-    """The file, if it is newer than the lake's."""
+    """The local flag file, if it is newer than the version in the lake."""
     note: str | None = None
     """Tells the user which file is used, if the two differ."""
 
@@ -43,4 +43,6 @@ def local_flag_file(directory: Path, lake: str | Path, flag_key: str) -> LocalFl
     changed_at = Path(local.file).stat().st_mtime_ns // 1_000
     if releases and changed_at <= releases[-1].changed_at:
         return LocalFlagFile(note=f"Uses the flag file in the lake: {local.file} differs from it, but is older.")
-    return LocalFlagFile(local, f"Uses {local.file}, which is newer than the lake's. No worker has read it yet.")
+    return LocalFlagFile(
+        local, f"Uses {local.file}, which is newer than the version in the lake. No worker has read it yet."
+    )

@@ -93,7 +93,7 @@ class LocalWorker:
         self.partition.decoder = self._decoder(book)
 
     def read(self, kind: Kind, records: Sequence[Record], *, at_end: bool = False) -> None:
-        """Buffer records, whose offsets continue from `next_offsets`. `at_end` says that their topic has no more."""
+        """Buffer records, whose offsets continue from `next_offsets`. `at_end` says that their topic ends there."""
         start = self.next_offsets[kind]
         end = start + len(records)
         part = FetchPart(start, end, records, end, at_end)
@@ -106,11 +106,11 @@ class LocalWorker:
         self.commit(self.freeze(), closes)
 
     def freeze(self) -> PartitionBuffer:
-        """Return what was read since the last call, for `commit`."""
+        """Return the events that were buffered since the last call, to be passed to `commit`."""
         return self.partition.freeze(self.mono)
 
     def commit(self, unsaved: PartitionBuffer, closes: CloseMode = "nothing") -> None:
-        """Make frozen records durable. After StorageUnavailable, call it again with the same arguments."""
+        """Make the result of `freeze` durable. After StorageUnavailable, call it again with the same arguments."""
         self.base = self.checkpointer.checkpoint(self.base, unsaved, closes)
 
     def _only_partition(self) -> Manifest:

@@ -12,7 +12,7 @@ from contracts.flags import Contract
 
 
 def quality_rule(primary_metric: str) -> dict[str, Any]:
-    """Return the rollback rule for a candidate that is clearly worse than control, under its name."""
+    """Return the entry of `rollbackWhen` that fires if the primary metric is more than 10% worse than in control."""
     return {"worse_than_control": {"metric": primary_metric, "worseBy": "10%"}}
 
 

@@ -37,7 +37,7 @@ TIMEOUT_S: Final = 5.0
 """How long to wait for the brokers."""
 
 _MIN_FREE_BYTES: Final = 100_000_000
-"""A disk counts as full if it has less than this, and less than 1%, free.
+"""A disk counts as full if its free space is below both this size and 1% of the disk.
 
 Free space rarely stays at zero, because a failed checkpoint deletes its files.
 """
@@ -116,7 +116,7 @@ class PipelineStatus:
     refused: Sequence[RefusedCount]
     problems: Sequence[PipelineBlocker]
     totals: Mapping[str, int]
-    """Offsets by their fate, since the lake began."""
+    """The number of offsets with each fate, since the lake was created."""
     harm: Sequence[OngoingHarm] = ()
     """Severe signals first, then warnings such as missing telemetry. Within both groups, the newest first."""
     reachable: bool = True
@@ -165,7 +165,7 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
 
     try:
         flags = known_flags(settings.flags, storage)
-    except SettingsError:  # this machine may have none
+    except SettingsError:  # this machine may have no flag files
         flags = FlagFiles()
 
     sources = {name: topics[name] for name in settings.topics if name in topics}
@@ -297,7 +297,7 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
         text = f"Partition {numbers}: {waiting:,} records wait, and the last checkpoint was {duration(oldest)} ago."
         yield PipelineBlocker(text, "on the worker: curl http://127.0.0.1:6066/readyz")
     for error in wrong_files:
-        text = f"{error}. Workers use the last valid version of this file; without one, its flag is unknown."
+        text = f"{error}. Workers use the last valid version of this file; if it was never valid, its flag is unknown."
         yield PipelineBlocker(text, f"correct the file, then: evidence contracts check {error.file}")
 
 
@@ -320,11 +320,11 @@ def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Pipe
         if not source.is_behind(now) and not source.trouble:
             continue
         lag = f"{duration(now - source.through)} behind" if source.through else "behind"
-        text = f"The relay is {lag} in {source.topic}: {source.waiting:,} records wait, and so does closing windows."
+        text = f"The relay is {lag} in {source.topic}: {source.waiting:,} records wait, so windows cannot close."
         cause, _, fix = safe_text(source.trouble).partition("; ")
         if cause:
             yield PipelineBlocker(f"{text} It is paused: {cause}.", fix)
         else:
             yield PipelineBlocker(
-                text, "evidence relay, if none runs; to end relaying for good: evidence relay --retire"
+                text, "evidence relay, if no relay is running; to stop relaying permanently: evidence relay --retire"
             )

@@ -1,4 +1,4 @@
-"""The pages for contributors name files and things that are there."""
+"""All files and definitions that the pages for contributors name exist."""
 
 import re
 
@@ -14,13 +14,13 @@ DEFINED = re.compile(r"`(\w+)` in `([\w/]+\.py)`")
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_every_named_file_is_there(page):
+def test_every_file_named_in_the_docs_exists(page):
     named = FILE.findall((ROOT / page).read_text())
     assert len(named) > 10
     assert [name for name in named if not (ROOT / name).exists()] == []
 
 
-def test_every_named_definition_is_there():
+def test_every_definition_named_in_the_docs_exists():
     named = DEFINED.findall((ROOT / "CONTRIBUTING.md").read_text())
     assert len(named) >= 5
     for name, file in named:
@@ -33,7 +33,7 @@ def test_the_data_flow_diagram_names_existing_modules():
         assert (ROOT / "pipeline" / f"{name}.py").exists(), name
 
 
-def test_every_guarantee_names_tests_that_are_there():
+def test_every_guarantee_names_existing_tests():
     named = re.findall(r"\[`(\w+)`\]\(\.\./(.+)\)", (ROOT / "docs/guarantees.md").read_text())
     assert len(named) > 20
     for name, file in named:

@@ -51,7 +51,7 @@ def test_the_demo_prints_what_the_readme_shows(demo: tuple[Terminal, str]) -> No
 
 
 @pytest.mark.slow
-def test_the_readout_and_the_plan_are_those_that_the_page_shows(demo: tuple[Terminal, str]) -> None:
+def test_the_readout_and_the_plan_match_the_manual(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     rehearse(terminal, exchanges("", docs("readout")))
 
@@ -82,7 +82,7 @@ def test_the_scripts_for_facts_find_the_units_of_a_flag_without_states(tmp_path:
 
 
 @pytest.mark.slow
-def test_the_export_and_the_scripts_of_the_page_on_results(demo: tuple[Terminal, str]) -> None:
+def test_the_export_and_the_scripts_on_the_results_page_work(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("results")
     rehearse(terminal, exchanges("Exporting Parquet files", page))
@@ -213,7 +213,7 @@ def test_the_query_that_the_demo_prints_works(demo: tuple[Terminal, str]) -> Non
     assert {json.loads(line)["variation"] for line in answer.splitlines()} == {*RESOLVED}
 
 
-def test_a_directory_that_exists_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_demo_does_not_overwrite_an_existing_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(Exception, match="name a new directory"):
         run_demo(tmp_path)
     assert capsys.readouterr().out == ""

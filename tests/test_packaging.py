@@ -1,4 +1,4 @@
-"""The lock files, the wheel, the image, the composition (docker-compose.yml) and the recipes of make."""
+"""The lock files, the wheel, the image, the Compose file and the Makefile."""
 
 import re
 import subprocess
@@ -47,12 +47,14 @@ def test_every_pin_has_hashes(checkout: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", LOCKS)
-def test_locks_name_no_registry(checkout: Path, name: str) -> None:
+def test_lock_files_name_no_registry(checkout: Path, name: str) -> None:
     assert not re.search(r"https?://|--index|--extra-index|--find-links|@ file", (checkout / name).read_text())
 
 
 @pytest.mark.parametrize(("name", "extras"), [(name, extras) for name, extras in LOCKS.items() if extras is not None])
-def test_locks_satisfy_the_project(checkout: Path, project: dict[str, Any], name: str, extras: tuple[str, ...]) -> None:
+def test_lock_files_satisfy_the_project_requirements(
+    checkout: Path, project: dict[str, Any], name: str, extras: tuple[str, ...]
+) -> None:
     """If this fails, run `make lock`."""
     locked = pins(checkout / name)
     wanted = [*project["dependencies"], *(line for extra in extras for line in project["optional-dependencies"][extra])]
@@ -65,7 +67,7 @@ def test_locks_satisfy_the_project(checkout: Path, project: dict[str, Any], name
 
 
 @pytest.mark.parametrize("name", ["requirements.txt", "requirements-build.txt"])
-def test_all_locks_agree(checkout: Path, name: str) -> None:
+def test_all_lock_files_agree_on_versions(checkout: Path, name: str) -> None:
     """The image gets the versions that were tested."""
     assert pins(checkout / name).items() <= pins(checkout / "requirements-dev.txt").items()
 
@@ -124,7 +126,7 @@ def test_image_does_not_run_as_root(checkout: Path) -> None:
     assert int(users[-1].partition(":")[0]) > 0  # Kubernetes can verify runAsNonRoot only for a number
 
 
-# the composition
+# the Compose file
 
 
 def test_compose_file_follows_the_specification(composition: dict[str, Any]) -> None:
@@ -164,7 +166,7 @@ def test_compose_file_publishes_ports_on_loopback_only(composition: dict[str, An
 
 
 def test_compose_file_mounts_existing_paths(composition: dict[str, Any], checkout: Path) -> None:
-    """Docker would create an empty directory for a missing one."""
+    """Docker would create an empty directory in place of a missing path."""
     volumes = [volume for service in composition["services"].values() for volume in service.get("volumes", [])]
     mounted = [source for volume in volumes if (source := volume.split(":")[0]).startswith("./")]
     assert [source for source in mounted if not (checkout / source).is_dir()] == []

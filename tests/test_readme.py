@@ -110,7 +110,7 @@ def test_the_overview_lists_every_view() -> None:
         pytest.param("| reason |", UNJOINED_REASONS, id="reasons"),
     ],
 )
-def test_the_page_on_joining_lists_all(header: str, texts: Sequence[str]) -> None:
+def test_the_tables_on_the_joining_page_are_complete(header: str, texts: Sequence[str]) -> None:
     _, _, below = docs("joining").partition(header)
     listed = re.findall(r"^\| `(\w+)` \|", below.split("\n\n")[0], re.MULTILINE)
     assert listed == list(texts)

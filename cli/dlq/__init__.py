@@ -1,1 +1,1 @@
-"""`evidence dlq`: counts dead letters, shows one, and publishes their records again."""
+"""`evidence dlq`. `cli.py` has the commands, and `output.py` formats their output."""

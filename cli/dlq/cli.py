@@ -1,4 +1,4 @@
-"""`evidence dlq` on the command line: counts dead letters, shows one, publishes their records again, dismisses them."""
+"""The commands of `evidence dlq`, which count, show, replay and dismiss dead letters."""
 
 import json
 import sys
@@ -39,9 +39,14 @@ Reasons = Annotated[
     list[str] | None, typer.Option("--reason", help="Only records refused for this reason; repeatable.")
 ]
 Flags = Annotated[list[str] | None, typer.Option("--flag", help="Only records of this flag; repeatable.")]
-At = Annotated[list[str] | None, typer.Option("--at", "--offset", help="Only the record at outcomes/5/17; repeatable.")]
-Since = Annotated[str | None, typer.Option(help="Only records refused since 2026-06-07T10:15:30Z, or in the last 2h.")]
-Until = Annotated[str | None, typer.Option(help="Only records refused before this time, in the same forms.")]
+At = Annotated[
+    list[str] | None,
+    typer.Option("--at", "--offset", help="Only the record at this position, such as outcomes/5/17; repeatable."),
+]
+Since = Annotated[
+    str | None, typer.Option(help="Only records refused since this time: 2026-06-07T10:15:30Z, or an age such as 2h.")
+]
+Until = Annotated[str | None, typer.Option(help="Only records refused before this time, written as for --since.")]
 
 
 @dlq_app.command("ls")
@@ -111,12 +116,12 @@ def replay(  # noqa: PLR0913, PLR0917
         typer.Option(
             "--rename",
             metavar="OLD=NEW",
-            help="Only records with the field OLD, and rename it, as in conversationId=unitId; repeatable.",
+            help="Select the records with the field OLD and rename it, as in conversationId=unitId; repeatable.",
         ),
     ] = None,
     shift: Annotated[
         str | None,
-        typer.Option(help="Shift their event times, as in -1h; 0s confirms that the times are correct."),
+        typer.Option(help="Shift the event times by a duration such as -1h; 0s confirms that the times are correct."),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be sent.")] = False,
     as_json: JsonOption = False,
@@ -162,7 +167,7 @@ def dismiss(  # noqa: PLR0913, PLR0917
     since: Since = None,
     until: Until = None,
     undo: Annotated[bool, typer.Option("--undo", help="Restore dismissed dead letters.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only count them.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only count the matching dead letters.")] = False,
 ) -> None:
     """Hide dead letters that you do not plan to fix. Their records stay in Kafka."""
     letter_filter = _build_filter(reason, flag, at, since, until)

@@ -20,8 +20,8 @@ from operations.dead_letters.session import OldValues
 SHOWN_CHARACTERS: Final = 4_000
 """The limit for showing a value, key or header. `--json` prints them in full."""
 
-_MAX_GROUPS: Final = 1_000  # records can hold any number of names; further ones are counted together
-_MAX_VALUES: Final = 10  # old values of a field
+_MAX_GROUPS: Final = 1_000  # records can contain any number of names; further groups are counted together
+_MAX_VALUES: Final = 10  # the number of old values shown per field
 _OTHERS: Final = "(others)"
 _IDS: Final = {"unitId": "unit ID", "eventId": "event ID"}
 _NO_ID: Final = frozenset({"null", '""'})  # as JSON
@@ -44,13 +44,13 @@ class LetterGroup:
     field: str | None = None
     letters: int = 0
     recent: int = 0
-    """The letters of the last ten minutes. If there are any, records are still being refused."""
+    """The number of dead letters in the last ten minutes. If it is above 0, records are still being refused."""
     first: int = 2**62
     last: int = 0
     example: str = ""
-    """Where the newest record is."""
+    """The position of the newest record."""
     message: str = ""
-    """What is wrong with it."""
+    """The error message of the newest record."""
 
 
 def count_letters(letters: Iterable[DeadLetter], now: int) -> list[LetterGroup]:
@@ -102,7 +102,7 @@ def groups_json(groups: Sequence[LetterGroup]) -> list[dict[str, Any]]:
             "last": format_time(group.last),
             "newest": group.example,
             "message": group.message,
-            "count": group.letters,  # this and the next are names of an earlier version
+            "count": group.letters,  # `count` and `latest` are the field names of an earlier version
             "latest": group.example,
         }
         for group in groups
@@ -186,7 +186,7 @@ def old_values_json(old_values: OldValues) -> list[dict[str, Any]]:
 
 
 def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str]:
-    """Return a sentence for each field in which `--set` would turn different values, or unknown IDs, into one."""
+    """Return a warning for each field in which `--set` would give different values or missing IDs the same value."""
     warnings = []
     for name, counts in old_values.items():
         if not fields[name]:
@@ -194,7 +194,7 @@ def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str
         if name in _IDS and counts.total() > 1 and (len(counts) > 1 or not _NO_ID.isdisjoint(counts)):
             warnings.append(
                 f"--set {name}={fields[name]} gives {counts.total():,} records one {_IDS[name]}; "
-                f"if another field has theirs, use --rename FIELD={name}, or choose one record with --at"
+                f"if another field has their IDs, use --rename FIELD={name}, or choose one record with --at"
             )
         elif len(counts) > 1:
             warnings.append(
@@ -205,7 +205,7 @@ def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str
 
 
 def history_table(entries: Iterable[LedgerEntry]) -> Table:
-    """Return a line for each batch: when, what and how many, and what was corrected."""
+    """Return a row for each batch, with its time, action, number of dead letters and corrections."""
     table = Table.grid(padding=(0, 2, 0, 0))
     for entry in entries:
         time = format_time(entry.at)[:19].replace("T", " ") if entry.at else "-"

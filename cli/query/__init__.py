@@ -1,4 +1,4 @@
 """`evidence query`: one SQL statement over the views of a lake.
 
-`read_only` refuses statements that would write into the lake, `cli` runs the others, `formats` prints the result.
+`cli.py` checks and runs the statement, and `formats.py` prints the result.
 """

@@ -1,4 +1,4 @@
-"""The command `evidence query`: runs a statement over the views of a lake, again if files are replaced meanwhile."""
+"""The command `evidence query`: runs a statement on the lake's views, and retries if compaction replaces files."""
 
 import sys
 from collections.abc import Iterator
@@ -28,7 +28,7 @@ def query(
     as_json: JsonOption = False,
     as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV instead of text.")] = False,
 ) -> None:
-    """Query the lake with SQL (DuckDB). A terminal gets the first 1,000 rows, a file or a pipe all of them."""
+    """Query the lake with SQL (DuckDB). Prints the first 1,000 rows to a terminal, and all rows to a file or pipe."""
     if as_json and as_csv:
         raise SettingsError("--json and --csv exclude each other; leave one out")
     if as_csv:
@@ -41,7 +41,7 @@ def query(
 def run_query(settings: Settings, sql: str, form: OutputFormat = "text", width: int | None = None) -> Iterator[str]:
     """Run the statement and yield its result in pieces, each to be printed with a line end.
 
-    `width` is that of the terminal they go to, None for a file or a pipe. Raises EvidenceError for a statement that
+    `width` is the terminal's width, or None for a file or a pipe. Raises EvidenceError for a statement that
     would write into the lake, and for errors of DuckDB.
     """
     retries = CompactionRetries()
@@ -81,7 +81,7 @@ def _run_once(settings: Settings, sql: str, form: OutputFormat, width: int | Non
 
 
 def _explain_no_rows(connection: duckdb.DuckDBPyConnection, settings: Settings) -> str:
-    """Say that there are no rows and, in a lake without facts, when the first will come."""
+    """Return the message for an empty result. If the lake has no facts, it says when the first fact is expected."""
     if connection.sql("FROM facts LIMIT 1").fetchall():
         return "0 rows"
     first_exposures = connection.sql(

@@ -1,4 +1,4 @@
-"""How a result is printed: as a table, as CSV or as JSON. Rows pass through, so a result may be larger than memory."""
+"""Formats a query result as a table, CSV or JSON. Rows are streamed, so a result may be larger than memory."""
 
 import json
 import re
@@ -16,7 +16,7 @@ from sinks.sql_text import literal
 
 OutputFormat = Literal["text", "csv", "json"]
 
-SHOWN_ROWS: Final = 1_000  # rows that a terminal gets, and rows that decide how wide the columns of a table are
+SHOWN_ROWS: Final = 1_000  # the rows shown on a terminal; they also determine the column widths
 NARROW_ROWS: Final = 20
 """Up to this many rows are printed vertically, one column per line, if the terminal is too narrow for a table."""
 
@@ -82,7 +82,7 @@ def _format_vertically(names: Sequence[str], rows: Sequence[Sequence[str]]) -> I
 def _format_csv(relation: duckdb.DuckDBPyRelation) -> Iterator[str]:
     """Yield the header and the rows. NULL is an empty field, an empty text is `""`, lists and maps are JSON.
 
-    Text that a spreadsheet would take for a formula begins with `'`: anyone may have published it.
+    Text that a spreadsheet would run as a formula gets the prefix `'`, because events are untrusted input.
     """
     names = [re.sub(_FORMULA, r"'\g<0>", name) for name in relation.columns]
     reader = _open_reader(relation, [_csv_value(n, str(kind)) for n, kind in enumerate(relation.types, 1)])
@@ -124,6 +124,6 @@ def _unique_names(columns: Sequence[str]) -> Iterator[str]:
 
 
 def _open_reader(relation: duckdb.DuckDBPyRelation, expressions: Sequence[str]) -> pa.RecordBatchReader:
-    """Run the statement for these expressions over its columns, of which `#1` is the first."""
+    """Run the statement and select these expressions from its result. `#1` means the result's first column."""
     columns = ", ".join(f"{expression} AS c{number}" for number, expression in enumerate(expressions))
     return relation.project(columns).to_arrow_reader(SHOWN_ROWS)

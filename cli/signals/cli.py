@@ -75,7 +75,9 @@ def acknowledge(
     store = SignalStore(storage)
     selected = _find_by_prefix(store.all(), signal)
     if selected.id not in store.reviews(selected.flag_key):
-        reason = "it ended before the upgrade to 0.2.0" if selected.kind == "severe_issue" else "it ends with its harm"
+        reason = (
+            "it ended before the upgrade to 0.2.0" if selected.kind == "severe_issue" else "it ends when the harm stops"
+        )
         print_result(f"Signal {selected.id} needs no acknowledgement: {reason}.")
         return
 

@@ -33,7 +33,7 @@ _EIGHTHS: Final = 8
 def render_signals(signals: Sequence[Signal], now: int) -> RenderableType:
     """Return a table of signals, open signals first. `now` is in µs."""
     if not signals:
-        return Text("No signals. How close the rules of a flag come: evidence backtest FLAG")
+        return Text("No signals. To see how close a flag's rules came to firing: evidence backtest FLAG")
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     for name in ("id", "since (UTC)", "until", "flag", "what happened"):
         table.add_column(name, no_wrap=name != "what happened")
@@ -47,7 +47,11 @@ def render_signals(signals: Sequence[Signal], now: int) -> RenderableType:
             Text(safe_text(signal.summary)),
         )
     more = len(signals) - _MAX_LISTED
-    note = f"\n{more:,} older ones: evidence signals --json" if more > 0 else "\nMore about one: evidence signals ID"
+    note = (
+        f"\n{more:,} older signals: evidence signals --json"
+        if more > 0
+        else "\nTo explain a signal: evidence signals ID"
+    )
     return Group(table, Text(note, "dim"))
 
 
@@ -69,14 +73,14 @@ def render_explanation(
         (safe_text(signal["summary"]), "" if rollback else "bold underline"),
         "\n",
     )
-    if "unread" in signal["evidence"]["numbers"]:  # the pipeline stands still, not the variation
+    if "unread" in signal["evidence"]["numbers"]:  # the pipeline has stalled; the variation is not at fault
         return Group(header, Text("What is stuck, and how to fix it: evidence status"))
     action = signal["action"]
     next_action = {"To stop at once": action["immediate"] or "the flag file does not say (rollbackAction.immediate)"}
     if rollback and rollback.status != "still_exposed":
         next_action = {"To restart": RESTART}
     rows = {
-        "The others": words.describe_other_variations(rule, signal) if rule else None,
+        "Other variations": words.describe_other_variations(rule, signal) if rule else None,
         "What was done": rollback.detail if rollback else None,
         **next_action,
         "For one segment": action["scoped"] if signal["segment"] else None,
@@ -152,7 +156,7 @@ def _body(rules: Sequence[Json]) -> Iterator[RenderableType]:
 
 
 def _chart(rule: Json, signal: Json) -> Text:
-    """Draw what a rule measured of the signal's variation: bars, red beyond the bound, and arrows where it fired."""
+    """Draw the rule's values for the signal's variation. Bars beyond the threshold are red; arrows mark signals."""
     scope = signal["variation"], signal["segment"]
     curves = [curve["points"] for curve in rule["curves"] if (curve["variation"], curve["segment"]) == scope]
     if not curves:  # the flag file has changed since

@@ -3,10 +3,10 @@ kind: Deployment
 metadata:
   name: evidence-relay
 spec:
-  replicas: 1 # more of them share the partitions of the source topics
+  replicas: 1 # several replicas share the partitions of the source topics
   selector:
     matchLabels: &labels
-      app.kubernetes.io/name: evidence-relay # its job in Prometheus
+      app.kubernetes.io/name: evidence-relay # the job name in Prometheus
       app.kubernetes.io/component: relay
   template:
     metadata:

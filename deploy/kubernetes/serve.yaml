@@ -13,7 +13,7 @@ spec:
       labels: *labels
     spec:
       serviceAccountName: evidence # an account that can only list and read the bucket is enough
-      enableServiceLinks: false # they would set EVIDENCE_SERVE_PORT, which is no setting
+      enableServiceLinks: false # service links would set EVIDENCE_SERVE_PORT, which is an unknown setting
       securityContext:
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
@@ -41,7 +41,7 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          resources: # two readouts can run at a time, and one of a very large flag takes up to 2 GB
+          resources: # two readouts can run at a time, and the readout of a very large flag takes up to 2 GB
             requests: {cpu: 500m, memory: 2Gi, ephemeral-storage: 8Gi}
             limits: {memory: 5Gi}
           volumeMounts:

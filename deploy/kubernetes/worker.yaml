@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: evidence # give it the right to the bucket, for example with the annotation eks.amazonaws.com/role-arn
+  name: evidence # give this account access to the bucket, for example with the annotation eks.amazonaws.com/role-arn
 automountServiceAccountToken: false
 ---
 apiVersion: apps/v1
@@ -9,9 +9,9 @@ kind: Deployment
 metadata:
   name: evidence-worker
 spec:
-  # replicas: without KEDA (scaling.yaml), say here how many
+  # replicas: set the number of workers here if you do not use KEDA (scaling.yaml)
   strategy:
-    rollingUpdate: {maxSurge: 0, maxUnavailable: 1} # one worker more than partitions would never be ready
+    rollingUpdate: {maxSurge: 0, maxUnavailable: 1} # an extra worker might get no partition, and never become ready
   selector:
     matchLabels: &labels
       app.kubernetes.io/name: evidence
@@ -21,13 +21,13 @@ spec:
       labels: *labels
     spec:
       serviceAccountName: evidence
-      enableServiceLinks: false # a Service named "evidence" would set EVIDENCE_PORT, which is no setting
+      enableServiceLinks: false # a Service named "evidence" would set EVIDENCE_PORT, which is an unknown setting
       terminationGracePeriodSeconds: 90 # for the last checkpoint
       securityContext:
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        - name: topics # creates those that are missing, and changes no other
+        - name: topics # creates missing topics, and does not change existing topics
           image: evidence-pipeline
           args: [topics, create]
           envFrom: &settings
@@ -53,7 +53,7 @@ spec:
             - {name: EVIDENCE_LOG_FORMAT, value: json}
           ports:
             - {name: web, containerPort: 6066}
-          startupProbe: # a worker that finds no broker ends by itself
+          startupProbe: # a worker exits if it finds no broker
             httpGet: {path: /livez, port: web}
             failureThreshold: 30
           livenessProbe:
@@ -72,7 +72,7 @@ spec:
       volumes:
         - name: flags
           configMap: {name: evidence-flags}
-        - name: scratch # copies of files in the bucket, at most 4 GiB beside those in use
+        - name: scratch # caches files of the bucket: at most 4 GiB, plus the files in use
           emptyDir: {sizeLimit: 8Gi}
 ---
 apiVersion: policy/v1
@@ -81,7 +81,7 @@ metadata:
   name: evidence-worker
 spec:
   maxUnavailable: 1
-  unhealthyPodEvictionPolicy: AlwaysAllow # a worker that is not ready holds nothing that another cannot read again
+  unhealthyPodEvictionPolicy: AlwaysAllow # eviction loses nothing, because another worker reads the records again
   selector:
     matchLabels:
       app.kubernetes.io/name: evidence

@@ -85,7 +85,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: The relay cannot use {{ $value | humanizePercentage }} of what it should relay from {{ $labels.topic }}.
+          summary: The relay cannot use {{ $value | humanizePercentage }} of the records that it should relay from {{ $labels.topic }}.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerelaydeadletters'
 
       - alert: EvidenceResponderDown
@@ -121,7 +121,7 @@ groups:
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: The responder could not roll {{ $labels.flag_key }} back.
+          summary: A dry run shows that a rollback of {{ $labels.flag_key }} would fail.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceflagaccessfailing'
 
       - alert: EvidenceReadoutsFailing
@@ -177,12 +177,12 @@ groups:
         for: 30m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} flag files of {{ $labels.instance }} are older than those that all workers use."
+          summary: "{{ $value }} flag files of {{ $labels.instance }} are older than the versions in the lake."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceflagfilesoutdated'
 
   - name: how many records are usual
     rules:
-      # Records in spans of three lengths: a busy topic is missed after minutes, one with a record now and then after hours.
+      # Record counts over three time spans. Silence is noticed after minutes in a busy topic, and after hours in a quiet topic.
       - record: evidence:records:increase
         expr: sum by (topic) (increase(evidence_records_total[10m]))
         labels: {span: 10m}
@@ -192,7 +192,8 @@ groups:
       - record: evidence:records:increase
         expr: sum by (topic) (increase(evidence_records_total[12h]))
         labels: {span: 12h}
-      # The fewest in any such span within an hour of this time, yesterday and a week ago: nights, weekends, batches.
+      # The usual count is the lowest count within an hour of this time, yesterday or a week ago. That allows for nights,
+      # weekends and batch jobs.
       - record: evidence:records:usual
         expr: >-
           min by (topic, span) (
@@ -202,9 +203,9 @@ groups:
 
   - name: telemetry is broken
     rules:
-      # Where 15 records are usual, none come by chance once in three million spans.
+      # If 15 records are usual in a span, the probability of getting no record by chance is one in three million.
       - alert: EvidenceTopicSilent
-        # on a day with less traffic in all topics, less is usual in each
+        # On a day with less traffic in all topics, the usual count is scaled down.
         expr: >-
           max by (topic) (
             evidence:records:increase == 0
@@ -256,7 +257,7 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the records are in the wrong partition, by {{ $labels.partitioner }}."
+          summary: "{{ $value | humanizePercentage }} of the records are in the wrong partition; the producer's partitioner is {{ $labels.partitioner }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencewrongpartitioner'
 
       - alert: EvidenceRecordsLate
@@ -292,7 +293,7 @@ groups:
 
   - name: a release does harm
     rules:
-      # Each fires from the beginning of the harm to its end. While no worker runs, nothing is known to have changed.
+      # These alerts fire from the beginning of the harm to its end. They keep their state for a day while no worker runs.
       - alert: EvidenceRollbackSignal
         expr: >-
           max by (flag_key, rule, variation, segment) (

@@ -1,5 +1,5 @@
-# Scrapes every worker of docker-compose.yml. Elsewhere, put your own workers in the place of `dns_sd_configs`, and keep the
-# job's name: the rules and the dashboard ask for it.
+# Scrapes every worker of docker-compose.yml. In other deployments, replace `dns_sd_configs` with your own targets. Keep the
+# job names, because the alert rules and the dashboard use them.
 
 global:
   scrape_interval: 15s

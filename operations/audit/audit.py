@@ -1,7 +1,7 @@
 """The audit of a lake, one partition after the other.
 
 All files and topics of a partition are read once into temporary tables, which are then compared. Workers may write
-during the audit: it takes the newest manifest of a partition and ignores what later ones add. If a file is replaced
+during the audit: it takes the newest manifest of a partition and ignores later manifests. If a file is replaced
 before it was read, the partition is read again.
 """
 
@@ -29,7 +29,7 @@ from sinks.committing.lineage import Lineage, lineages, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
 
-_PARTITION_CHECKS: Final = ("contracts", "files", "account", "totals", *TOPIC_CHECKS)  # of each partition
+_PARTITION_CHECKS: Final = ("contracts", "files", "account", "totals", *TOPIC_CHECKS)
 _MAX_ATTEMPTS: Final = 5  # to read a partition while workers replace its files
 
 
@@ -123,7 +123,9 @@ class _PartitionAuditor:
             return
         report.count("manifests", "manifests")
         if manifest.lake_id != report.lake_id:
-            report.add_fault("manifests", "of another lake", f"{lineage.name(manifest.seq)} is of {manifest.lake_id}")
+            report.add_fault(
+                "manifests", "of another lake", f"{lineage.name(manifest.seq)} belongs to the lake {manifest.lake_id}"
+            )
         with closing(ScratchTables(SCHEMAS, self.scratch)) as rows:
             self._compare(manifest, rows, report)
 

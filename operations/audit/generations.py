@@ -1,4 +1,4 @@
-"""Audits what earlier generations have read, across all partitions.
+"""Audits the records that earlier generations have read, across all partitions.
 
 Their open events were redistributed, so no single partition accounts for them, and their topics may be gone. Two things
 can still be proved: every offset has exactly one fate, and no closed window was opened again.
@@ -60,7 +60,7 @@ class _EarlierRows:
 
 
 def audit_earlier_generations(storage: Storage, report: AuditReport, scratch: Path | None) -> pa.Table | None:
-    """Run the checks, and return the units whose rows in the current generation may depend on earlier ones.
+    """Run the checks, and return the units whose rows in the current generation may depend on earlier generations.
 
     Returns None if files cannot be read; the audits of their partitions name them.
     """

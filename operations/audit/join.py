@@ -34,7 +34,7 @@ class FlagClose(NamedTuple):
     longest_window: int
     """The longest metric window of any contract version in use; 0 if there is none yet."""
     earliness: int
-    """How long before the start of a window its outcomes and guardrails may be."""
+    """How long before the start of a window an outcome or guardrail may happen and still join it."""
     strict_through: int
     """Only windows that end after this time accept early events. Closes up to then allowed no earliness."""
     late_through: int
@@ -135,7 +135,7 @@ def join(
             unit.arrive(arrivals[arrival], closes[arrival])
             number = arrival
     if closes:
-        unit.close(closes[-1])  # events without a window are decided here, whichever close it was
+        unit.close(closes[-1])  # decides the events without a window; their rows do not name a close
     return unit.rows, [*unit.waiting, *arrivals.get(len(closes), ())]
 
 
@@ -199,9 +199,9 @@ class UnitJoin:
         self.waiting = waiting
 
     def _is_late(self, event: AuditedEvent, close: FlagClose) -> bool:
-        """Return whether the event is too old, would change a closed window, or belongs to one."""
+        """Return whether the event is too old, would change a closed window, or belongs to a closed window."""
         time = event.event_time
-        if event.kind == "exposure":  # a window opens only after all closed ones of its unit
+        if event.kind == "exposure":  # a new window must start after all closed windows of its unit
             return time < self._closed_until or time <= close.late_through + close.earliness
         if time <= close.late_through:
             return True

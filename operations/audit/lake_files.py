@@ -29,7 +29,7 @@ class FilesMoved(Exception):
 def store_files(
     storage: Storage, manifest: Manifest, files: Iterable[FileRef], rows: ScratchTables, report: AuditReport
 ) -> None:
-    """Store the rows of the table files, and those of segments in the table `segments`."""
+    """Check each file, and copy the rows of table files and segments into the temporary tables."""
     schemas = {**TABLES, "segments": SEGMENT, "residue": RESIDUE}
     named: list[tuple[str, StoredFile]] = [(file.table, file) for file in files]
     named += [("segments", file) for file in manifest.segments] + [("residue", file) for file in manifest.residue]
@@ -57,7 +57,7 @@ def _has_columns(file: StoredFile, data: bytes, schema: pa.Schema) -> bool:
 
 
 def _read(storage: Storage, manifest: Manifest, file: StoredFile) -> bytes | None:
-    """Return the content; a table file is where it was staged until its worker has published it."""
+    """Return a file's content, or None if it is missing. A table file may still be at its staging path."""
     staged = getattr(file, "staged", None)
     for name in (file.name, staged, file.name):
         try:
@@ -83,7 +83,7 @@ def find_foreign_files(
     """
     named = {name for _, files in manifests.values() for name in files}  # a partition may inherit another's files
     for name in tables:
-        if "/_delta_log/" in name:  # of `evidence export delta`
+        if "/_delta_log/" in name:  # written by `evidence export delta`
             continue
         report.count("foreign files", "table files")
         match = _TABLE_FILE.fullmatch(name)

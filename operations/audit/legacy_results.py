@@ -29,7 +29,7 @@ def allow_drift(
 def allow_order(
     facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:
-    """Expect the `first` or `last` value of releases before 0.3.0, which ordered outcomes of one time by bytes."""
+    """Expect the `first` or `last` value of releases before 0.3.0, which ordered simultaneous outcomes by bytes."""
     stored_metrics = {fact_key(row): row["metrics"] for row in stored}
     for fact in facts:
         stored_values = stored_metrics.get(fact_key(fact))

@@ -77,7 +77,7 @@ UNION ALL SELECT topic, first_offset, next_offset FROM undelivered;
 -- A row is the range of a topic's offsets that the audit has read.
 CREATE VIEW audited AS SELECT topic, start_offset AS first_offset, next_offset FROM topics JOIN starts USING (topic);
 
--- A row is a range of offsets within `bounds` that none of the `ranges` covers, or more than one.
+-- A row is a range of offsets within `bounds` that is covered by no row of `ranges`, or by several rows.
 CREATE MACRO miscounted(ranges, bounds) AS TABLE
 WITH bounded AS (
     SELECT

@@ -1,4 +1,4 @@
-"""Rows of one unit, in little memory: a unit such as `anonymous` may have hundreds of thousands."""
+"""Stores the rows of one unit compactly. A unit such as `anonymous` may have hundreds of thousands of rows."""
 
 from collections.abc import Iterator
 from typing import Final

@@ -16,7 +16,10 @@ CHECKS: Final = {
     "manifests": ("Every manifest can be read and belongs to this lake.", DAMAGED_FILE_FIX),
     "contracts": ("The lake has the text of every contract version in use.", DAMAGED_FILE_FIX),
     "files": ("Every file that a manifest names is there, as it was written.", _LOST_FILE),
-    "foreign files": ("The tables hold no file that no manifest names.", "move it elsewhere: queries read it"),
+    "foreign files": (
+        "Every file in the tables is listed in a manifest.",
+        "move the file elsewhere, because queries read it",
+    ),
     "account": ("Every offset that was read has one fate, or waits for it in a segment.", _DEFECT),
     "totals": ("The tables have as many rows as the manifest counts.", _DEFECT),
     "input": ("The topics hold the records that were read, and no others.", _DEFECT),
@@ -24,8 +27,8 @@ CHECKS: Final = {
     "facts": ("Every closed window has its fact, as computed from the topics.", _DEFECT),
     "events": ("Every event of a fact is there once, with the content of its record.", _DEFECT),
     "unjoined": ("Every event that belongs to no fact is there once, with its reason.", _DEFECT),
-    "open": ("Every event that no close has decided is in a segment.", _DEFECT),
-    "unit events": ("Every event that names its unit alone is there once, with the content of its record.", _DEFECT),
+    "open": ("Every event that is still open is in a segment.", _DEFECT),
+    "unit events": ("Every event without a flag is stored once, with the content of its record.", _DEFECT),
     "dead letters": ("Every refused, late or unexposed record has its dead letter.", _DEFECT),
     "copies": ("Every rerouted record has its copy in the partition of its unit.", _DEFECT),
 }
@@ -38,7 +41,7 @@ TOPIC_CHECKS: Final = ("input", "refused", *UNIT_CHECKS, "unit events", "dead le
 EARLIER_GENERATIONS: Final = "records of earlier generations, and their units, are not compared with topics"
 """Why checks are incomplete after a change of topics. It holds for ever and needs no action, unlike other reasons."""
 
-_MAX_EXAMPLES: Final = 5  # printed of each check
+_MAX_EXAMPLES: Final = 5  # examples printed per check
 
 
 @dataclass(slots=True)
@@ -106,7 +109,7 @@ class AuditReport:
         return not any(check.wrong for check in self.checks)
 
     def count(self, check: str, label: str, number: int = 1) -> None:
-        """Count what a check has looked at."""
+        """Add to the number of items that a check has examined."""
         self._checks[check].counts[label] += number
 
     def add_fault(self, check: str, fault: str, example: str, number: int = 1) -> None:
@@ -127,7 +130,7 @@ class AuditReport:
             self.kept_since[table] = since
 
     def lines(self) -> Iterator[str]:
-        """Yield the lines of each check, why some could not be done, and the verdict."""
+        """Yield the lines of each check, the reasons why checks are incomplete, and the verdict."""
         for check in self.checks:
             yield from check.lines()
         yield from dict.fromkeys(f"not done: {reason}" for check in self.checks for reason in check.obstacles)

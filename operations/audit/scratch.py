@@ -14,7 +14,7 @@ from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage.temporary import process_directory
 from unit_metrics.query.session import limit_memory
 
-_MEMORY_LIMIT_MB: Final = 500  # of DuckDB, which sorts and joins larger tables on disk
+_MEMORY_LIMIT_MB: Final = 500  # DuckDB sorts and joins larger tables on disk
 _BATCH_ROWS: Final = 2_048
 
 
@@ -22,7 +22,7 @@ class ScratchTables:
     """Tables in a temporary directory: first all rows are added, then they are queried. Close it to delete them."""
 
     def __init__(self, schemas: Mapping[str, pa.Schema], parent: Path | None = None) -> None:
-        """Create an empty table for each schema, in a new directory in `parent` (default: that of the process)."""
+        """Create an empty table for each schema, below `parent` or else in the process's temporary directory."""
         self._temporary = TemporaryDirectory(prefix="evidence-verify-", dir=parent or process_directory())
         self._directory = Path(self._temporary.name)
         self._files = 0

@@ -25,7 +25,7 @@ from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.manifest import Manifest, PartitionLog, TopicState
 
-_ANY_SIZE: Final = 2**62  # bytes; what is too large or too early depends on the worker's settings and clock
+_ANY_SIZE: Final = 2**62  # bytes; the audit ignores the size limit, which depends on the worker's settings
 _CHECKS_OF_RECORDS: Final = [check for check in TOPIC_CHECKS if check != "dead letters"]
 
 
@@ -114,7 +114,8 @@ class AuditedTopics:
             rows.add("letters", letter_rows)
         if available.first > 0:
             report.mark_incomplete(
-                f"{name} [{partition}] begins at offset {available.first}: earlier ones are gone", "dead letters"
+                f"{name} [{partition}] begins at offset {available.first}: earlier dead letters were deleted",
+                "dead letters",
             )
         return available.first == 0
 
@@ -190,7 +191,7 @@ class RecordReader:
 def _merge_contracts(contracts: Iterable[Contract]) -> ContractBook:
     """Return the contracts as one book.
 
-    A flag whose file was changed back and forth has several contracts. The last one gets the variations of them all.
+    A flag whose file was changed back and forth has several contracts. The last contract gets all their variations.
     """
     flags: dict[str, Contract] = {}
     for contract in contracts:

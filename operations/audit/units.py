@@ -1,4 +1,4 @@
-"""Unit by unit: the rows that the join computes from the topics, compared with those that the lake holds."""
+"""Compares the rows that the audit's join computes from the topics with the lake's rows, one unit at a time."""
 
 import math
 import re
@@ -43,7 +43,7 @@ _MAX_EXAMPLE_LENGTH: Final = 80  # characters of a value in an example
 
 
 class PastCloses:
-    """The closes of a partition, oldest first, and where it has used each contract version."""
+    """The closes of a partition, oldest first, and the offsets at which each contract version was in use."""
 
     def __init__(self, manifest: Manifest, closes: Sequence[Close], contracts: Mapping[str, Contract]) -> None:
         self.contracts = contracts
@@ -146,7 +146,7 @@ def _as_outside_window(unjoined: RowList) -> PackedRows:
 
 
 def _read_units(rows: ScratchTables) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the flag key of each unit with its rows by table; those of `records` are events."""
+    """Yield each unit's flag key, and its rows by table. The rows of `records` are `AuditedEvent` objects."""
     streams = [_read_sorted_by_unit(rows, table) for table in _QUERIES]
     for (flag_key, _), unit_rows in groupby(merge(*streams, key=itemgetter(0)), key=itemgetter(0)):
         tables: dict[str, Any] = {table: [] if table in {"records", "facts"} else PackedRows() for table in _QUERIES}
@@ -168,7 +168,7 @@ def _to_python(column: pa.Array) -> list[Any]:
     """Return the values: times as µs, maps as dictionaries."""
     if pa.types.is_timestamp(column.type):
         return column.cast(pa.int64()).to_pylist()  # type: ignore[no-any-return]
-    if pa.types.is_string(column.type):  # equal texts are one object
+    if pa.types.is_string(column.type):  # equal strings share one object, to save memory
         coded = column.dictionary_encode(null_encoding="encode")
         return [*map(coded.dictionary.to_pylist().__getitem__, coded.indices.to_numpy().tolist())]
     if pa.types.is_map(column.type):  # several times as fast as its own `to_pylist`

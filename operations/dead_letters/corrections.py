@@ -1,4 +1,4 @@
-"""Corrects what a producer got wrong in the records of dead letters, before they are published again."""
+"""Corrects a producer's mistakes in the records of dead letters, before the records are published again."""
 
 import json
 from collections.abc import Collection, Iterable, Mapping
@@ -39,7 +39,7 @@ class RecordCorrection:
     def parse(
         cls, assignments: Iterable[str], shift: str | None, book: ContractBook, renames: Iterable[str] = ()
     ) -> Self:
-        """Read `flagKey=route`, `-1h` and `user=unitId`; SettingsError for an unknown field or a wrong form."""
+        """Parse --set, --shift and --rename. Raises SettingsError for an unknown field or invalid syntax."""
         known = _EVENT_FIELDS | {metric.field for contract in book for metric in contract.fact_metrics if metric.field}
         fields = {}
         for assignment in assignments:
@@ -138,7 +138,7 @@ NO_CORRECTION: Final = RecordCorrection()
 
 
 def _validate_field(option: str, name: str, known: Collection[str]) -> str:
-    """Return the name of a field of events; SettingsError for any other."""
+    """Return the name unchanged. Raises SettingsError if events have no such field."""
     if name not in known:
         similar = get_close_matches(name, known, n=1, cutoff=0.5)
         hint = f"did you mean {similar[0]}?" if similar else "docs/publishing.md lists them"

@@ -58,7 +58,7 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
 RESOLVED_CODES: Final[frozenset[DecisionCode]] = frozenset({"send", "sent", "joined", "late", "removed", "superseded"})
 """Decisions that leave nothing to fix."""
 
-_PUBLISH_DELAY_MINUTES: Final = 2  # a clock error this close to whole hours is rounded to them
+_PUBLISH_DELAY_MINUTES: Final = 2  # a clock error this close to a whole number of hours is rounded to that number
 
 _FATES_QUERY: Final = Path(__file__).with_name("decisions.sql").read_text(encoding="utf-8")
 _NEVER_SENT_FATES: Final[tuple[DecisionCode, ...]] = ("joined", "removed", "superseded", "undecided")
@@ -80,7 +80,7 @@ class ReplayDecision(NamedTuple):
     problem: str = ""
     """Why its record would be refused again."""
     partition: int = -1
-    """Where its record belongs, if it is valid."""
+    """The partition to publish the record to, if the record is valid."""
 
 
 class ReplayJudge:
@@ -94,7 +94,7 @@ class ReplayJudge:
         The caller applies `correction` to the letters before it calls `decide`.
         """
         self.replaced: list[DeadLetter] = []
-        """Letters whose unjoined row must be deleted once their corrected record is sent, or both would count."""
+        """Dead letters whose unjoined row must be deleted after the replay, so that the event does not count twice."""
         self._correction = correction
         self._lake = settings.lake
         self._kinds = letter_kinds(settings)
@@ -135,14 +135,14 @@ class ReplayJudge:
         if event.is_deleted:
             return ReplayDecision("removed")
 
-        # A time that was too far in the future is still wrong when it has passed.
+        # A timestamp that was too far in the future is still wrong after the clock has reached it.
         was_ahead = letter.reason == "future_timestamp" and self._correction.shift is None
         if was_ahead or event.time - now > self._max_future:
             return ReplayDecision("clock", _suggest_shift(event.time - letter.timestamp_us))
         return ReplayDecision("send", partition=event.partition)
 
     def _mentions_forgotten(self, letter: DeadLetter) -> bool:
-        """Return whether the record has, in any role, an ID that was forgotten after it was published."""
+        """Return whether any part of the record contains an ID that was forgotten after the record was published."""
         published = _published_at(letter)
         if self._suppression.tombstones is None or published > self._suppression.tombstones.latest.record_time:
             return False

@@ -20,16 +20,16 @@ _ORIGIN: Final = re.compile(r"[A-Za-z0-9._-]{1,249}/[0-9]{1,9}/[0-9]{1,18}(@[0-9
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterFilter:
-    """Which dead letters are wanted; an empty field matches all."""
+    """Selects dead letters. An empty field matches every dead letter."""
 
     reasons: Sequence[str] = ()
     flags: Sequence[str] = ()
     origins: Sequence[str] = ()
     """Positions of records, in the format of `DeadLetter.origin`."""
     since: int | None = None
-    """µs; when the record was refused."""
+    """Selects records that were refused at or after this time, in µs."""
     until: int | None = None
-    """µs, excluded."""
+    """Selects records that were refused before this time, in µs."""
     variations: Sequence[str] = ()
 
     def __post_init__(self) -> None:
@@ -39,7 +39,7 @@ class DeadLetterFilter:
                 raise SettingsError(f"{reason[:80]!r} is not a reason; the reasons are {', '.join(sorted(REASONS))}")
         for origin in self.origins:
             if not _ORIGIN.fullmatch(origin):
-                raise SettingsError(f"{origin[:80]!r} is not the place of a record; write it as outcomes/5/17")
+                raise SettingsError(f"{origin[:80]!r} is not the position of a record; write it as outcomes/5/17")
 
     def matches(self, letter: DeadLetter) -> bool:
         return (

@@ -1,8 +1,8 @@
 """Republishes the record of each dead letter exactly once, and keeps a ledger of that in the lake.
 
 Each batch is recorded before it is sent (`replays/<n>.begun.json`) and once the brokers have acknowledged it
-(`replays/<n>.done.json`). If a replay dies in between, the next one searches the topics from where they ended when the
-batch began: each record that was sent again names its dead letter in a header.
+(`replays/<n>.done.json`). If a replay dies in between, the next replay searches the topics for the batch's records,
+starting at the end offsets that the batch recorded. Each replayed record names its dead letter in a header.
 """
 
 import time
@@ -59,7 +59,7 @@ class _LedgerFile(msgspec.Struct, omit_defaults=True):
 
 
 class LedgerEntry(NamedTuple):
-    """What one batch did."""
+    """The summary of one batch of replayed, dismissed or restored dead letters."""
 
     at: int
     action: LedgerAction
@@ -71,7 +71,7 @@ class ReplayLedger:
     """Records which letters were sent or dismissed, by their record's position. Allows one replay at a time."""
 
     def __init__(self, storage: Storage, replay: str) -> None:
-        """Read nothing yet; `replay` is an ID that no other replay has."""
+        """`replay` is a unique ID of this replay. Call `read_sent` to load the ledger."""
         self.dismissed = set[str]()
         """The letters that nobody will fix. Filled by `read_sent`."""
         self.entries: list[LedgerEntry] = []
@@ -143,11 +143,11 @@ class ReplayLedger:
 
 
 class ReplaySummary:
-    """What a replay did with the letters, or would do."""
+    """Counts the decisions of a replay or of a dry run."""
 
     def __init__(self) -> None:
         self.letters = Counter[tuple[DecisionCode, str]]()
-        """By decision and problem."""
+        """The number of dead letters, by decision and problem."""
         self._examples: dict[tuple[DecisionCode, str], str] = {}
 
     def add(self, letter: DeadLetter, decision: ReplayDecision) -> None:

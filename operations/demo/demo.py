@@ -1,4 +1,4 @@
-"""The demo: a release with planted faults, through the real worker, compared with what was planted.
+"""The demo: sends a release with injected ("planted") faults through a real worker, and checks the result.
 
 It brings its own broker and directory, ignores `EVIDENCE_*` in the environment, and leaves the lake to be queried.
 """
@@ -42,7 +42,7 @@ EXAMPLE: Final = Path(__file__).with_name("support_answer_model_route.yaml")
 
 _PARTITIONS: Final = 4
 _SEED: Final = 15  # gives observed shares close to the true shares; see tests/operations/demo/test_planted.py
-_UNBATCHED: Final = 100  # the last messages of a topic; enough for each partition to get one
+_UNBATCHED: Final = 100  # messages sent one by one at the end of a topic; enough to reach every partition
 _WORKER_TIMEOUT_S: Final = 120
 _TEST_AGE_DAYS: Final = 4
 _DATE: Final = re.compile(r"\b(\d{4}-\d{2}-\d{2})(?=T00:00:00Z|\s*$)", re.MULTILINE)
@@ -51,8 +51,8 @@ _STARTED: Final = re.compile(r"state: ab, from: (\d{4}-\d{2}-\d{2})")
 _MEANINGS: Final = {
     "facts": "a conversation and its outcomes",
     "fallback_contaminated": "another model answered",
-    "crossover": "the unit met both variations",
-    "route_drift": "something else ran than agreed",
+    "crossover": "the unit saw both variations",
+    "route_drift": "the route differs from the plan",
     "variation_mismatch": "an outcome names another variation",
     "excluded_unit": "should not have been in the test",
     "assignment_unit_mismatch": "assigned by user",
@@ -325,7 +325,7 @@ def render(report: DemoReport, lake: Path) -> None:
     print_line("  all units, as assigned", (f"{report.resolved[name][0]:.1%}" for name in variations))
     print_line("  clean units only", (f"{report.resolved[name][1]:.1%}" for name in variations), "misleading")
     console.print(
-        "\nThe candidate's model times out on hard conversations, and control's answers instead. These units are\n"
+        "\nThe candidate's model times out on hard conversations, and control's model answers. These units are\n"
         "not clean. Without them the worse variation seems to win, so compare all units as they were assigned.\n"
     )
     print_line("Facts", (*variations, "planted"), style="bold")
@@ -344,7 +344,7 @@ def render(report: DemoReport, lake: Path) -> None:
 
 
 def _command_path() -> Path:
-    """Return what to type to run this installation's command."""
+    """Return the shortest path with which the user can run this installation's `evidence` command."""
     program = Path(sys.executable).with_name("evidence")
     on_path = shutil.which("evidence")
     if on_path and Path(on_path).resolve() == program.resolve():

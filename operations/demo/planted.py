@@ -1,6 +1,6 @@
 """Synthetic traffic of a release, and the expected fate of every record in it.
 
-The traffic consists of stories: each sends the events of one unit and names their fates. So the expected result is
+The traffic consists of stories. A story sends the events of one unit and names their fates. So the expected result is
 known by construction, not computed with the rules that it tests. The same arguments give the same bytes.
 
 Events come in two parts. The first is read and closed before the second is published, so that events held back for the
@@ -26,7 +26,7 @@ ARTICLE_UNIT: Final = "conv_98271"
 
 _SECOND: Final = 1_000_000
 _SECOND_PART: Final = 6 * HOUR  # the last hours arrive with the second part
-_MAX_DURATION: Final = 5 * HOUR  # a conversation and its outcome take less
+_MAX_DURATION: Final = 5 * HOUR  # the maximum time from a conversation's start to its outcome
 _JITTER: Final = 30 * _SECOND
 
 
@@ -35,11 +35,11 @@ class PlantedCounts:
     """The expected facts, and the expected fates of the records."""
 
     facts: Counter[tuple[str, str]]
-    """By variation and mark; every fact has the mark `facts`."""
+    """The number of facts by variation and mark. The pseudo-mark `facts` counts all facts."""
     records: Counter[tuple[str, str]]
-    """By fate (joined, by_unit, unjoined or refused) and kind or reason.
+    """The number of records by fate (joined, by_unit, unjoined or refused) and kind or reason.
 
-    A rerouted message is two records: a copy is joined.
+    A rerouted message counts twice: the original is refused, and its copy is joined.
     """
 
 
@@ -314,7 +314,7 @@ def _wrong_partition(script: _Script) -> None:
         wrong = crc32_partition(unit.encode(), script.partitions)
         if wrong != murmur2_partition([unit], script.partitions)[0]:
             break
-    # Recent enough for the first close not to decide it.
+    # The conversation is recent, so that its window is still open after the first part.
     start = script.time_between(script.second_part - 20 * HOUR, script.second_part - _MAX_DURATION)
     script.send_outcome(
         script.expose(_Conversation(unit, script.draw_variation(start), start)), "rerouted", partition=wrong
@@ -354,9 +354,9 @@ STORIES: Final[Sequence[tuple[float, Callable[[_Script], None]]]] = (
     (0.002, _variation_mismatch),
     # One host already has the next prompt.
     (0.003, lambda script: script.finish(script.start_conversation("route_drift", promptVersion="support_v4"))),
-    # A unit meets both variations within a day.
+    # A unit is exposed to both variations within a day.
     (0.0022, _crossover),
-    # A service assigns by user what the contract assigns by conversation.
+    # A service assigns variations by user, although the flag file says by conversation.
     (
         0.0006,
         lambda script: script.finish(script.start_conversation("assignment_unit_mismatch", assignmentUnit="user")),

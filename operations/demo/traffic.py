@@ -1,4 +1,4 @@
-"""Synthetic events of a flag, and endless traffic of them, healthy unless a harm is planted.
+"""Generates synthetic events and endless traffic for a flag. The traffic is healthy unless harm is injected.
 
 Random numbers and times are arguments, so the same arguments give the same bytes.
 
@@ -31,14 +31,14 @@ _REOPENED: Final = "ticket_reopened"
 
 @dataclass(frozen=True, slots=True)
 class AnswerQuality:
-    """How a variation answers."""
+    """The quality, latency and cost of a variation's answers."""
 
     easy_resolved: float = 0.78
     """Share of easy units that it resolves."""
     latency_ms: float = 1_450
-    """Median."""
+    """The median latency."""
     cost: float = 0.011
-    """Median."""
+    """The median cost."""
     reopened: float = 0.05
     """Share of units whose ticket is opened again."""
 
@@ -205,7 +205,7 @@ def encode(body: Mapping[str, Any]) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class PlantedHarm:
-    """What goes wrong with all variations but control, from an event time on."""
+    """Harm that affects all variations except control, starting at an event time."""
 
     name: HarmName
     begins_us: int
@@ -222,7 +222,7 @@ class LiveTraffic:
         self._rng = rng
         self._bodies = [EventFactory(rng, contract) for contract in contracts]
         self._harm = harm
-        self._due: list[tuple[int, int, EventFactory, str, str]] = []  # time, a tie-breaker, and whose outcome it is
+        self._due: list[tuple[int, int, EventFactory, str, str]] = []  # time, tie-breaker, factory, unit, variation
         self._count = 0
 
     def messages_at(self, now_us: int) -> Iterator[SyntheticMessage]:

@@ -73,7 +73,7 @@ class EventLog:
             expected = dict.fromkeys(metric.event for metric in metrics)
             return f"{subject}, read by no metric." + (f" Metrics read {join_names(expected)}." if expected else "")
 
-        fields = self._fields[subject]  # including those of earlier events, since a failed request has no cost
+        fields = self._fields[subject]  # includes the fields of earlier events, since a failed request has no cost
         fields.update(dict(event["values"] or ()))
         served = [metric.name for metric in readers if metric.field in fields]
         lacking = [
@@ -83,6 +83,6 @@ class EventLog:
         return f"{line} It lacks {join_names(lacking)}." if lacking else line
 
     def _metrics_of(self, flag_key: str) -> Iterator[Metric]:
-        """Yield the metrics of a flag, or of all flags for an event without one."""
+        """Yield the metrics of a flag, or of all flags if `flag_key` is empty."""
         for contract in [self.book.flags[flag_key]] if flag_key else self.book:
             yield from (metric for metric in contract.all_metrics if isinstance(metric, Metric))

@@ -1,4 +1,4 @@
-"""Plays a live release for `evidence dev --traffic`: healthy requests, then an outage of the candidates."""
+"""Simulates a live release for `evidence dev --traffic`: healthy requests, then an outage of the candidates."""
 
 import itertools
 import json

@@ -68,7 +68,7 @@ class DevSession:
     _outputs: dict[str, Future[object]] = field(default_factory=dict)
 
     def run(self) -> None:
-        """Run until `stop` is set. Raises EvidenceError if a part ends by itself."""
+        """Run until `stop` is set. Raises EvidenceError if a child process exits."""
         with self._cleanup:
             try:
                 self._describe_events(self._start())
@@ -197,7 +197,7 @@ def _has_page(port: int, path: str) -> bool:
 
 
 def _check_port(option: str, port: int) -> int:
-    """Return the port, or a free one for 0. A port in use is an error, so that no other broker is taken for ours."""
+    """Return the port, or a free port for 0. Fails if the port is in use, so that no other broker gets our events."""
     try:
         with socket.create_server(("127.0.0.1", port)) as listener:
             return int(listener.getsockname()[1])

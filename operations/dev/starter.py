@@ -23,7 +23,7 @@ BROKER_PORT: Final = 19_092
 """The default port of `evidence dev`. It differs from Kafka's, so that test events cannot reach a real local broker."""
 
 _COMMENTS: Final = {
-    "  allocation:": "The split that your flag service makes. Another split is reported as a sample ratio mismatch.",
+    "  allocation:": "The traffic split in your flag service. Any other split is reported as a sample ratio mismatch.",
     "    solved:": "Your outcome: the share of tasks that were solved. Rename the metric, its event and its field.",
     "    latency:": "The clients publish ai_model_call for each request. The margin is the allowed increase.",
     "  rollbackWhen:": "These rules raise a signal, on which `evidence respond` rolls the flag back.",

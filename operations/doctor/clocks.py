@@ -18,7 +18,7 @@ HALF_HOUR: Final = 30 * MINUTE
 
 MAX_AHEAD: Final = MINUTE  # nothing is sent before it happens, and synchronised clocks differ by less than a second
 MAX_BEHIND: Final = 2 * MINUTE  # services publish exposures within seconds
-ZONE_TOLERANCE: Final = 2 * MINUTE  # how far an offset may be from that of a time zone
+ZONE_TOLERANCE: Final = 2 * MINUTE  # the maximum difference between a clock offset and a time zone's offset
 MAX_SKEW_SPREAD: Final = MINUTE // 4
 """A slow clock's offsets stay this close to their median. Publishing delays vary more."""
 
@@ -76,7 +76,7 @@ def _wrong_clocks(
     if count >= max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * len(events)) and max(sent) - min(sent) > ZONE_TOLERANCE:
         stuck = np.array([event.time == moment for event in events])
         yield describe(
-            "clock_skew", stuck, f"of the same moment, {format_time(moment)}, but were sent one after the other"
+            "clock_skew", stuck, f"dated at the same moment, {format_time(moment)}, but were sent one after the other"
         )
         return
 
@@ -115,7 +115,7 @@ def _clock_offsets(events: Sequence[SampledEvent], exposed: Mapping[tuple[str, s
     """
     time, sent = (np.array([getattr(event, name) for event in events]) for name in ("time", "sent"))
     offset: Integers = time - sent
-    offset[sent > now + MAX_AHEAD] += sent.max() - now  # that clock is ahead by as much as its newest record shows
+    offset[sent > now + MAX_AHEAD] += sent.max() - now  # the newest record shows how far that clock is ahead
     if exposed is not None:
         follows = time >= [exposed.get((event.flag, event.unit), 0) for event in events]
         offset[follows] = offset[follows].clip(0)
@@ -150,7 +150,7 @@ def wrong_time_unit(refused: SampledRefusal) -> str | None:
 
 
 def _time_unit(number: float) -> str | None:
-    """Return the unit in which a number since 1970 is a time of this century."""
+    """Return the time unit that makes `number` a Unix timestamp between 2000 and 2100; None if no unit does."""
     return next((unit for unit, size in _UNITS.items() if _YEAR_2000 * size <= number < _YEAR_2100 * size), None)
 
 

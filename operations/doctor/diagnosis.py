@@ -25,7 +25,7 @@ from pipeline.runtime.settings import Settings
 from sinks.storage import open_storage
 
 DEFAULT_RECORDS: Final = 2_000
-"""Records to read per partition. Three topics with 12 partitions give 72,000, which takes seconds."""
+"""Records to read per partition. Three topics with 12 partitions give 72,000 records, which take seconds to read."""
 
 _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[CheckResult]]]] = (
     check_topics,

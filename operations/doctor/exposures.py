@@ -19,7 +19,7 @@ from unit_metrics.unit_values.attempts import is_answered, is_set
 from unit_metrics.unit_values.fallbacks import is_declared_model
 from unit_metrics.unit_values.observing import filter_by_kind
 
-MAX_EXCLUDED_SHARE: Final = 0.9  # some units are excluded on purpose, but not so many
+MAX_EXCLUDED_SHARE: Final = 0.9  # some units are excluded on purpose, but this share indicates a mistake
 MIN_EXPOSURES: Final = 100  # needed before an attribute that no exposure has is reported as missing
 _MAX_SHOWN: Final = 3
 
@@ -36,11 +36,13 @@ def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
     if (share := shares["assignment_unit_mismatch"]).matters:
         [(unit, _)] = Counter(marked["assignment_unit_mismatch"]["assignment_unit"].to_pylist()).most_common(1)
         details.append(
-            FindingDetail(f"{share} exposures are of a {unit}, the flag file says {contract.assignment_unit}")
+            FindingDetail(
+                f"{share} exposures are assigned by {unit}, but the flag file says {contract.assignment_unit}"
+            )
         )
     if (share := shares["excluded_unit"]).matters and share.part >= MAX_EXCLUDED_SHARE * share.total:
         segments = ", ".join(marked["excluded_unit"]["segments"][0].as_py())
-        details.append(FindingDetail(f"{share} exposures are of segments that do not take part, such as {segments}"))
+        details.append(FindingDetail(f"{share} exposures belong to segments that do not take part, such as {segments}"))
     if details:
         yield DoctorFinding("excluded_units", "units are left out of the comparison.", details)
     yield from _check_routes(contract, exposures, marked["route_drift"])
@@ -114,4 +116,4 @@ def _missing_attributes(contract: Contract, exposures: pa.Table) -> Iterator[Fin
     for name in contract.attributes or ():
         if name not in known:
             alike = closest_name(name, known.difference(contract.attributes or ()))
-            yield FindingDetail(f"none has {name}{f', but some have {alike}' if alike else ''}")
+            yield FindingDetail(f"no exposure has {name}{f', but some have {alike}' if alike else ''}")

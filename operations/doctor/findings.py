@@ -30,7 +30,7 @@ class FindingExplanation(NamedTuple):
 
 _TEXTS: Final = (files("operations.doctor") / "findings.toml").read_text(encoding="utf-8")
 EXPLANATIONS: Final = {name: FindingExplanation(**texts) for name, texts in tomllib.loads(_TEXTS).items()}
-"""By the ID of the finding."""
+"""The explanation of each finding, by its ID."""
 
 
 class FindingDetail(NamedTuple):
@@ -109,7 +109,7 @@ class DoctorReport:
 
     @property
     def findings(self) -> list[DoctorFinding]:
-        """What is wrong, errors first."""
+        """The findings, with errors before warnings."""
         findings = [result for result in self.results if isinstance(result, DoctorFinding)]
         return sorted(findings, key=lambda finding: finding.explanation.severity)
 
@@ -117,7 +117,7 @@ class DoctorReport:
         return [result.seen for result in self.results if isinstance(result, kind)]
 
     def lines(self, width: int) -> Iterator[Text]:
-        """Yield the report. Nothing in it can control a terminal, whatever the records hold."""
+        """Yield the lines of the report. Control characters from records are escaped."""
         yield from _wrap("read", "dim", _describe_sample(self.sample), width)
         yield Text()
         for label, style, kind in (("ok", "green", PassedCheck), ("unknown", "yellow", NotChecked)):

@@ -26,7 +26,7 @@ from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.variations import are_uneven, shares_by_variation
 
 MIN_TRUE_UNITS: Final = 100  # with this many true values and no false value, a service seems to omit false
-MIN_LACKING_SHARE: Final = 0.05  # a smaller share of units may lack a value because of the sample's edges
+MIN_LACKING_SHARE: Final = 0.05  # a smaller share may lack a value only because the sample cuts off some events
 MIN_LOG_ODDS: Final = 20.0  # a field has disappeared if the chance of its absence is below e^-20
 _MAX_SHOWN: Final = 3
 
@@ -79,7 +79,7 @@ def _check_flagless(metric: Metric, flag: FlagSample) -> str | None:
         return None
     if not any(event.name == metric.event for event in flag.with_flag(metric)):
         return None
-    return f"every {metric.event} names the flag, but a metric by {metric.unit} reads only events without one"
+    return f"every {metric.event} names the flag, but a metric by {metric.unit} reads only events without a flag"
 
 
 def _conditions(metric: Metric) -> list[Condition]:
@@ -103,10 +103,11 @@ def _check_conditions(metric: Metric, events: Sequence[SampledEvent]) -> str | N
             others = {name for event in named for name in event.values}
             others |= {odd.name for event in named for odd in event.odd}
             alike = closest_name(field, others)
-            return f"no {metric.event} has {field}, which where names{f'; did you mean {alike}?' if alike else ''}"
+            hint = f"; did you mean {alike}?" if alike else ""
+            return f"no {metric.event} has {field}, which the metric's where condition needs{hint}"
         for wanted in sorted({*condition.texts} - texts):
             if alike := closest_name(wanted, texts - {*condition.texts}):
-                return f"{field} is never {wanted}, as where has it; did you mean {alike}?"
+                return f"{field} is never {wanted}, which the metric's where condition names; did you mean {alike}?"
     return None
 
 

@@ -17,9 +17,9 @@ from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail
 from operations.doctor.sample import SampledRefusal, SampledTopic, TopicsSample
 
 MIN_EXPLAINED_SHARE: Final = 0.9
-"""The part of the misplaced keys that one partitioner must explain. With two partitions, chance explains half."""
+"""The share of misplaced keys that a partitioner must explain to be named. With two partitions, chance explains 50%."""
 
-_MAX_SHOWN: Final = 8  # causes, and fields
+_MAX_SHOWN: Final = 8  # the number of causes or fields that are listed
 _MAX_KEY_LENGTH: Final = 60  # characters of a key
 _FALLBACK: Final = "fallbackUsed"
 
@@ -40,7 +40,7 @@ def check_topics(sample: TopicsSample) -> Iterator[CheckResult]:
         elif topic.stopped:
             yield NotChecked(f"the newest records of {topic.name}, as reading them took too long; raise --time-limit")
         elif not topic.records and topic.kind != "guardrail":
-            yield DoctorFinding("empty_topic", f"{topic.name} has no records, or none in the time that was asked for.")
+            yield DoctorFinding("empty_topic", f"{topic.name} has no records, or none in the requested time range.")
     counts = {topic.name: topic.partitions for topic in sample.topics if topic.partitions}
     if len(set(counts.values())) > 1:
         numbers = ", ".join(f"{name} has {count}" for name, count in counts.items())
@@ -84,7 +84,7 @@ def _identify_partitioner(misplaced: Sequence[tuple[bytes | None, int]], partiti
     for fewer in range(partitions - 1, 1, -1):
         if explained_by(_murmur2(keys, fewer)):
             return f"murmur2 over {fewer} partitions, as before the topic had {partitions}"
-    return "no known partitioner: at random, in turn, or by hand"
+    return "no known partitioner: at random, round-robin, or manually"
 
 
 def _murmur2(keys: Iterable[bytes | None], partitions: int) -> list[int]:
@@ -198,7 +198,9 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
     if custom_fields:
         more = f" and {len(custom_fields) - _MAX_SHOWN} more" if len(custom_fields) > _MAX_SHOWN else ""
         listed = ", ".join(custom_fields[:_MAX_SHOWN]) + more
-        yield PassedCheck(f"fields of your own are accepted, and ignored until a metric's where names them: {listed}")
+        yield PassedCheck(
+            f"fields of your own are accepted, and ignored until a metric's where condition names them: {listed}"
+        )
 
 
 def _absent_fields(topic: SampledTopic) -> set[str]:

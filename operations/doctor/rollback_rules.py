@@ -30,7 +30,7 @@ _MIN_UNITS: Final = 100
 """A sample needs this many units to estimate the traffic that a rule sees."""
 
 _MIN_UNITS_FOR_SEGMENTS: Final = 1_000
-"""A segment that none of this many units has is rare or misspelt."""
+"""If a sample has this many units and none is in a segment, that segment is rare or misspelt."""
 
 
 def check_rules(flag: FlagSample) -> Iterator[CheckResult]:
@@ -65,7 +65,7 @@ def _check_guardrails(detector: SevereIssueDetector, flag: FlagSample) -> Iterat
     watched = {name for rule in flag.contract.rollback_rules.values() for name in getattr(rule, "guardrails", ())}
     for guardrail in detector.rule.guardrails:
         if guardrail not in reported and (alike := closest_name(guardrail, reported.keys() - watched)):
-            yield f"{detector.name}: none is named {guardrail}, but {reported[alike]:,} are named {alike}"
+            yield f"{detector.name}: no guardrail event is named {guardrail}, but {reported[alike]:,} are named {alike}"
 
 
 def _check_segments(detector: SegmentHarmDetector, flag: FlagSample) -> Iterator[str]:
@@ -113,7 +113,7 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays
     observations = replace(
         observations, unit=hash_rows(observations.unit, observations.time // rule.window) % UNIT_HASH_COUNT
     )
-    until = math.ceil(end / SLOW_STEP) * SLOW_STEP  # means are tested only at these times
+    until = math.ceil(end / SLOW_STEP) * SLOW_STEP  # means are tested only at multiples of SLOW_STEP
     whole = detector.with_rule(window=until - begin, minimum_units=1)
 
     for watch in whole.watch(observations, TimeRange(until - STEP, until)):
@@ -131,7 +131,7 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays
 
 
 def _without_outliers(observations: EventArrays) -> EventArrays:
-    """Return the events without the first and last hundredth: some clocks are wrong by years."""
+    """Return the events without the earliest and the latest 1%, because some clocks are wrong by years."""
     low, high = np.quantile(observations.time, (0.01, 0.99)) if len(observations) else (0, 0)
     return observations.at((observations.time >= low) & (observations.time <= high))
 
@@ -150,4 +150,4 @@ def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
         if isinstance(rule, GuardrailRule):
             watched = set(rule.guardrails)
         for event in sorted(watched & unseen):
-            yield NotChecked(f"{name}, which does not see {event} as long as that lacks flagKey and variation")
+            yield NotChecked(f"{name}, which does not see {event} because that event lacks flagKey and variation")

@@ -26,7 +26,7 @@ from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
 from unit_metrics.query.duplicates import find_duplicates
 
-MAX_TOPIC_RECORDS: Final = 500_000  # read of one topic: about 250 MB in memory
+MAX_TOPIC_RECORDS: Final = 500_000  # the most records read per topic; they take about 250 MB of memory
 ANY_FUTURE_US: Final = 100 * 366 * DAY
 """Events up to a century ahead are accepted, so that the check of the clocks sees them."""
 
@@ -57,7 +57,7 @@ class SampledEvent(NamedTuple):
     partition: int
     key: bytes | None
     sent: int  # the time of the Kafka record, by the producer's or the broker's clock
-    odd: tuple[OddField, ...]  # fields that workers ignore, or miss, and why
+    odd: tuple[OddField, ...]  # fields that are ignored or missing, with the reason
     time: int  # the event's own time
     name: str  # the outcome's or guardrail's name, by which metrics select it
     flag: str
@@ -72,7 +72,7 @@ class SampledEvent(NamedTuple):
     checksum: int
     values: Mapping[str, float]
     attributes: Mapping[str, str]
-    is_duplicate: bool = False  # these three as in `pipeline.join.preview`
+    is_duplicate: bool = False  # `pipeline.join.preview` defines this field and the next two
     is_mismatched: bool = False
     crosses: bool = False
 
@@ -84,11 +84,11 @@ class SampledRefusal(NamedTuple):
     reason: str
     problem: str
     sent: int  # the raw timestamp of the Kafka record, which should be in ms
-    flag: str  # "" if it names none
+    flag: str  # empty if the record names no flag
     unit: str | None
     variation: str | None
     route: str | None
-    timestamp: object  # as the event has it
+    timestamp: object  # the raw value of the event's field
 
 
 @dataclass(slots=True)
@@ -107,7 +107,7 @@ class SampledTopic:
     columns: list[pa.RecordBatch] = field(default_factory=list)
     """`events` as the join reads them; see `contracts.columns`."""
     unit_columns: list[pa.RecordBatch] = field(default_factory=list)
-    """The same for `unit_events`."""
+    """`unit_events` as the join reads them."""
     begins: float = -math.inf
     """Records sent since this time (µs) are in the sample; unbounded if the topic was read from its first record.
 
@@ -241,7 +241,7 @@ def take_sample(
     """
     began = time.monotonic()
     topics = [SampledTopic(kind, name) for kind, name in zip(KINDS, settings.topics, strict=True)]
-    # The end of the exposures is looked up last, so that the exposure of every outcome lies before it.
+    # The exposures topic's end is looked up last, so that no sampled outcome has its exposure after that end.
     spans = {topic.name: _spans_to_read(reader, topic, extent) for topic in reversed(topics)}
     decoder = BatchDecoder(book, settings.max_value_bytes, ANY_FUTURE_US)
     for number, topic in enumerate(topics, 1):

@@ -28,10 +28,10 @@ _LONG_ID_LENGTH: Final = 16  # characters of an ID that stays unique without its
 
 
 def check_shared_ids(flag: FlagSample) -> Iterator[CheckResult]:
-    """Check that units differ in their IDs."""
+    """Check that no unit ID, such as `unknown`, is shared by many units."""
     if (shared := shared_id(flag.exposures)) is not None:
         places = [event.position for event in flag.exposures if event.unit == shared]
-        seen = f"{SampleShare(len(places), len(flag.exposures))} exposures are of one unit."
+        seen = f"{SampleShare(len(places), len(flag.exposures))} exposures have the same unit ID."
         yield DoctorFinding(
             "shared_unit_id", seen, [FindingDetail(f"its ID is {shorten(shared, _MAX_SHOWN_LENGTH)}", places[0])]
         )
@@ -51,13 +51,13 @@ def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
         counted = {content for event in events if not event.is_duplicate for content in _fingerprints(event)}
         reused = sum(event.is_duplicate and counted.isdisjoint(_fingerprints(event)) for event in events)
         if (share := SampleShare(reused, len(events))).matters:
-            details.append(FindingDetail(f"{topic.name}: {share} events have the ID of an earlier one"))
+            details.append(FindingDetail(f"{topic.name}: {share} events have the ID of an earlier event"))
     if details:
         yield DoctorFinding("reused_event_id", "Different events of a unit have the same eventId.", details)
 
 
 def _fingerprints(event: SampledEvent) -> tuple[object, object]:
-    """Return keys for an event's bytes and for its content. A true duplicate shares either with its original."""
+    """Return a key for an event's bytes and a key for its content. A true duplicate matches in at least one key."""
     return (event.unit, event.checksum), (event.flag, event.unit, event.name, event.time, *sorted(event.values.items()))
 
 
@@ -73,7 +73,7 @@ def check_unit_events(sample: TopicsSample) -> Iterator[CheckResult]:
 def check_sources(flag: FlagSample) -> Iterator[CheckResult]:
     """Check for each metric that some of its events without a flag have the ID of an exposed unit.
 
-    Most of their units may never be exposed.
+    One match is enough, because such events may also cover many units that are not in the experiment.
     """
     sources = {(metric.reads, metric.event, metric.unit): metric for metric in flag.metrics if metric.table is None}
     for metric in sources.values() if flag.exposures else ():

@@ -1,7 +1,7 @@
 """Checks flag by flag whether its variations can be compared: missing events, failed calls, switches, the split.
 
-A sample has a beginning and an end, so it may hold an event without its partner. Where that cannot be excluded, only
-the variations are compared with each other, since the sample's edges affect all variations equally.
+A sample covers a limited time, so it may have an outcome without its exposure, or the reverse. If that is possible,
+the checks only compare the variations with each other, since the sample's edges affect all variations equally.
 """
 
 import math
@@ -26,18 +26,18 @@ from unit_metrics.population.periods import find_periods
 from unit_metrics.population.traffic import ALL_TIME
 
 SIGNIFICANCE_LEVEL: Final = 1e-6  # for differences between variations
-MIN_UNITS: Final = 100  # units of a flag before its variations are compared
+MIN_UNITS: Final = 100  # a flag needs this many units before its variations are compared
 MIN_DIFFERENCE: Final = 0.05
 """Smaller differences may come from the edges of the sample. Finding them is the readout's job."""
 
 MIN_UNEXPOSED_SHARE: Final = 0.05
-"""Missing exposures are reported from this share of the units with outcomes, and from ten units.
+"""Missing exposures are reported if they affect this share of the units with outcomes, and at least ten units.
 
 A few units may have been exposed before their service began to publish exposures.
 """
 
 MIN_RENAMED_UNITS: Final = 5
-"""Differing ID formats are reported if they explain this many, and half, of the units without an exposure."""
+"""Differing ID formats are reported if they explain at least this many units without an exposure, and at least half."""
 
 MIN_SILENT_UNITS: Final = 300
 """If none of this many exposed units has an outcome, that is not chance, even if usually only 2% have an outcome."""
@@ -64,7 +64,7 @@ def check_variations(flag: FlagSample) -> Iterator[CheckResult]:
         )
         return
     outcomes = flag.topics.outcomes
-    by_unit = outcomes.unit_events and not flag.outcomes  # all may come from systems that do not know the flag
+    by_unit = outcomes.unit_events and not flag.outcomes  # all outcomes may come without a flag
     never_match = is_missing and usual_delay(flag) == math.inf
     if flag.contract.fact_metrics and outcomes.records and not by_unit and not never_match:
         yield _check_outcomes(flag)
@@ -95,7 +95,7 @@ def _check_exposures(flag: FlagSample) -> CheckResult:
         - flag.first_exposures.keys()
         - {refused.unit for refused in topic.refused}
     )
-    # An outcome may come late for the window of its exposure, but not two windows later.
+    # An outcome is assumed to be sent within two metric windows of its exposure.
     certain_since = topic.begins + 2 * flag.contract.window_us if topic.complete else math.inf
     shares = shares_by_variation(flag, (event for event in flag.outcomes if event.sent >= certain_since), missing)
     total = _total(shares)
@@ -250,9 +250,8 @@ def shares_by_variation(
     """Return, by variation, the share of the events' units that are in `counted`."""
     units = defaultdict[str, set[str]](set)
     for event in events:
-        variation = (
-            event.variation or flag.first_exposures.get(event.unit, event).variation
-        )  # events without a flag have none
+        # An event without a flag names no variation, so its unit's exposure supplies it.
+        variation = event.variation or flag.first_exposures.get(event.unit, event).variation
         if variation and (not flag.allocation or variation in flag.allocation):
             units[variation].add(event.unit)
     return {name: SampleShare(len(ids.intersection(counted)), len(ids)) for name, ids in sorted(units.items())}

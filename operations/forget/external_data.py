@@ -66,7 +66,7 @@ def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> s
             return relay_problem
         if time.monotonic() - changed_at >= timeout_s:
             where = f"partition{'s' * (len(unread) > 1)} {', '.join(map(str, unread))}"
-            return f"no worker reads {where}, which may have more of the units: start one, then run this again"
+            return f"no worker reads {where}, which may have records of the units: start a worker, then run this again"
         time.sleep(_POLL_INTERVAL_S)
 
 
@@ -97,7 +97,8 @@ def _await_relays(settings: Settings) -> str:
             behind = marks
             changed_at = time.monotonic()
         time.sleep(_POLL_INTERVAL_S)
-    return f"no relay reads {', '.join(behind)}, which may have more of the units: start one, then run this again"
+    topics = ", ".join(behind)
+    return f"no relay reads {topics}, which may have records of the units: start a relay, then run this again"
 
 
 def unread_partitions(manifests: Iterable[Manifest], ends: Mapping[str, TopicOffsets]) -> list[int]:

@@ -1,12 +1,12 @@
-"""A request to forget, from the IDs to the result: the work of `evidence forget`.
+"""Carries out a request of `evidence forget`, in four steps.
 
 1. `subjects` finds the units that have the IDs as an attribute.
 2. `UnitRemover` removes their rows from each partition, and replaces the IDs in the rows of other units.
 3. Both steps are repeated once workers have read all records that were published before the request.
 4. The IDs are erased from histories, and tombstones keep the records from returning.
 
-A journal in the lake has the units and the key of the pseudonyms until the end. So a command that was killed can be run
-again, although the rows by which it had found some units are gone.
+Until the request is complete, a journal in the lake stores its units and the key for pseudonyms. So a killed command
+can be run again, even if it has already deleted the rows by which it found some units.
 """
 
 import hashlib
@@ -86,7 +86,7 @@ class ErasureRequest:
 
         self._requested_ids = {*self.ids, *(value for _, value in self.attributes)}
         self._matched_values = set[str]()
-        # An attribute that a flag file declares as the unit of a metric names the same person as the unit does.
+        # If a metric joins by an attribute such as customer_id, the requested IDs are also searched in that attribute.
         unit_attributes = {metric.unit for metric in self.metrics if metric.unit}
         self._attributes = {*self.attributes, *((name, unit) for name in unit_attributes for unit in self.ids)}
 
@@ -118,7 +118,7 @@ class ErasureRequest:
             if self._find_units():
                 remover = self._save_journal_and_start()
             removed = self._remove(remover)
-            if not removed["refused.rerouted"]:  # otherwise their copies may still be unread
+            if not removed["refused.rerouted"]:  # copies of rerouted records may still be unread
                 break
 
         cutoff = TombstoneCutoff(began, began) if self.has_sources else TombstoneCutoff(record_time=began)

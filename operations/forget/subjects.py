@@ -11,7 +11,7 @@ from contracts.wire_forms import standardize
 from unit_metrics.views import read_with_retries
 
 Attribute = tuple[str, str]
-"""Name and value."""
+"""An attribute's name and value."""
 
 _UNITS: Final = """
 WITH attributes AS (
@@ -33,7 +33,7 @@ def units_with_attributes(lake: str, attributes: Collection[Attribute]) -> set[t
     if not attributes:
         return set()
 
-    def search(connection: Any) -> set[tuple[str, str]]:  # noqa: ANN401 - DuckDB's, which only the views import
+    def search(connection: Any) -> set[tuple[str, str]]:  # noqa: ANN401 - a DuckDB connection
         connection.register("wanted", pa.table([*zip(*attributes, strict=True)], names=["key", "value"]))
         units = set(connection.execute(_UNITS).fetchall())
         connection.execute(_RAW_RECORDS)

@@ -22,7 +22,7 @@ class EvaluationColumns(NamedTuple):
 
     @property
     def identifying(self) -> list[str]:
-        """The columns that say what a row is a result of."""
+        """The columns that identify a row: its case, its variation, and the columns that --where names."""
         return [*self.case, self.variation or "variation", *(condition.field for condition in self.where)]
 
 
@@ -35,7 +35,7 @@ class EvaluationAnswer(NamedTuple):
     scores: Mapping[str, float | None]
     has_error: bool
     details: Mapping[str, int | None]
-    """A hash of each other cell, by column. These show whether two rows are of the same case."""
+    """The hashes of the row's other cells, by column. They show whether two rows belong to the same case."""
 
     @property
     def is_scored(self) -> bool:

@@ -1,4 +1,4 @@
-"""Checks that rows with one case name are of the same case, and lets reruns replace errors. Pure."""
+"""Checks that rows with the same case name describe the same case, and replaces failed rows with their reruns."""
 
 import re
 from collections import defaultdict
@@ -72,9 +72,10 @@ def _check_input(title: str, control: _ValuesByCase, candidate: _ValuesByCase) -
 
 
 def _check_repeats(title: str, control: _ValuesByCase, candidate: _ValuesByCase) -> None:
-    """Refuse a column that splits every repeated case by design: alike in all cases, or alike in both variations.
+    """Refuse a column that distinguishes the rows of each case systematically, such as `filter` or `judge`.
 
-    An output, such as the answer, also differs between repeats, but not in such a pattern.
+    Such a column has the same set of values in all cases, or in both variations. An output, such as the answer, also
+    differs between repeats, but not in such a pattern.
     """
     for repeated in (control, candidate):
         if repeated and all(len(values) > 1 for values in repeated.values()):

@@ -1,4 +1,4 @@
-"""Finds the rows of evaluation results in JSON: the members of the lists or objects in which members have a score."""
+"""Finds the rows of evaluation results in a JSON document, by looking for lists or objects whose items have a score."""
 
 from collections.abc import Iterator, Mapping
 from functools import cache
@@ -17,7 +17,7 @@ Cells = dict[str, str | None]
 class _Row(NamedTuple):
     cells: Cells
     key: str | None
-    """Its key in an object; None in a list."""
+    """The row's key in its JSON object; None if the row is in a list."""
 
 
 def read_rows(file: DataFile, columns: EvaluationColumns, labels: VariationLabels) -> list[Cells]:
@@ -34,7 +34,7 @@ def read_rows(file: DataFile, columns: EvaluationColumns, labels: VariationLabel
 
     if sections := {row.cells.get("$path") for row in rows if _has_column(row.cells, case)}:
         return [row.cells | {"$key": row.key} for row in rows if row.cells.get("$path") in sections]
-    if sum(row.key is None for row in rows) * 2 > len(rows):  # a list, whose column of cases the user must name
+    if sum(row.key is None for row in rows) * 2 > len(rows):  # a list has no keys, so the user must pass --case
         return [row.cells for row in rows if row.key is None]
     return [row.cells | {case: row.key} for row in rows if row.key is not None]
 
@@ -53,7 +53,7 @@ class _RowFinder:
         self._inheritable = {*map(normalise_title, ("model", "task", *columns.identifying))}
 
     def find(self, node: object, inherited: Cells, path: str) -> list[_Row]:
-        """Return the rows below a node. They inherit identifying values around them, such as a model's name."""
+        """Return the rows below a node. Rows inherit identifying fields, such as `model`, from enclosing objects."""
         members = _members(node)
         context = {key: value for key, value in members if key and not isinstance(value, dict | list)}
         inherited = inherited | flatten(
@@ -74,7 +74,8 @@ class _RowFinder:
                 rows.append(_Row(outer | cells | {"$path": path}, key))
             if not (is_scored and _has_column(cells, self._case)):
                 below = self.find(value, outer, f"{path}.{key}".lstrip(".") if key else path)
-                if not is_scored or any(_has_column(row.cells, self._case) for row in below):  # a summary with its rows
+                # A summary with a score may itself contain the rows.
+                if not is_scored or any(_has_column(row.cells, self._case) for row in below):
                     nested += below
 
         is_table = scored > len(nested) and (isinstance(node, list) or scored > 1)  # one scored object is a summary
@@ -82,7 +83,11 @@ class _RowFinder:
 
 
 def _largest_collection(document: object, score: str) -> list[_Row]:
-    """Return an object of single values as scores. Otherwise return the likely rows, so that an error lists columns."""
+    """Find rows in a document in which no field has a score's name.
+
+    A flat object such as `{"case_1": 0.8}` holds one score per case. Otherwise the largest collection is returned, so
+    that the error message can list its columns.
+    """
     members = _members(document)
     if all(isinstance(value, str | int | float | None) for _, value in members):
         return [_Row(flatten({score: value}), key) for key, value in members]

@@ -19,12 +19,12 @@ from unit_metrics.files.text import cite
 
 
 class LoadedEvaluation(NamedTuple):
-    """The results in some files, and an account of their rows."""
+    """The results that were read from the files, with counts of their rows."""
 
     results: Evaluation
     inputs: Mapping[str, GateInput]
     skipped: Counter[str]
-    """The number of rows of each label that is no variation."""
+    """The number of skipped rows, for each label that matches no variation."""
 
 
 def read_evaluation(labels: VariationLabels, arguments: Iterable[str], columns: EvaluationColumns) -> LoadedEvaluation:
@@ -39,10 +39,12 @@ def read_evaluation(labels: VariationLabels, arguments: Iterable[str], columns: 
 
     control = labels.contract.control or ""
     if control not in runs or len(runs) == 1:
-        problem = f"the results are of {' and '.join(runs) or 'no variation'}"
+        problem = f"the results cover {' and '.join(runs) or 'no variation'}"
         if skipped:
             fix = "add --label VARIATION=LABEL, or write VARIATION=FILE"
-            raise UnreadableTable(f"{problem}, and a label does not name one variation: {shortlist([*skipped])}; {fix}")
+            raise UnreadableTable(
+                f"{problem}, and a label does not identify a variation: {shortlist([*skipped])}; {fix}"
+            )
         fix = "change --where" if columns.where else "add files"
         raise UnreadableTable(f"{problem}; {fix}, so that {control} and a candidate have results")
 

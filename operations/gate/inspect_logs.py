@@ -92,12 +92,12 @@ def _read_sample(task: Json, sample: Json) -> _Sample:
     cells = flatten(fields | {"task": task["task"], "model": task["model"]})
 
     has_error = bool(sample.get("error"))
-    was_aborted = has_error and not sample.get("scores")  # its time and cost are not those of an answer
+    was_aborted = has_error and not sample.get("scores")  # its time and cost would be misleading
     return _Sample(cells, {} if was_aborted else _values(task, sample), has_error)
 
 
 def _usage(task: Json, sample: Json, field: str) -> float | None:
-    """Return the usage of the calls before scoring. Without a transcript, return that of the evaluated model."""
+    """Return the tokens or cost of the calls before scoring. Without a transcript, use the evaluated model's totals."""
     events = sample.get("events") or []
     solving = [*takewhile(lambda event: event.get("type") not in {"scorers", "scorer"}, events)]
     calls = [event.get("output", {}).get("usage") for event in solving if event.get("event") == "model"]

@@ -19,7 +19,7 @@ class VariationLabels:
     """Pairs of a variation and its label, from `--label`."""
 
     def matching(self, label: str) -> list[str]:
-        """Return the variations with this stated label, or else this name, or else this model or other route part."""
+        """Return the variations that match a label. Tries --label first, then variation names, then their routes."""
         contract = self.contract
         if stated := [name for name, text in self.stated if text.lower() == label.lower()]:
             return stated
@@ -34,15 +34,15 @@ class VariationLabels:
         ]
 
     def of_row(self, file: str, label: str | None) -> str | None:
-        """Return the variation of one of a file's several labels; None for a third model."""
+        """Return the variation of a row in a file with several labels; None if the label matches no variation."""
         matching = self.matching(label or "")
         if label is None or len(matching) > 1:
             fix = "name another column with --variation, or add --label VARIATION=LABEL"
-            raise UnreadableTable(f"{file}: {cite(label or '')} does not name one variation; {fix}")
+            raise UnreadableTable(f"{file}: {cite(label or '')} does not identify a variation; {fix}")
         return matching[0] if matching else None
 
     def of_file(self, file: str, label: str | None, stated: str | None) -> str | None:
-        """Return the variation of a file with at most one label; None for a third model."""
+        """Return the variation of a file with at most one label; None if the label matches no variation."""
         matching = self.matching(label or "")
         if stated and matching and stated not in matching:
             problem = f"{file} is given as {stated}, but has the results of {cite(label)}, which is {matching[0]}"

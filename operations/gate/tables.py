@@ -1,4 +1,4 @@
-"""Reads evaluation results from a table that has a row, or else a column, for each variation."""
+"""Reads evaluation results from a table that has either separate rows or separate columns for each variation."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
@@ -26,7 +26,7 @@ _MAX_OTHER_COLUMNS: Final = 200  # objects with arbitrary keys can give each row
 def read_table(
     file: DataFile, columns: EvaluationColumns, labels: VariationLabels, *, has_variation: bool
 ) -> list[EvaluationAnswer]:
-    """Return the rows of a file. `has_variation` says that its name or argument gives one. Raises UnreadableTable."""
+    """Return a file's rows. `has_variation` means that the whole file is one variation's. Raises UnreadableTable."""
     with scratch_database() as connection:
         if is_json(file):
             rows = _without_rare_columns(read_rows(file, columns, labels), columns)
@@ -80,7 +80,10 @@ def _columns_by_label(
 
 
 def _label_sql(sheet: DataSheet, columns: EvaluationColumns, *, has_variation: bool) -> str:
-    """Return the column of variations, or else of models. Several models in one variation's file are its fallbacks."""
+    """Return the SQL for a row's label: the variation column, or else the model column.
+
+    If a file belongs to one variation, different models in it are fallbacks, and are not used as labels.
+    """
     for column in _find_columns(sheet, columns.variation, "variation"):
         return column.text
     for column in sheet.columns:

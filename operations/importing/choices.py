@@ -26,7 +26,7 @@ class MetricChoice:
     goal: Goal | None = None
     aggregate: UnitAggregate | None = None
     value: str | None = None
-    """The text that counts as yes; all others count as no."""
+    """The cell value that counts as yes. All other values count as no."""
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -45,7 +45,7 @@ class MetricChoice:
 
     @property
     def field(self) -> str:
-        """The name of its value in outcomes."""
+        """The name of the outcome field that holds the metric's value."""
         return self.column if self.value is None else f"{self.column}={self.value}"
 
     def __str__(self) -> str:
@@ -64,12 +64,12 @@ class ImportChoices:
     attributes: tuple[str, ...] = ()
     ignored: tuple[str, ...] = ()
     where: tuple[tuple[str, str], ...] = ()
-    """Pairs of column and value. A row must have one of each column's values, or none if the name ends in `!`."""
+    """The (column, value) pairs of --where. Values of one column are alternatives. A `!` after the column negates."""
     dates: DateOrder | None = None
     source: str | None = None
     """A source file that maps the rows to events. It replaces all options about columns."""
     single_look: bool = False
-    """Whether the test is over, and its end did not depend on its figures."""
+    """Whether the test is over, and its end did not depend on its results."""
 
     def conditions(self) -> list[Condition]:
         values: dict[str, list[object]] = {}
@@ -153,7 +153,7 @@ class ImportQuestion(NamedTuple):
 
 
 def choices_per_answer(choices: ImportChoices, questions: Sequence[ImportQuestion]) -> list[ImportChoices]:
-    """Return the options for each answer to the first question. Answering further questions would be a guess."""
+    """Return one set of options for each possible answer to the first question. Later questions stay open."""
     answers = next((question.answers for question in questions if question.answers), ())
     return [choices.with_answer(answer) for answer in answers[:_MAX_COMMANDS]]
 

@@ -40,7 +40,7 @@ class TableLayout:
     sheet: DataSheet
     roles: Mapping[ColumnRole, ParsedColumn]
     numbers: Mapping[str, NumericColumn]
-    """By their name in outcomes."""
+    """The numeric columns, by their field name in outcomes."""
     ignored: Collection[SheetColumn]
     """The columns that the user has told the import to ignore."""
     questions: Sequence[ImportQuestion]
@@ -51,7 +51,7 @@ class TableLayout:
 
     @property
     def variation(self) -> str:
-        """A row's variation in SQL, as it is spelt; without a column, the name of its file."""
+        """The SQL for a row's variation, in the table's spelling. Without a variation column, it is the file's name."""
         return self.value("variation", _FILE_NAME)
 
     @property
@@ -71,7 +71,7 @@ class TableLayout:
 def find_layout(
     sheet: DataSheet, choices: ImportChoices, fields: Collection[str], variations: Collection[str]
 ) -> TableLayout:
-    """Interpret a table. An existing flag file gives `fields`, which must be numbers, and `variations`."""
+    """Interpret a table. If a flag file exists, `fields` are its metrics' fields, and `variations` its variations."""
     sheet = filter_rows(sheet, choices.conditions())
     ignored = {column for column in sheet.columns if snake_case(column.title) in map(snake_case, choices.ignored)}
     ignored.update(sheet.column(condition.field) for condition in choices.conditions())
@@ -106,7 +106,7 @@ def find_layout(
 
 
 def read_number(sheet: DataSheet, title: str) -> ParsedColumn:
-    """Read a column of numbers, or of words such as `PASS` and `FAIL`, in which every cell must fit."""
+    """Read a column of numbers, or of words such as `PASS` and `FAIL`. Any other value is an error."""
     column = sheet.column(title)
     words = None if _mostly_fits(sheet, column, NUMBER) else _read_words(sheet, column)
     return sheet.read(title, words.reading.meaning if words else NUMBER)
@@ -122,7 +122,7 @@ def _time_question(candidates: Sequence[SheetColumn]) -> Iterator[ImportQuestion
     distinct = [*dict.fromkeys(candidates)]
     if len(distinct) > 1 and _columns_matching(distinct, names.CERTAIN_ROLES["time"][:1]) != distinct[:1]:
         answers = [ImportAnswer(ImportChoices({"time": column.title})) for column in distinct]
-        yield ImportQuestion("Which column says when a row happened in the test?", answers)
+        yield ImportQuestion("Which column has the event time?", answers)
 
 
 def filter_rows(sheet: DataSheet, conditions: Sequence[Condition]) -> DataSheet:
@@ -139,7 +139,7 @@ def _columns_matching(columns: Iterable[SheetColumn], patterns: Iterable[str]) -
 
 
 def _role_columns(sheet: DataSheet, columns: Sequence[SheetColumn], role: ColumnRole) -> Iterator[SheetColumn]:
-    """Yield the columns that have a role's name, and values that fit it."""
+    """Yield the columns whose name and values both fit a role."""
     for column in _columns_matching(columns, names.CERTAIN_ROLES[role]):
         name = leaf_name(column.title)
         if role == "time" and name.endswith(("time", "day", "hour", "week")):  # it may be a duration or a weekday
@@ -181,7 +181,7 @@ def _variation_columns(
 
 
 def _are_equivalent(sheet: DataSheet, column: SheetColumn, other: SheetColumn) -> bool:
-    """Return whether two columns split the rows alike, as an ID and a name do."""
+    """Return whether two columns divide the rows into the same groups, as an ID and a name do."""
     [counts] = sheet.select(
         ", ".join(f"count(DISTINCT ({cells}))" for cells in (column.text, other.text, f"{column.text}, {other.text}"))
     )

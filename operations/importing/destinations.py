@@ -35,7 +35,7 @@ EventBatches = Iterable[tuple[Kind, pa.RecordBatch]]
 """Batches of one kind of event, with the columns file, line, unit_id and value."""
 
 _PARTITIONS: Final = 12
-_RELOAD_S: Final = 12  # a worker finds a flag file within 5 s, and the others learn of it within 5 more
+_RELOAD_S: Final = 12  # one worker finds a new flag file within 5 s, and the other workers within 5 s more
 
 _BUFFERED_BYTES: Final = 48 * 2**20
 _CLOSE_BYTES: Final = 150 * 10**6
@@ -76,7 +76,7 @@ class KafkaDestination:
                 yield SyntheticMessage(kind, record.key or b"", record.value, record.timestamp)
 
     def _is_new_to_workers(self, book: ContractBook) -> bool:
-        """Return whether workers have used the lake and lack a flag, whose events they would refuse."""
+        """Return whether the lake's workers do not know one of the flags yet, and would refuse its events."""
         released = {release.flag_key for release in ContractStore(open_storage(self._settings.lake)).releases()}
         return bool(released) and not released >= book.flags.keys()
 
@@ -85,7 +85,7 @@ class LocalLake:
     """A lake with one partition, which only imports write to."""
 
     def __init__(self, settings: Settings) -> None:
-        """Raise WrongLake if workers write to it."""
+        """Raise WrongLake if workers write to the lake."""
         self._settings = settings
         self.storage = open_storage(settings.lake)
         manifests = newest_manifests(self.storage) if self.storage.exists(LAKE_FILE) else []

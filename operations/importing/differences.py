@@ -31,7 +31,7 @@ class _Measure(NamedTuple):
     per_unit: str
     """An aggregate in SQL."""
     describe: Callable[[float], str] | None = None
-    """Puts its mean into words; None if the figure would mean nothing to people."""
+    """Formats the measure's mean for a message; None if the figure would mean nothing to users."""
 
 
 class _VariationMoments(NamedTuple):
@@ -56,7 +56,7 @@ class ColumnDifferences:
         return replace(rows, rows=f"(FROM {rows.rows} WHERE hash(unit) % {count // _MAX_ROWS + 1} = 0)")
 
     def in_number(self, value: str) -> str | None:
-        """Say how a number differs; None if that may be chance."""
+        """Describe how a numeric column differs between the variations; None if the difference is not significant."""
         finite = f"CASE WHEN abs({value}) < 1e100 THEN {value} END"
         return _describe_difference(
             self._rows,
@@ -69,8 +69,8 @@ class ColumnDifferences:
         )
 
     def in_text(self, column: SheetColumn) -> str | None:
-        """Say how any column differs; None if that may be chance."""
-        if IDENTIFIER.fullmatch(leaf_name(column.title)):  # its values follow the order of the file
+        """Describe how a text column differs between the variations; None if the difference is not significant."""
+        if IDENTIFIER.fullmatch(leaf_name(column.title)):  # IDs may differ just because the file is sorted
             return _describe_difference(self._sample, [_presence(column.text)])
 
         values = frequent_values(self._sample, column, MAX_VARIATIONS + 1)

@@ -43,10 +43,10 @@ def has_events(file: DataFile) -> bool:
 
 
 class EventReader:
-    """Spools events, and notes what a starter flag file would need to know."""
+    """Adds events to the spool, and collects their variations and fields for generating a flag file."""
 
     def __init__(self, spool: EventSpool, book: ContractBook, skip: Callable[[SkippedRow, str | None], None]) -> None:
-        """`skip` gets each row that gives no event, with its flag if it names one."""
+        """`skip` is called with each row that produces no event, and with the row's flag if that is known."""
         self._spool = spool
         self._skip = skip
         self._flag_of = {experiment: contract.flag_key for experiment, contract in book.experiments.items()}
@@ -60,7 +60,7 @@ class EventReader:
         self._spool.add(filter(None, events))
 
     def map(self, file: str, records: Iterable[tuple[int, Fields]], mapping: SourceMapping, prefix: str) -> None:
-        """Map records, given with their lines. Events without an ID get `prefix` and the line."""
+        """Map (line number, record) pairs to events. An event without an ID gets one from `prefix` and its line."""
         self._spool.add(filter(None, self._map_records(file, records, mapping, prefix)))
 
     def profiles(self) -> dict[str, FlagProfile]:
@@ -93,7 +93,7 @@ class EventReader:
                 mark_unreadable(event)
                 kind = event.kind
                 fields = event.fields
-                if DELETED_MARKER in fields:  # its time does not matter, and often is not known
+                if DELETED_MARKER in fields:  # the time of a deletion does not matter, and is often unknown
                     fields["timestamp"] = latest
                 latest = max(latest, fields["timestamp"])
                 if not fields["timestamp"].timestamp():  # unlike Kafka records, rows have no fallback time

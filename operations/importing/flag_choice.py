@@ -1,4 +1,4 @@
-"""Chooses a flag for tables that name no flag. They join an existing flag only with evidence that they belong to it."""
+"""Chooses a flag for tables that name no flag. An existing flag is chosen only if the data clearly belongs to it."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -59,7 +59,7 @@ class FlagChooser:
         )
         if len({*keys}) > 1:
             listed = shorten(", ".join(keys), MAX_MESSAGE_LENGTH)
-            raise SettingsError(f"the data fits several flags ({listed}); name one, or a new one, with --flag")
+            raise SettingsError(f"the data fits several flags ({listed}); name one of them, or a new flag, with --flag")
         return keys[0] if keys else derived_key
 
     def _belongs(self, sheets: Sequence[DataSheet], contract: Contract, choices: ImportChoices) -> bool:

@@ -40,7 +40,7 @@ class ImportHistory:
         return None
 
     def with_other_options(self, flags: Collection[str], choices: ImportChoices) -> list[ImportRecord]:
-        """Return the imports of this content into these flags that had other options."""
+        """Return the earlier imports of the same content into these flags, if any of them used different options."""
         same_content = [record for record in self.of_flags(flags) if record in self.same_content]
         return same_content if any(choices_of(record) != choices for record in same_content) else []
 

@@ -61,7 +61,7 @@ class ImportInputs:
 
     def _map(self, files: Sequence[DataFile], mapping: SourceMapping, digests: Sequence[str]) -> None:
         for file, digest in zip(files, digests, strict=False):
-            self._note(f"Reading {file.name} by a source file")
+            self._note(f"Reading {file.name} with a source file")
             self._events.map(file.name, self._records(file), mapping, digest[:16])
 
     def _records(self, file: DataFile) -> Iterator[tuple[int, Fields]]:

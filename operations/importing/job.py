@@ -48,7 +48,7 @@ class ImportRequest:
     flag_key: str | None = None
     choices: ImportChoices = field(default_factory=ImportChoices)
     replaces: bool = False
-    """Whether it replaces all earlier imports of its flag."""
+    """Whether this import replaces all earlier imports of its flag."""
 
     def command(self) -> str:
         words = ["evidence", "import", *(["--local"] * self.local), *self.paths]
@@ -58,10 +58,10 @@ class ImportRequest:
 
 @dataclass(frozen=True, slots=True)
 class ImportDialogue:
-    """How an import talks to its user."""
+    """The callbacks through which an import shows notes and progress, and asks questions."""
 
     note: Callable[[str], None] = lambda _: None
-    """Says how the data is read."""
+    """Shows a note about how the data is read."""
     ask: Callable[[ImportQuestion], ImportAnswer | None] = lambda _: None
     """Returns None to leave this question and all further questions open."""
     progress: Callable[[], AbstractContextManager[Progress]] = lambda: nullcontext(lambda _done, _all: None)
@@ -74,13 +74,13 @@ class ImportResult:
     flags: list[str] = field(default_factory=list)
     events: int = 0
     known_events: int = 0
-    """Skipped, because the local lake has them."""
+    """The number of events that were skipped because the local lake already has them."""
     bad_rows: list[BadRow] = field(default_factory=list)
     bad_cells: list[BadRow] = field(default_factory=list)
     """Bad values in rows that were otherwise imported."""
     findings: ImportFindings = field(default_factory=ImportFindings)
     replaced: list[str] = field(default_factory=list)
-    """The files of earlier imports whose events are gone."""
+    """The files of the earlier imports that this import has replaced."""
 
 
 class ImportJob:
@@ -97,7 +97,7 @@ class ImportJob:
         if request.replaces and not request.local:
             raise SettingsError("--replace needs --local: events in Kafka cannot be taken back; name a new --flag")
         if request.choices.single_look and not request.local:
-            raise SettingsError("--single-look needs --local: a test in Kafka may gain units; add it")
+            raise SettingsError("--single-look needs --local: a test in Kafka may still get new units; add --local")
         if request.local:
             replacing.finish_replacement(settings.lake)
 
@@ -147,7 +147,7 @@ class ImportJob:
 
         choices = choices_of(record)
         if options := shlex.join(choices.arguments()):
-            self._dialogue.note(f"With the options of last time: {options}")
+            self._dialogue.note(f"Using the options of the previous import: {options}")
         choices = replace(choices, single_look=choices.single_look or requested.single_look)
         self._request = replace(_request_of(record), paths=self._request.paths, choices=choices)
 
@@ -204,7 +204,7 @@ class ImportJob:
         return ImportPlan(tables.tables, plan.starters + tables.starters, tables.questions + plan.questions)
 
     def _needs_starter(self, flag_key: str) -> bool:
-        """Return whether a flag has no file, or a starter that this import should write again."""
+        """Return whether a flag has no file, or a generated file that this import should write again."""
         contract = self._book.flags.get(flag_key)
         if contract is None:
             return True
@@ -256,14 +256,19 @@ class ImportJob:
                 f"{self._files[0].name} has no rows to import" + "".join(f"; {why}" for why in reasons[:1])
             )
         if not self._book and not plan.starters:
-            raise SettingsError("the events do not expose two variations of a flag; add its exposures, or a flag file")
+            raise SettingsError(
+                "the events have no exposures for two variations of a flag; add its exposures, or a flag file"
+            )
         if len(self._files) > 1 and (files := spool.files_that_restate()):
             raise UnreadableTable(f"{files[0]} and {files[1]} have the same rows with other values; import only one")
 
         spool.add(self._stand_ins())
 
     def _stand_ins(self) -> Iterator[SpooledEvent]:
-        """Yield a stand-in for each skipped row. A row that names no flag counts against all flags of the import."""
+        """Yield an invalid placeholder record for each skipped row, so that the readout counts the row as missing.
+
+        A row that names no flag gets a placeholder for every flag of the import.
+        """
         for row, flag in self._skipped.values():
             flags = [flag] if flag else self._result.flags
             yield from map(row.stand_in, flags)

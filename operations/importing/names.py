@@ -108,7 +108,7 @@ def control_of(variations: Collection[str]) -> str | None:
 
 
 def yes_and_no(words: Collection[str]) -> tuple[str, str, Goal | None] | None:
-    """If all words belong to one pair such as pass/fail, return its yes, its no, and any goal that it implies."""
+    """If all words belong to one pair such as pass/fail, return the word for yes, the word for no, and their goal."""
     for yes, no in _VERDICTS + _ANSWERS:
         if words and {yes, no} >= {*words}:
             return yes, no, "increase" if (yes, no) in _VERDICTS else None

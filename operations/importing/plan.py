@@ -1,4 +1,4 @@
-"""Decides how tables are read under one set of options: their flag file, their events, and what is still open."""
+"""Plans the import of tables with one set of options: their flag file, their events, and the open questions."""
 # ruff: noqa: S608 - SQL is composed of our own names
 
 import re
@@ -139,7 +139,10 @@ def _add_to_profile(profile: FlagProfile, shape: TableShape) -> None:
 def _unused_columns(
     table: TableImport, shape: TableShape, metrics: Sequence[MetricChoice] | None
 ) -> Iterator[ImportQuestion]:
-    """Yield questions about unused columns that differ. `metrics` are a starter file's; None for the user's file."""
+    """Yield questions about unused columns that differ between the variations.
+
+    `metrics` are the metrics of a generated flag file, or None if the user wrote the flag file.
+    """
     numbers = {number.reading.column: number.reading.value for number in table.layout.numbers.values()}
     differences = ColumnDifferences(shape.rows)
     questions = {}
@@ -165,7 +168,7 @@ def _unused_columns(
     text = f"The columns {titles} are not used, but differ between the variations."
     answers = [ImportAnswer(ImportChoices(ignored=tuple(questions)))]
     if metrics is None:
-        text += f" To use one, add a metric to {table.contract.file}."
+        text += f" To use such a column, add a metric to {table.contract.file}."
     elif outcomes := tuple(MetricChoice(column.title) for column in numbers if column.title in questions):
         answers.append(ImportAnswer(ImportChoices(metrics=outcomes), metrics))
     yield ImportQuestion(text, answers, "unused")

@@ -40,7 +40,7 @@ def finish_replacement(lake: str) -> None:
     if is_bucket(lake) or not built.exists():
         return
     try:
-        if (built / LAKE_FILE).exists():  # it moves last, so nobody reads a mixture
+        if (built / LAKE_FILE).exists():  # this file moves last, so no reader opens a half-replaced lake
             Path(lake, LAKE_FILE).unlink(missing_ok=True)
             for name in _IMPORT_DIRECTORIES:
                 if Path(lake, name).exists():

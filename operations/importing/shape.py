@@ -78,11 +78,11 @@ class TableShape:
                 values = frequent_values(self.rows, column, _MAX_ANSWERS)
                 if len(values) > 1:
                     answers = [ImportAnswer(ImportChoices(where=((column.title, value),))) for value in values]
-                    text = f"The column {cite(column.title)} names several experiments. Which one is to be imported?"
+                    text = f"The column {cite(column.title)} names several experiments. Which one should be imported?"
                     yield ImportQuestion(text, [*answers, ImportAnswer(ImportChoices(ignored=(column.title,)))])
 
     def is_variation_alias(self, column: SheetColumn) -> bool:
-        """Return whether a column only has another name for each variation, as in the exports of evaluation tools."""
+        """Return whether a column is just a second name for the variation, as in the exports of evaluation tools."""
         [(values, pairs)] = self.rows.select(f"count(DISTINCT {column.text}), count(DISTINCT ({column.text}, arm))")
         return bool(values == pairs == self.variation_count)
 
@@ -95,8 +95,8 @@ class TableShape:
         )
         if (share or 0) > 0.5:  # noqa: PLR2004 - most
             yield ImportQuestion(
-                f"{share:.0%} of the values of {cite(unit.column.title)} occur in several variations, so they were not "
-                "assigned to one. If all variations answered the same inputs, that needs a paired test: use "
+                f"{share:.0%} of the values of {cite(unit.column.title)} occur in several variations, so that column "
+                "is not the unit. If all variations answered the same inputs, that needs a paired test: use "
                 "evidence gate. If something else was assigned, name it with --unit, or use --rows-are-units.",
                 (),
             )
@@ -106,7 +106,10 @@ class TableShape:
         is_unit_declared = self.choices.rows_are_units or "unit" in self.choices.columns
         if is_unit_declared or (unit and leaf_name(unit.column.title) != "id"):  # totals may be numbered too
             return
-        advice = "so rows look like totals of many units. Export one row per unit or call instead, unless each is one."
+        advice = (
+            "so rows look like totals of many units. "
+            "Export one row per unit or call instead, unless each row already is a unit."
+        )
         answers = [ImportAnswer(ImportChoices(rows_are_units=True))]
 
         for title in self.layout.numbers:
@@ -122,14 +125,14 @@ class TableShape:
         for column in self._label_columns:
             if self._is_balanced(column.text):
                 yield ImportQuestion(
-                    f"Each value of {cite(column.title)} occurs equally often in every variation, as if all had "
-                    "answered the same inputs. That needs a paired test: use evidence gate. If the column means "
-                    "nothing, ignore it.",
+                    f"Each value of {cite(column.title)} occurs equally often in every variation, as if all "
+                    "variations had answered the same inputs. That needs a paired test: use evidence gate. "
+                    "If the column means nothing, ignore it.",
                     [ImportAnswer(ImportChoices(ignored=(column.title,)))],
                 )
 
     def _is_balanced(self, value: str) -> bool:
-        """Return whether nearly every value has the same few rows in each variation, which random assignment avoids."""
+        """Return whether nearly every value occurs equally often in each variation. Randomization rarely gives that."""
         cells = f"SELECT {value} AS value, count(*) AS n FROM {{rows}} WHERE value IS NOT NULL GROUP BY value, arm"
         is_even = f"count(*) = {self.variation_count} AND min(n) = max(n) AND max(n) <= {_MAX_REPEATS}"
         values = f"SELECT {is_even} AS is_even FROM ({cells}) GROUP BY value"
@@ -153,8 +156,8 @@ class TableShape:
                 and self._is_beyond_chance(pure_count)
             ):
                 yield ImportQuestion(
-                    f"Each of the {count:,} values of {cite(column.title)} has its rows in one variation. If those "
-                    "were assigned, they are the units, and counting rows would overstate the evidence.",
+                    f"Each of the {count:,} values of {cite(column.title)} has its rows in one variation. If these "
+                    "values were assigned, they are the units, and counting rows would overstate the evidence.",
                     [
                         ImportAnswer(ImportChoices({"unit": column.title})),
                         ImportAnswer(ImportChoices(ignored=(column.title,))),
@@ -164,8 +167,8 @@ class TableShape:
     def _is_beyond_chance(self, pure_values: int) -> bool:
         """Return whether it is unlikely that this many values each have a single variation by chance.
 
-        Two units share a variation with probability 0.5 in a 50:50 split, so ten pairs do with 0.001. In a 99:1 split,
-        the probability is 0.98, so it proves nothing.
+        In a 50:50 split, two units share a variation with probability 0.5, and ten pairs all do with probability 0.001.
+        In a 99:1 split, two units share a variation with probability 0.98, so the pattern proves nothing.
         """
         [(match_probability,)] = self._aggregate(
             "SELECT count(*) / sum(count(*)) OVER () AS share FROM {rows} GROUP BY arm", "sum(share * share)"

@@ -42,7 +42,7 @@ class SpooledEvent(NamedTuple):
     kind: Kind
     flag_key: str | None
     event: str | None
-    """None for the stand-in of a skipped row."""
+    """The event's name; None for the placeholder record of a skipped row."""
     unit_id: str
     time: int | None
     identity: str | None
@@ -73,7 +73,7 @@ class ImportOverlap(NamedTuple):
     """How the events of an import overlap with the events in a lake."""
 
     known: int = 0
-    """Events that both have."""
+    """The number of events that are in both the import and the lake."""
     omitted: int = 0
     """Events that the lake has within the import's time span, but that the import lacks."""
     restated: bool = False

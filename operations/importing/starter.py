@@ -40,7 +40,7 @@ class FieldProfile:
     goal: Goal | None = None
     """The goal that its values imply, as `PASS` and `FAIL` do."""
     difference: Callable[[], str | None] | None = None
-    """Says how it differs between the variations, if it does. None if that cannot be tested."""
+    """Describes how the field differs between the variations, if it does. None if that cannot be tested."""
 
 
 @dataclass(slots=True)
@@ -49,7 +49,7 @@ class FlagProfile:
 
     variations: Counter[str] = field(default_factory=Counter)
     fields: dict[tuple[str, str], FieldProfile] = field(default_factory=dict)
-    """By event and field."""
+    """The profile of each outcome field, by event name and field name."""
     span: int = 0
     """The longest time between the first and last event of a unit, in µs."""
     experiment_key: str | None = None
@@ -61,7 +61,7 @@ class StarterFile(NamedTuple):
     contract: Contract
     questions: Sequence[ImportQuestion]
     metrics: Sequence[MetricChoice]
-    """Its metrics as options."""
+    """The file's metrics, as values of --metric."""
 
 
 @dataclass(frozen=True)
@@ -163,7 +163,7 @@ def save_starter(starter: StarterFile) -> str:
     file = contract.file
     save_flag_file(contract, overwrite=True)
     if starter.questions:
-        return f"Wrote {file}, with guesses that decide nothing."
+        return f"Wrote {file}, with guesses for the open questions. No recommendation is based on these guesses."
 
     others = ", ".join(name for name in contract.variations if name != contract.control)
     lines = [
@@ -221,7 +221,10 @@ def _outcome_question(metrics: Sequence[_Metric]) -> ImportQuestion:
     likely = sorted(metrics, key=lambda metric: not (metric.goal or metric.may_differ))
     answers = [ImportAnswer(ImportChoices(metrics=(metric.choice,)), [metric.choice, *settled]) for metric in likely]
     columns = shorten(", ".join(cite(metric.name) for metric in likely), MAX_MESSAGE_LENGTH)
-    text = f"Which columns are outcomes: {columns}? Answer with --metric COLUMN for each, the primary one first."
+    text = (
+        f"Which columns are outcomes: {columns}? "
+        "Answer with --metric COLUMN for each outcome, the primary metric first."
+    )
     return ImportQuestion(text, answers, takes_several=True)
 
 
@@ -270,6 +273,6 @@ def _experiment_fields(metrics: Sequence[_Metric], span: int, *, is_settled: boo
 
     primary = next(iter(definitions))
     defined = {"metrics": definitions, "primaryMetric": primary, "guardrailMetrics": guardrails}
-    if is_settled:  # a rule on a guess could roll a flag back
+    if is_settled:  # a rule that is based on a guess could wrongly roll a flag back
         defined["rollbackWhen"] = quality_rule(primary)
     return defined

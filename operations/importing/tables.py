@@ -56,7 +56,7 @@ class TableImport:
 
     @property
     def variation(self) -> str:
-        """A row's variation in SQL; NULL if the flag has none of that name."""
+        """The SQL for a row's variation, which is NULL if the flag has no variation of that name."""
         return variation_sql(self.layout.variation, self.variations)
 
     @cached_property
@@ -86,7 +86,7 @@ class TableImport:
         return [column for column in self.layout.other_columns if column not in used]
 
     def describe(self) -> Iterator[str]:
-        """Say how the table is read."""
+        """Yield lines that tell the user how the table is read."""
         roles = self.layout.roles
         options = ", ".join(f"{role} = {reading.column.title}" for role, reading in roles.items())
         yield f"Reading {self.layout.sheet.name} for the flag {self.contract.flag_key}: {options or 'no known columns'}"
@@ -279,7 +279,7 @@ class TableImport:
 
 
 def _event_json(entry: EventEntry) -> str:
-    """Return an entry's event as JSON in SQL. Its paths are columns, and it has no conditions or conversions."""
+    """Return the SQL that builds an entry's event as JSON. The entry's paths must be plain column names."""
     values = {name: literal(str(constant)) for name, constant in entry.set.items()}
     values |= {name: str(column) for name, column in entry.fields.items()}
 
@@ -294,6 +294,6 @@ def _event_json(entry: EventEntry) -> str:
 
 
 def _json_object(members: Mapping[str, str]) -> str:
-    """Return an object in SQL, without the members that are NULL."""
+    """Return the SQL that builds a JSON object, without the members that are NULL."""
     pairs = ", ".join(f"{literal(json.dumps(name) + ':')} || {value}" for name, value in members.items())
     return f"'{{' || concat_ws(',', {pairs}) || '}}'"

@@ -11,7 +11,7 @@ from contracts.record_paths import Fields
 
 _EPOCH: Final = date(1970, 1, 1)
 
-# Debezium, its flattened rows, Maxwell and Canal.
+# The fields that identify a change record of Debezium (nested or flattened), Maxwell or Canal.
 _FIELDS_OF_CHANGES: Final = ({"op", "after"}, {"op", "before"}, {"__op"}, {"__deleted"}, {"database", "table", "data"})
 
 

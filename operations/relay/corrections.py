@@ -37,7 +37,7 @@ class RetryCorrections:
 
     def __init__(self, now: int) -> None:
         self.uncorrected = 0
-        """The number of changed events that cannot be corrected, so that their first form still counts."""
+        """The number of changed events that cannot be corrected, so that their original version still counts."""
         self._now = now
         self._database = sqlite3.connect("")
         self._database.executescript(_TABLES)
@@ -50,7 +50,9 @@ class RetryCorrections:
         topics = topic_offsets(settings)
         starts = offsets_since(settings, [*topics], since)
         if any(0 < start <= topics[name].first[number] for (name, number), start in starts.items()):
-            log.warning("events of that time may have expired in the three topics; those cannot be corrected")
+            log.warning(
+                "some events of that period may have expired in the input topics; expired events cannot be corrected"
+            )
 
         kinds = dict(zip(settings.topics, KINDS, strict=True))
         ranges = {(name, number): range(start, topics[name].end[number]) for (name, number), start in starts.items()}

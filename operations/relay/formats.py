@@ -40,7 +40,7 @@ class SourceDecoders:
         return lambda message: [] if message.value() is None else _objects(registry.decode(name, message))
 
     def detect(self, message: Message) -> Format:
-        """Return the format of a record. Raises SettingsError if only a registry can tell, and there is none."""
+        """Return the format of a record. Raises SettingsError if that needs a schema registry and none is set."""
         if strip_registry_framing(with_schema_id(message, "value")) is None:
             return "json"
         try:
@@ -103,7 +103,7 @@ def printable(data: Any) -> str | None:  # noqa: ANN401 - the client is untyped
 
 
 def _decode_leniently(value: bytes) -> object:
-    """Read what producers write besides strict JSON: a schema ID, a byte order mark, NaN, broken characters."""
+    """Parse JSON that may have a schema ID, a byte order mark, NaN or invalid UTF-8."""
     payload = strip_registry_framing(value)
     if payload is not None:
         try:

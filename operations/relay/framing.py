@@ -20,7 +20,7 @@ class UnreadableRecord(EvidenceError):
 
 
 def with_schema_id(message: Message, part: RecordPart) -> bytes:
-    """Return the key or value, preceded by its schema ID if a header has that."""
+    """Return the key or value, preceded by its schema ID if the ID is in a header."""
     content: bytes = (message.key() if part == "key" else message.value()) or b""
     header: bytes = dict(message.headers() or ()).get(f"__{part}_schema_id") or b""
     return header + content

@@ -11,7 +11,7 @@ from pipeline.runtime.monitor import ProcessMonitor, PrometheusMetric, Prometheu
 from pipeline.runtime.settings import Settings
 
 PORT: Final = 6065
-"""The default for `EVIDENCE_WEB_PORT`. It differs from the worker's, so that both can run on one host."""
+"""The default for `EVIDENCE_WEB_PORT`. It differs from the worker's port, so that both can run on one host."""
 
 RELAY_METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_relay_records_total": PrometheusMetric("counter", ("topic",), "Records read from a source topic."),

@@ -143,7 +143,7 @@ def _to_python(field: Any, value: Any) -> object:  # noqa: ANN401 - untyped
         named = field.enum_type.values_by_number.get(value)
         return value if named is None else named.name
     if field.type == field.TYPE_FLOAT:
-        return float(f"{value:.7g}")  # 0.1 has become 0.10000000149
+        return float(f"{value:.7g}")  # otherwise the 32-bit float 0.1 would become 0.10000000149
     if field.message_type is None:
         return value
     if field.message_type.file.name == "google/protobuf/wrappers.proto":

@@ -26,7 +26,7 @@ from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)
 
-_MAX_EVENT_BYTES: Final = 900_000  # brokers accept a million by default
+_MAX_EVENT_BYTES: Final = 900_000  # brokers accept about 1 MB by default
 _LETTER_RETENTION_MS: Final = 30 * 24 * 3_600_000
 _MAX_REASONS: Final = 100  # reasons quote schema IDs from records, so their number is unbounded
 _MAX_LOST_EVENTS: Final = 500  # per dead letter, which must fit into a record
@@ -37,14 +37,14 @@ encode_event: Final = msgspec.json.Encoder().encode
 
 @dataclass(slots=True)
 class TopicTally:
-    """What became of the records of one topic."""
+    """Counts the records of one source topic, and the events and dead letters that they produced."""
 
     records: int = 0
     skipped: int = 0
     """Records that no entry matches."""
     events: dict[Kind, int] = field(default_factory=lambda: dict.fromkeys(KINDS, 0))
     dead_letters: Counter[str] = field(default_factory=Counter)
-    """By reason."""
+    """The number of dead letters, by reason."""
 
 
 class RelayPublisher:
@@ -121,7 +121,7 @@ class RelayPublisher:
         return None
 
     def refuse(self, letter: RelayLetter) -> None:
-        """Queue a dead letter, and log the first one for each reason."""
+        """Queue a dead letter, and log the first dead letter for each reason."""
         reasons = self.tally(letter.topic).dead_letters
         reason = letter.reason if letter.reason in reasons or len(reasons) < _MAX_REASONS else "other reasons"
         if reason not in reasons:
@@ -176,7 +176,7 @@ class RelayPublisher:
 
 
 def _publish_error(cause: str) -> KafkaError:
-    return KafkaError(f"cannot publish ({cause}); check the topic and the right to write to it, and start again")
+    return KafkaError(f"cannot publish ({cause}); check the topic and the permission to write to it, and start again")
 
 
 def _create_letter_topic(admin: AdminClient, name: str) -> None:
@@ -188,4 +188,6 @@ def _create_letter_topic(admin: AdminClient, name: str) -> None:
     except KafkaException as error:
         if error.args[0].code() != Code.TOPIC_ALREADY_EXISTS:
             problem = f"cannot create the topic {name} for dead letters: {error.args[0].str()}"
-            raise KafkaError(f"{problem}; ask the administrators of the cluster for it, with one partition") from None
+            raise KafkaError(
+                f"{problem}; ask the administrators of the cluster to create it with one partition"
+            ) from None

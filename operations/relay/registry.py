@@ -46,7 +46,7 @@ class SchemaRegistry:
     """Decodes records with the schemas of one registry. Fetches each schema once."""
 
     def __init__(self, settings: Settings) -> None:
-        """Connect to nothing yet. Raises SettingsError for certificates that cannot be used."""
+        """Configure the client without connecting. Raises SettingsError for certificates that cannot be used."""
         self._url = settings.schema_registry_url
         try:
             self._client = SchemaRegistryClient(_configuration(settings))
@@ -61,7 +61,7 @@ class SchemaRegistry:
 
         self._readers: dict[tuple[Format, _SchemaId], PayloadReader] = {}
         self._unusable: dict[tuple[Format, _SchemaId], tuple[float, str]] = {}
-        """Until when a schema is not asked for again, and why it cannot be used."""
+        """For each unusable schema: when to request it again, and why it cannot be used."""
         self._formats: dict[_SchemaId, Format] = {}
         self._outage = (0.0, "")
 
@@ -120,7 +120,7 @@ class SchemaRegistry:
                 except SchemaRegistryError as error:
                     if error.error_code not in _NOT_FOUND:
                         raise
-                return self._client.get_schema(int(_id_text(schema_id)), fmt=form)  # its subject is not the topic's
+                return self._client.get_schema(int(_id_text(schema_id)), fmt=form)  # it may have another subject
             return self._client.get_schema_by_guid(_id_text(schema_id), fmt=form)
 
         def request_compiled() -> Schema:

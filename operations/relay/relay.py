@@ -1,7 +1,7 @@
-"""The relay's loop: reads its share of the source topics in a consumer group, and commits what brokers have accepted.
+"""The relay's loop: reads the source topics in a consumer group, and commits offsets once their events are published.
 
 After a crash, records since the last commit are published again. Their events have the same IDs and times as before,
-so the join counts each once. Times are in µs, unless their name ends in `_s`.
+so the join counts each event once. Times are in µs, unless their name ends in `_s`.
 """
 
 import logging
@@ -51,14 +51,14 @@ class SourcePartition:
 
     next_offset: int
     through: int
-    """The event time up to which it is relayed; 0 if that is not known yet."""
+    """The event time up to which the partition has been relayed; 0 if that is not known yet."""
     end: int
     """The offset at which to stop."""
     tally: TopicTally
     is_at_end: bool = False
-    """Whether it has no further record at present."""
+    """Whether the relay has read all records that the partition currently has."""
     pause_reason: str = ""
-    """Why it is paused."""
+    """Why the partition is paused; empty if it is not paused."""
 
     def advance(self, event_time: datetime, message: Message) -> None:
         """Move `through` to an event's time. The record's time limits it, since a producer's clock may be ahead."""
@@ -66,7 +66,7 @@ class SourcePartition:
 
 
 class Relay:
-    """Relays the sources until it is stopped, or has read to the ends that they had at its start."""
+    """Relays the source topics until it is stopped. With `stop_at_end`, it stops at their initial end offsets."""
 
     def __init__(self, settings: Settings, stop: threading.Event, *, stop_at_end: bool = False) -> None:
         """Read the source files and find the topics; raises an error if one of them is unusable."""
@@ -116,7 +116,7 @@ class Relay:
                         due_s = time.monotonic() + COMMIT_INTERVAL_S
                 self._commit()
             finally:
-                self.partitions = {}  # closing must not commit what an error has interrupted
+                self.partitions = {}  # after an error, closing the consumer must not commit offsets
 
     def _relay(self, messages: Sequence[Message]) -> None:
         newest: dict[PartitionKey, tuple[datetime, Message]] = {}
@@ -149,7 +149,7 @@ class Relay:
     def _note_error(self, message: Message, partition: SourcePartition | None) -> None:
         error = message.error()
         if error.code() == END_OF_PARTITION:
-            if partition is not None and not partition.pause_reason:  # it may end with the marker of a transaction
+            if partition is not None and not partition.pause_reason:  # the last offset may be a transaction marker
                 partition.next_offset = min(message.offset(), partition.end)
                 partition.is_at_end = message.offset() <= partition.end
         elif error.code() == _OUT_OF_RANGE and partition is not None:
@@ -293,7 +293,7 @@ class Relay:
             log.error("%s; the last valid source files stay in use", safe_text(str(error)))  # noqa: TRY400
             return
         if not sources:
-            log.error("%s has no source files; the last valid ones stay in use", self._settings.sources)
+            log.error("%s has no source files; the last valid source files stay in use", self._settings.sources)
             return
 
         old_topics = self.sources.keys()
@@ -308,7 +308,7 @@ class Relay:
             done = sum(tally.records for tally in self.publisher.tallies.values())
             progress(done, done + remaining)
             return
-        for source in self.sources.values():  # the first sign of a renamed field
+        for source in self.sources.values():  # missing values are often the first sign of a renamed field
             for field, absence in source.mapping.absent:
                 self._warn_once(f"{source.file}: {field.describe(absence)} in some records; they are counted")
 

@@ -27,7 +27,7 @@ from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)
 
-_CLOCK_SKEW: Final = HOUR  # by which a source's clock may be ahead of the relay's
+_CLOCK_SKEW: Final = HOUR  # how far a source's clock may be ahead of the relay's clock
 _MAX_BATCH_LETTERS: Final = 200_000  # limits memory
 
 
@@ -70,7 +70,7 @@ class RelayRetry:
                 except NotPermitted as error:
                     if ranges:  # these records were relayed before, and could count twice
                         raise
-                    log.warning("events that these records gave before are not corrected: %s", error)
+                    log.warning("events that were published earlier for these records are not corrected: %s", error)
             letters = (
                 letter
                 for letter in read_letters(self._settings, retried, ends)
@@ -113,7 +113,7 @@ class RelayRetry:
             if letter.topic in self.sources:
                 self.expired_letters[letter.topic] += letter.records
                 self.publisher.requeue_letter(letter)  # its loss still counts
-            else:  # another relay may have its file
+            else:  # another relay may have the topic's source file
                 self.publisher.refuse(msgspec.structs.replace(letter, reason="its topic has no source file here"))
 
     def _commit(self, offsets: list[TopicPartition]) -> None:
@@ -124,7 +124,9 @@ class RelayRetry:
                     consumer.commit(offsets=offsets, asynchronous=False)
             except KafkaException as error:
                 problem = f"cannot commit to the group {self._group}: {error.args[0].str()}"
-                raise KafkaError(f"{problem}; the events are published, so only the count stays too high") from None
+                raise KafkaError(
+                    f"{problem}; the events are published, so only the count of dead letters stays too high"
+                ) from None
 
 
 def retire_relay(settings: Settings) -> None:

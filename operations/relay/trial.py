@@ -49,7 +49,7 @@ class TriedEvent:
 
 @dataclass(frozen=True, slots=True)
 class TriedRecord:
-    """A record. It is skipped if it has neither events nor a problem."""
+    """The result for one record. A record with neither events nor a problem matched no entry."""
 
     position: str
     events: Sequence[TriedEvent]
@@ -77,7 +77,7 @@ class SourceTrial:
     warnings: list[str] = field(default_factory=list)
     """Entries and paths that match nothing, and values that are left out."""
     paths: list[FoundPath] = field(default_factory=list)
-    """Only for a topic without a source file."""
+    """The paths found in the records. Filled only for a topic without a source file."""
 
     @property
     def is_fine(self) -> bool:
@@ -213,7 +213,7 @@ def _counting_warnings(entry: EventEntry, matching: Sequence[Fields]) -> Iterato
         find = make_finder([path])
         longest = max((len(elements_of(find(record))) for record in matching), default=0)
         if longest > 1:
-            yield f": {path} has up to {longest} elements, and a number reads only one; {path}.* reads each"
+            yield f": {path} has up to {longest} elements, and an index reads only one; {path}.* reads them all"
 
 
 def _unusable_values(event: MappedEvent, book: ContractBook) -> Iterator[str]:

@@ -84,7 +84,7 @@ class AccessChecks:
 
 
 def _is_live(contract: Contract, now: int) -> bool:
-    """Return whether the flag has rules, and users in its current state."""
+    """Return whether the flag has rollback rules and is in a state that serves users."""
     has_users = not contract.states or contract.state_at(now) not in UNUSED_STATES
     return has_users and bool(contract.rollback_rules)
 

@@ -22,7 +22,7 @@ RESPONDER_METRICS: Final[Mapping[str, PrometheusMetric]] = {
         "gauge", ("flag_key",), "When the flag service last failed or refused a rollback, or exposures continued."
     ),
     "evidence_responder_notification_failure_timestamp_seconds": PrometheusMetric(
-        "gauge", ("channel",), "When a notification last failed, by the URL's number; 0 after a success."
+        "gauge", ("channel",), "When a notification last failed, by the position of its URL; 0 after a success."
     ),
     "evidence_responder_flag_access": PrometheusMetric(
         "gauge", ("flag_key",), "1 if the last dry run of a live flag has passed, otherwise 0."

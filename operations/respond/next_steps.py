@@ -50,7 +50,7 @@ class ComputedReadout(NamedTuple):
     """A readout, and its CPU time."""
 
     readout: Mapping[str, Any] | None
-    """As JSON; None if it failed."""
+    """The readout as JSON; None if the computation failed."""
     cpu: int
 
 
@@ -94,7 +94,7 @@ class NextStepWatcher:
         self._contracts = ContractStore(self._storage)
         self._inputs_reader = ReadoutInputsReader(settings.lake)
         self._inputs: dict[str, ReadoutInputs] = {}
-        """By flag: what its last readout was computed from."""
+        """The inputs of each flag's last readout."""
         self._announced: dict[str, _AnnouncedSteps] = {}
         self._saving = threading.Lock()  # each notification has a thread
         self.failing = 0
@@ -145,7 +145,7 @@ class NextStepWatcher:
         stage = f"{readout['experiment_key']} {readout['epoch']} {readout['state']}"
         announced = self._announced.get(flag_key) or self._load(flag_key)
         if announced is None or announced.stage != stage:
-            announced = _AnnouncedSteps(stage, ["continue"])  # how each stage begins
+            announced = _AnnouncedSteps(stage, ["continue"])  # every stage begins with the step "continue"
 
         before = self._announced[flag_key] = announced
         if step == announced.steps[-1]:

@@ -40,7 +40,7 @@ class Notifier:
         """Raise SettingsError for a URL that Apprise does not understand."""
         self._channels = [_open_channel(url, number) for number, url in enumerate(urls, 1)]
         self.failed_at = dict.fromkeys(range(1, len(urls) + 1), 0.0)
-        """By channel: when its last attempt failed, in seconds since the epoch; 0 if that succeeded."""
+        """By channel: when its last attempt failed, in seconds since the epoch; 0 if the last attempt succeeded."""
 
     def send(self, notification: Notification, on_finished: Callable[[], None] = lambda: None) -> None:
         """Return at once; `on_finished` is called when no channel is being retried any more."""

@@ -1,8 +1,8 @@
-"""Decides what to do about each signal, and follows it through. Times are µs.
+"""Decides how to respond to each signal, rolls the flag back, and verifies the rollback. Times are µs.
 
-Signals about the same variation form one incident, which normally ends in one notification: it was rolled back, or it
-needs a person. A flag service's "OK" proves nothing, so a rollback counts only once the variation's exposures have
-stopped while something harmless answers: another variation, or its route outside the test.
+Signals about the same variation form one incident. An incident normally ends in one notification, which reports the
+rollback or asks a person to act. A flag service's "OK" does not prove that traffic has moved. So a rollback is verified
+only when the variation's exposures have stopped, and exposures or heartbeats show that a harmless route is answering.
 """
 
 import logging
@@ -192,7 +192,7 @@ class Responder:
                 self._journal.write(signal, "changed", incident.change)
 
     def _incident_of(self, signal: Signal, now: int) -> _Incident:
-        """Return the incident that a signal joins. After an escalation, new harm gets a new attempt."""
+        """Return the incident that a signal joins. After a failed rollback, a new signal opens a new incident."""
         for incident in self._incidents:
             is_current = "still_exposed" not in incident.reported or incident.closed_at
             if is_current and _incident_key(incident.signals[0]) == _incident_key(signal):
@@ -207,7 +207,7 @@ class Responder:
         except FlagServiceUnavailable as error:
             log.warning("retrying: %s", error)
             waited = clock() - incident.opened_at
-            incident.retry_at = clock() + min(waited, _MAX_BACKOFF)  # each pause doubles the time so far
+            incident.retry_at = clock() + min(waited, _MAX_BACKOFF)  # exponential backoff
             if waited >= MINUTE:
                 self._report(incident, "retrying", f"The flag is unchanged: {error}. Retrying for up to an hour.")
         except RollbackRefused as error:
@@ -290,7 +290,7 @@ class Responder:
     def _verify(self, incident: _Incident, evidence: RollbackEvidence, now: int) -> None:
         """Report what the evidence shows. A request that began before the change only postpones the verification."""
         if incident.closed_at:
-            if evidence.harmful_began_at > incident.closed_at:  # a restart, so the next signal is about new harm
+            if evidence.harmful_began_at > incident.closed_at:  # restarted: a new signal needs a new incident
                 self._incidents.remove(incident)
             return
 
@@ -363,7 +363,7 @@ class Responder:
                     self._journal.write_rollback(record)
 
     def _read_flag_files(self) -> None:
-        with suppress(EvidenceError, FileNotFoundError):  # the last versions stay
+        with suppress(EvidenceError, FileNotFoundError):  # on an error, keep the versions that were read last
             self._released = self._deadline.call(partial(read_released, self._contracts))
         try:
             self.book = self._released.with_files(self._settings.flags).contracts

@@ -1,4 +1,4 @@
-"""What a flag service is asked to do, and how that can fail."""
+"""The interface of flag services: the rollback request, and its errors."""
 
 import json
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ class RollbackRefused(EvidenceError):
 
 
 class DryRun(RollbackRefused):
-    """The flag could have been changed."""
+    """A dry run has passed: with --apply, the flag would have been changed."""
 
     def __init__(self, change: str, served: str) -> None:
         self.served = served
@@ -45,7 +45,7 @@ class RollbackRequest:
     apply: bool
     contract: Contract | None = None
     own_changes: Sequence[tuple[int, int]] = ()
-    """When our earlier rollbacks of this flag began and ended, in µs. A change at such a time is no restart."""
+    """When our earlier rollbacks of this flag began and ended, in µs. Changes in these intervals are our own."""
 
     def variations(self, name: str | None, value: object) -> set[str]:
         """Return the flag file's variations that match a flag service's variation, by its name or else its value."""
@@ -57,11 +57,11 @@ class RollbackRequest:
         return {*by_value} or ({text} if text in known else set())
 
     def is_target(self, name: str | None, value: object) -> bool:
-        """Return whether a flag service's variation is the target, and cannot be the harmful one."""
+        """Return whether a flag service's variation is the target, and cannot be the harmful variation."""
         return self.target in self.variations(name, value) and not self.is_harmful(name, value)
 
     def is_harmful(self, name: str | None, value: object) -> bool:
-        """Return whether the signal concerns a flag service's variation; if it names none, all candidates."""
+        """Return whether the signal concerns a flag service's variation. By default, it concerns all candidates."""
         variations = self.variations(name, value)
         if self.signal.variation is None and self.contract is not None:
             return not variations.isdisjoint(self.contract.candidates)

@@ -38,7 +38,7 @@ class _Exposure(NamedTuple):
 
 
 def read_signals(tail: TopicTail) -> list[Signal]:
-    """Return the new signals and ends of signals."""
+    """Return the new records of the signals topic, which report that a signal has begun or ended."""
     signals = []
     for _, records in tail.read():
         for record in records:
@@ -60,7 +60,7 @@ class RecentExposures:
         self._is_following = False
 
     def update(self, now: int) -> None:
-        """Read to the end of the topic. A new record counts as of now, whatever its producer's clock says."""
+        """Read to the end of the topic. New records are timed by our clock, since a producer's clock may be wrong."""
         for _, records in self._tail.read():
             for exposure in self._decode(records, now):
                 self._add(exposure, now if self._is_following else min(exposure.published_at, now))
@@ -109,7 +109,7 @@ class RecentExposures:
 
 
 class RecentHeartbeats:
-    """Tracks heartbeats, by which services report which route answers while a flag is disabled or assigns nobody."""
+    """Tracks heartbeats. A service sends them to report the route that answers requests without an assignment."""
 
     def __init__(self, reader: TopicReader, topic: str) -> None:
         self._tail = TopicTail(reader, topic, look_back=0)

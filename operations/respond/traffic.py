@@ -45,10 +45,11 @@ def weigh_traffic(
     harmful: Collection[str | None],
     harmless: Collection[str | None],
 ) -> RollbackEvidence:
-    """Divide a flag's traffic by the names of its variations.
+    """Divide a flag's traffic into harmful and harmless, by the names of its variations.
 
-    A heartbeat counts for the side whose route it names. It shows nothing if it fits both sides, as when only their
-    prompts differ and it names none. It also shows nothing if it fits neither side: it is from another feature.
+    A heartbeat counts for the variations whose route it matches. It is ignored if it matches both a harmful and a
+    harmless variation, for example if only their prompts differ and it names no prompt. It is also ignored if it
+    matches no variation, because it then comes from another feature.
     """
     routes = _known_routes(exposures, contract)
     harmful_heartbeats = [0]

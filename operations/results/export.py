@@ -21,7 +21,7 @@ from unit_metrics.query.calls import read_calls
 from unit_metrics.views import read_with_retries
 
 TABLES: Final = ("units", "calls", "metrics")
-"""In the order in which they are replaced, so a new `metrics` file shows that the other files are new too."""
+"""The files are replaced in this order, so a new `metrics` file shows that the other files are new too."""
 
 
 class ExportedFlag(msgspec.Struct, frozen=True):
@@ -30,20 +30,20 @@ class ExportedFlag(msgspec.Struct, frozen=True):
     flag_key: str
     directory: str
     rows: dict[str, int]
-    """By table."""
+    """The number of rows in each table."""
 
 
 class ExportDestination:
     """A directory or bucket prefix outside of the lake."""
 
     def __init__(self, place: str, lake: str) -> None:
-        """Read and write nothing yet. Raises SettingsError if the place cannot be used."""
+        """Validate the destination without writing to it. Raises SettingsError if it cannot be used."""
         if not place:
             raise SettingsError("--to is empty; name a directory, or a bucket such as s3://evidence/results")
         self.as_given = place.rstrip("/")
         self.place = _resolve_location(place)
         if f"{self.place}/".startswith(f"{_resolve_location(lake)}/"):
-            raise SettingsError(f"--to {place} is inside the lake; name a place beside it")
+            raise SettingsError(f"--to {place} is inside the lake; name a location outside the lake")
         if not is_bucket(place) and Path(self.place).is_file():
             raise SettingsError(f"--to {place} is a file; name a directory")
         try:

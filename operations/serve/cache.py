@@ -34,11 +34,11 @@ class CachedResult(Generic[_T]):
 
     @property
     def staleness(self) -> float:
-        """Seconds since the last attempt ended; infinite before the first one."""
+        """Seconds since the last attempt ended; infinite before the first attempt."""
         return time.monotonic() - self._attempted_at
 
     def refresh(self, executor: Executor) -> asyncio.Future[None]:
-        """Start the computation unless it is running; return a future of its end, which callers may cancel."""
+        """Start the computation unless it is running. Cancelling the returned future does not stop the computation."""
         if self._running is None or self._running.done():
             self._running = asyncio.ensure_future(self._run(executor))
         return asyncio.shield(self._running)

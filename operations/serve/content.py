@@ -1,4 +1,4 @@
-"""Reads from the lake what the server shows. Every function blocks, so the server calls them in threads."""
+"""Reads the content of the pages from the lake. Every function blocks, so the server calls them in threads."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -32,14 +32,14 @@ class SiteCatalog:
     experiments: Mapping[str, set[str | None]]
     """The experiment keys of each flag."""
     signals: Mapping[str, Signal]
-    """By ID, oldest first."""
+    """All signals by ID, oldest first."""
     reviews: Mapping[str, IssueReview]
     inputs: Mapping[str, ReadoutInputs]
-    """By flag; empty while the manifests cannot be read."""
+    """The inputs of each flag's readout; empty while the manifests cannot be read."""
     contracts: Mapping[str, Contract]
     """The current flag file of each flag."""
     rollbacks: Mapping[str, RollbackRecord]
-    """By signal ID."""
+    """The status of each rollback, by signal ID."""
 
     def urgent_signals(self, now: int) -> list[Signal]:
         """Return the signals that are open or await an acknowledgement, newest first."""
@@ -48,7 +48,7 @@ class SiteCatalog:
 
 
 class CatalogReader:
-    """Reads the catalog of a lake; after the first time, that takes little more than some listings."""
+    """Reads the catalog of a lake. Files are cached, so later reads mostly just list directories."""
 
     def __init__(self, lake: str) -> None:
         self._storage = open_storage(lake)

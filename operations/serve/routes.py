@@ -188,7 +188,7 @@ class SiteRoutes:
 
 
 async def health(_: web.Request) -> web.Response:
-    """Answer while the process works. The lake does not matter: pages and runbooks are needed during its outage."""
+    """Report that the process is alive. Does not check the lake, because runbooks are needed while the lake is down."""
     return web.json_response({"live": True})
 
 

@@ -88,7 +88,7 @@ def warn_if_exposed(settings: Settings, addresses: list[str]) -> None:
     exposed = [address for address in addresses if not ip_address(address).is_loopback]
     if exposed and not (settings.serve_password or settings.serve_user_header):
         log.warning(
-            "anyone who can reach %s can read the records of single units; set EVIDENCE_SERVE_PASSWORD, "
+            "anyone who can reach %s can read the records of individual units; set EVIDENCE_SERVE_PASSWORD, "
             "or EVIDENCE_SERVE_USER_HEADER behind a login proxy",
             exposed[0],
         )

@@ -26,7 +26,7 @@ CATALOG_S: Final = 10.0
 """The interval between checks for new flags and signals, and between refreshes of the last hour's requests."""
 
 _SLOW_READOUT_S: Final = 5.0
-"""An open page recomputes a slower readout less often: a readout of 20 s every four minutes, not every minute."""
+"""Readouts that take longer than this are refreshed less often. If one takes 20 s, the interval is 4 times as long."""
 
 _DETAIL_TTL_S: Final = 600.0
 """How long a page that is computed on request stays in the cache."""
@@ -49,7 +49,7 @@ class SiteContent:
         self.catalog = CachedResult(CatalogReader(lake).read)
         self._readouts: dict[tuple[str, str | None], CachedResult[RenderedReadout]] = {}
         self._inputs: dict[str, ReadoutInputs | None] = {}
-        """By flag: what its current readout was computed from."""
+        """The inputs of each flag's cached readout."""
         self._details: dict[Hashable, CachedResult[Any]] = {}
         self._threads = {
             name: ThreadPoolExecutor(1, name)
@@ -152,7 +152,7 @@ class SiteContent:
         while True:
             await self.catalog.refresh(self._threads["catalog"])
             for key, entry in [*self._details.items()]:
-                if _DETAIL_TTL_S < entry.staleness < math.inf:  # it may name units
+                if _DETAIL_TTL_S < entry.staleness < math.inf:  # a cached page may show a unit that was forgotten since
                     del self._details[key]
             await asyncio.sleep(self.live_s)
 

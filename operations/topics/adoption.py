@@ -45,20 +45,20 @@ class AdoptionPlan:
     backlog: int = 0
     """Unread records that were placed under the old partition count."""
     mirrored: int = 0
-    """Records of the new topics that are skipped."""
+    """The number of records in the new topics that are skipped, because the lake has read them before."""
     new_topics: list[str] = field(default_factory=list)
 
 
 @dataclass(kw_only=True)
 class TopicAdoption:
-    """Brings a lake in line with the topics."""
+    """Updates a lake so that workers can continue with the changed topics."""
 
     storage: Storage
     reader: TopicReader
     names: Mapping[Kind, str]
     """The topics to continue with."""
     topic_offsets: Callable[[], Mapping[str, TopicOffsets]]
-    """Returns their current state."""
+    """Returns the topics' current IDs and offsets."""
     truncated: Collection[str] = ()
     """The topics that end before offsets that the lake has read."""
     decoder: BatchDecoder
@@ -182,10 +182,8 @@ class TopicAdoption:
             base = take_over(self.storage, partition, version=VERSION, clock=self.clock, new_id=self.new_id)
             if base is None or not base.topics:
                 return gaps
-            with (
-                suppress(Fenced),
-                detect_fencing(self.storage, base),
-            ):  # if a worker commits first, start from its manifest
+            # If a worker commits first, the loop starts again from that worker's manifest.
+            with suppress(Fenced), detect_fencing(self.storage, base):
                 if unreadable_files(self.storage, base):
                     gaps += drop_unreadable(self.storage, base, self.new_id(), self.clock())
                 elif expired := [*self._expiry_gaps(base, topics)]:

@@ -24,7 +24,7 @@ def find_problems(settings: Settings, storage: Storage, contracts: ContractBook)
         raise
 
     counts = {topic.partitions for topic in topics.values()}
-    if len(topics) == len(settings.topics) and len(counts) == 1:  # anything else is among the problems already
+    if len(topics) == len(settings.topics) and len(counts) == 1:  # `check_topics` has reported the other cases
         problems += [
             _as_problem(error, settings) for error in known_start_problems(settings, storage, topics, contracts)
         ]

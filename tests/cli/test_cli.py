@@ -113,7 +113,7 @@ def test_traffic_for_a_test_that_is_over_comes_with_a_warning(
     assert "the topic missing does not exist" in error
 
 
-def test_the_version_is_that_of_the_package(evidence: Run) -> None:
+def test_the_version_option_prints_the_package_version(evidence: Run) -> None:
     assert evidence("--version") == (ExitCode.FINE, f"evidence {version('evidence-pipeline')}\n", "")
 
 
@@ -167,7 +167,7 @@ HOSTILE: Final = "chr(27) || '[31mred' || chr(8238)"
         pytest.param(f"CAST({HOSTILE} AS INTEGER)", ExitCode.WRONG, id="error"),  # DuckDB quotes the value
     ],
 )
-def test_no_value_can_control_the_terminal(evidence: Run, columns: str, code: ExitCode) -> None:
+def test_control_characters_in_output_are_escaped(evidence: Run, columns: str, code: ExitCode) -> None:
     ended = evidence("query", f"SELECT {columns}")
     assert ended.code == code
     assert r"\x1b[31mred\u202e" in ended.out + ended.err

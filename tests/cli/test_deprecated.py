@@ -1,4 +1,4 @@
-"""Settings, commands and options of earlier versions are accepted, or refused with what replaces them."""
+"""Settings, commands and options of earlier versions are accepted, or refused with the name of their replacement."""
 
 import os
 import sys
@@ -42,8 +42,8 @@ def test_deprecated_options_are_translated_to_current_options(former: str, curre
     assert parsed(former) == parsed(current)
 
 
-def test_an_option_that_nothing_replaces_is_an_error() -> None:
-    """Without --to, the records would go to another topic than the one that was asked for."""
+def test_a_removed_option_without_a_replacement_is_an_error() -> None:
+    """If --to were ignored, the records would go to a different topic than the user asked for."""
     with pytest.raises(SettingsError, match="--to is gone; records go to the topic that they came from"):
         parsed("dlq replay --to elsewhere")
     with pytest.raises(SettingsError, match="contracts export is gone; use `evidence contracts schema`"):

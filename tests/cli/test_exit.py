@@ -23,7 +23,7 @@ def test_output_that_cannot_be_written_is_an_error() -> None:
     assert ended.returncode != 0
 
 
-def test_a_closed_pipe_is_no_error() -> None:
+def test_a_closed_pipe_is_not_an_error() -> None:
     reading, writing = os.pipe()
     os.close(reading)
     ended = print_version(writing)

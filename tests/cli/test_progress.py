@@ -25,7 +25,7 @@ def test_a_slow_command_shows_its_step_and_how_far_it_is(monkeypatch):
 
 
 @pytest.mark.parametrize(("stream", "after"), [(Terminal, 60), (io.StringIO, 0)], ids=["quick", "no terminal"])
-def test_other_commands_show_nothing(monkeypatch, stream, after):
+def test_progress_is_hidden_for_quick_commands_and_without_a_terminal(monkeypatch, stream, after):
     monkeypatch.setattr(sys, "stderr", written := stream())
     with delayed_progress(after) as show:
         show("Reading outcomes", 0.4)

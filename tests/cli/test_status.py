@@ -92,13 +92,13 @@ def test_without_brokers_the_lag_is_not_known(manifest: Manifest) -> None:
     assert (found.lag, found.state) == ({}, "moves")
 
 
-def test_the_numbers_are_those_of_the_manifest(manifest: Manifest) -> None:
+def test_partition_figures_come_from_the_manifest(manifest: Manifest) -> None:
     found = state(manifest)
     assert (found.checkpoint, found.committed_at, found.open_events) == (1, NOON, 2)
     assert found.state_bytes == sum(segment.size for segment in manifest.segments) > 0
 
 
-def test_topics_of_the_same_names_on_another_cluster_are_a_problem(manifest: Manifest) -> None:
+def test_status_reports_topics_with_the_same_names_on_another_cluster(manifest: Manifest) -> None:
     elsewhere = topics("another", exposures=900)
     with pytest.raises(TopicsUnfit) as refusal:
         check_continuity(manifest, elsewhere, manifest.lake_id)
@@ -109,13 +109,13 @@ def test_topics_of_the_same_names_on_another_cluster_are_a_problem(manifest: Man
     assert list(blockers([], TOPICS, READ, [], [], NOON)) == []
 
 
-def test_a_missing_topic_is_a_problem() -> None:
+def test_status_reports_a_missing_topic() -> None:
     assert list(blockers([], [*TOPICS, "outcomes.dlq"], READ, [], [], NOON)) == [
         PipelineBlocker("The topic outcomes.dlq does not exist.", "evidence topics create")
     ]
 
 
-def test_a_wrong_flag_file_is_a_problem() -> None:
+def test_status_reports_an_invalid_flag_file() -> None:
     wrong = ContractError("flags/a.yaml", 7, "flag.key", "is missing; add it")
     [problem] = blockers([], [], {}, [], [wrong], NOON)
     assert problem.text.startswith("flags/a.yaml:7: flag.key: is missing; add it. Workers use the last valid version")
@@ -175,7 +175,7 @@ def test_the_status_of_a_healthy_pipeline_is_a_few_lines(manifest: Manifest) -> 
 def test_status_before_the_first_checkpoint_does_not_assume_a_running_worker() -> None:
     assert shown(status(state(None, topics(exposures=5))))[:4] == [
         "○ No checkpoint yet; workers save records within EVIDENCE_CHECKPOINT_INTERVAL",
-        "  → evidence worker, if none runs",
+        "  → evidence worker, if no worker is running",
         "",
         "waiting       5 exposures, 0 outcomes, 0 guardrails",
     ]
@@ -229,11 +229,11 @@ def test_refused_records_are_listed_with_the_owner_of_their_flag(manifest: Manif
         "Refused in the last hour",
         "  1,200   route           schema_violation   owner ai_platform",
         "      3   no flag named   not_json",
-        "  → evidence dlq ls --since 1h, for those not replayed yet",
+        "  → evidence dlq ls --since 1h, for the records that are not replayed yet",
     ]
 
 
-def test_a_long_flag_wraps(manifest: Manifest) -> None:
+def test_a_long_flag_key_is_wrapped(manifest: Manifest) -> None:
     flag = "search_ranking_retrieval_profile_of_europe_v2"
     one = status(state(manifest), refused=[RefusedCount(flag, "search_platform_europe", "unknown_variation", 1)])
     cells = [line[6:].split(maxsplit=1)[0] for line in shown(one)[3:5]]

@@ -66,12 +66,12 @@ def test_other_consumer_groups_are_a_warning_while_workers_may_copy_records(on_a
     assert problems(on_apache.with_settings(reroute=False)) == []
 
 
-def test_an_offset_beyond_the_end_is_out_of_range(on_apache: Deployment) -> None:
+def test_an_offset_beyond_the_end_of_a_topic_is_out_of_range(on_apache: Deployment) -> None:
     topic = on_apache.topic("outcome")
     assert out_of_range(on_apache.settings, {(topic, 0): 0, (topic, 1): 5}) == {(topic, 1)}
 
 
-def test_the_page_on_backups(on_apache: Deployment, checkout: Path) -> None:
+def test_the_commands_on_the_backups_page_work(on_apache: Deployment, checkout: Path) -> None:
     back_up, restore, record_loss = re.findall(
         r"```sh\n(.*?)```", (checkout / "docs/backups.md").read_text(), re.DOTALL
     )

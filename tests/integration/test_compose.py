@@ -90,7 +90,7 @@ def broker(composition: Composition, tmp_path: Path) -> Iterator[ApacheKafka]:
 
 
 @pytest.mark.usefixtures("apache")  # skipped without it
-def test_services_work_together(composition: Composition, broker: ApacheKafka, tmp_path: Path) -> None:
+def test_the_compose_services_work_together(composition: Composition, broker: ApacheKafka, tmp_path: Path) -> None:
     """An empty broker gets topics and traffic, the worker reads exposures into the lake, and the readouts start."""
     program, *arguments = composition.health("kafka")
     assert broker.tool(KAFKA_BIN[program], *arguments).returncode == 0

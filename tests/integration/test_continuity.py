@@ -1,4 +1,4 @@
-"""If the topics are not those that filled the lake, a worker ends with an error that names the fix."""
+"""If the lake was written from different topics, a worker exits with an error that names the fix."""
 
 import signal
 from collections.abc import Callable, Mapping
@@ -51,7 +51,7 @@ def test_topics_that_do_not_continue_at_the_lakes_offsets_are_refused(read: Depl
     assert (read.facts(), read.manifests()) == (facts, manifests)
 
 
-def test_a_group_has_one_lake(read: Deployment) -> None:
+def test_a_consumer_group_cannot_be_used_with_a_second_lake(read: Deployment) -> None:
     """Two hosts with a lake each would share the partitions, and each lake would hold half of the facts."""
     other = read.with_settings(lake=read.home / "other")
     ended = other.evidence("worker", "--stop-at-end")
@@ -61,7 +61,9 @@ def test_a_group_has_one_lake(read: Deployment) -> None:
     assert other.rows("events") == []
 
 
-def test_records_deleted_while_a_worker_hangs(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_a_worker_exits_if_unread_records_were_deleted_while_it_hung(
+    apache: ApacheKafka, deploy: Callable[..., Deployment]
+) -> None:
     deployment = deploy(apache.bootstrap, session_timeout="60s")
     deployment.publish(pair("u1", 0))
     with deployment.worker() as worker:

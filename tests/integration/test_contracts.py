@@ -1,4 +1,4 @@
-"""Workers use a changed flag file while they run; they report an invalid one and ignore it.
+"""Running workers pick up a changed flag file. They report an invalid file and ignore it.
 
 If a new version changes the meaning of facts, its facts are in a new epoch.
 """

@@ -16,7 +16,7 @@ from tests.support.deployment.deployment import Deployment, exposure, outcome
 EVENTS, PARTITIONS = 2_000, 3
 
 
-def test_every_record_has_its_fate(bootstrap: str, deploy: Callable[..., Deployment]) -> None:
+def test_every_record_gets_its_expected_fate(bootstrap: str, deploy: Callable[..., Deployment]) -> None:
     """Two workers, one after the other, read generated traffic whose facts and fates are known."""
     now = time.time_ns() // 1_000_000 * 1_000
     text = contract_for(EXAMPLE.read_text(), datetime.fromtimestamp(now // 1_000_000, UTC).date())

@@ -53,7 +53,7 @@ def hostile(apache: ApacheKafka, tmp_path_factory: pytest.TempPathFactory) -> De
     return deployment
 
 
-def test_every_record_has_its_fate(hostile: Deployment) -> None:
+def test_every_hostile_record_gets_its_expected_fate(hostile: Deployment) -> None:
     outcomes = {fact["unit_id"]: fact["outcomes"] for fact in hostile.facts()}
     assert outcomes == {"before": 1, "header": 1, "time": 1, "large": LARGE, "after": 1}
     assert hostile.fates() == Counter(joined=2 * 4 + 1 + LARGE, not_json=2, too_large=1)

@@ -1,4 +1,4 @@
-"""What commands print with --json keeps its fields; tests/public_interface has those that need no Kafka."""
+"""The --json output of commands keeps its fields. tests/public_interface covers the commands that need no Kafka."""
 
 import json
 import sys

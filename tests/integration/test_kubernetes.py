@@ -111,7 +111,7 @@ def variables(
     return of
 
 
-def test_commands_run(
+def test_the_commands_in_the_manifests_run(
     resources: dict[str, Any],
     variables: Callable[[dict[str, Any]], dict[str, str]],
     bucket_lake: str,

@@ -13,7 +13,7 @@ from tests.support.deployment.deployment import Deployment, exposure, pair
 from tests.support.kafka.brokers import ApacheKafka
 
 
-def test_a_worker_outlives_an_outage_of_the_broker(own_apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_a_worker_survives_a_broker_outage(own_apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
     """The outage begins while a dead letter is sent, and is longer than the session timeout."""
     port = free_port()
     deployment = deploy(own_apache.bootstrap, web_port=port)
@@ -61,8 +61,8 @@ def test_a_missing_dead_letter_topic_blocks_checkpoints(on_apache: Deployment) -
     assert [letter.origin.offset for letter in on_apache.letters()] == [2]
 
 
-def test_a_worker_that_is_stopped_twice_makes_no_checkpoint(on_apache: Deployment) -> None:
-    """After the second SIGTERM, it makes neither the checkpoint that waits for its dead letters nor a later one."""
+def test_a_second_stop_signal_skips_the_final_checkpoint(on_apache: Deployment) -> None:
+    """After a second SIGTERM, the worker abandons the checkpoint that waits for dead letters, and starts no other."""
     admin = AdminClient(on_apache.settings.librdkafka())
     letters = on_apache.topic("exposure") + DLQ_SUFFIX
     admin.delete_topics([letters])[letters].result()

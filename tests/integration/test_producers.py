@@ -53,7 +53,7 @@ def read(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     broker: str | ApacheKafka = request.getfixturevalue(request.param)
     bootstrap = broker if isinstance(broker, str) else broker.bootstrap
     home = tmp_path_factory.mktemp("producers") / "home"
-    # The records are old, so a close before the end could find the copies of misplaced ones late.
+    # The records are old, so closing windows before the end could make the copies of misplaced records late.
     deployment = Deployment.make(bootstrap, home, partitions=PARTITIONS, close_interval="1h")
     if isinstance(broker, ApacheKafka):
         _limit(deployment, deployment.topic("guardrail") + DLQ_SUFFIX, SMALL)
@@ -80,8 +80,8 @@ def test_every_record_has_one_fate(read: Read) -> None:
     assert len(places) - len(with_fate) == len(open_now) + PARTITIONS  # the last guardrails are open, too
 
 
-def test_the_account_leaves_no_offset_out(read: Read) -> None:
-    """Control records and aborted ones count as undelivered, those in open windows as open."""
+def test_the_account_covers_every_offset(read: Read) -> None:
+    """Control records and aborted records count as undelivered. Records in open windows count as open."""
     connection = connect(read.deployment.settings.lake)
     try:
         columns = 'sum("open"), sum(no_exposure), sum(rerouted), sum(unaccounted), sum(undelivered)'

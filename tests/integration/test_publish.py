@@ -51,7 +51,7 @@ def read(settings: Settings, count: int) -> list[Message]:
         consumer.close()
 
 
-def test_every_message_is_there_once_with_its_time(settings: Settings) -> None:
+def test_every_message_is_published_once_with_its_timestamp(settings: Settings) -> None:
     traffic = planted(2_000)
     messages = [*traffic.first, *traffic.second]
     assert publish(settings.librdkafka(), dict(zip(KINDS, settings.topics, strict=True)), messages) == len(messages)

@@ -66,8 +66,8 @@ def event(record: Message) -> dict[str, Any]:
     return row(decode("outcome", same, now=time.time_ns() // 1_000))
 
 
-def test_the_python_examples_publish_more_than_the_queue_holds(embedded: str, tmp_path: Path) -> None:
-    """The queue holds a hundredth of what it does in the example."""
+def test_the_python_examples_can_publish_more_events_than_the_queue_holds(embedded: str, tmp_path: Path) -> None:
+    """The test shrinks the example's queue to 1% of its size."""
     terminal = Terminal(tmp_path)
     [(command, _)] = exchanges("Fields of all events", docs("publishing"))
     terminal.type(command)
@@ -95,7 +95,7 @@ def test_the_examples_in_other_languages_publish_an_event(name: str, embedded: s
 
 @FETCHES
 def test_the_example_in_go_publishes_an_event(apache: ApacheKafka, tmp_path: Path) -> None:
-    """Its client does not understand the embedded broker."""
+    """The Go client cannot use the embedded broker."""
     assert_publishes("publish.go", apache.bootstrap, tmp_path)
 
 

@@ -116,7 +116,7 @@ def test_a_failing_registry_pauses_only_its_sources(relayed):
     assert f'evidence_relay_dead_letters_total{{topic="{tickets}"}} 0.0' in metrics
 
 
-def test_relays_share_partitions_and_follow_their_files(relayed, caplog):
+def test_relays_share_partitions_and_reload_changed_source_files(relayed, caplog):
     first = relayed.source("calls", CALLS, partitions=4)
     with relayed.relaying() as one, relayed.relaying() as other:
         until(lambda: len(one.partitions) == len(other.partitions) == 2)

@@ -133,19 +133,19 @@ def test_the_last_version_of_a_row_from_debezium_counts(shop):
     assert totals(shop, "paid") == [0, 15.25, 20, 0, 0, 0]  # changed, paid later, deleted, refunded
 
 
-def test_a_trial_warns_of_what_would_be_miscounted(shop):
+def test_a_trial_warns_of_records_that_would_be_miscounted(shop):
     entry = "{kind: outcome, set: {event: billed}, fields: {unitId: after.user, cost: after.costs.0}}"
     topic = shop.source("orders", f"events: [{entry}]", 1)
     shop.publish(topic, [{"op": "u", "after": {"user": "c1", "costs": ["BOI=", "BOI="]}}])
     [trial] = try_sources(shop.settings, 1, [topic])
     changes, elements, number = trial.warnings
     assert "changes of rows" in changes
-    assert "after.costs.* reads each" in elements
+    assert "after.costs.* reads them all" in elements
     assert "cost of shop needs a number" in number
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-def test_records_that_expire_unread_stay_a_loss(relayed, is_running, monkeypatch):
+def test_records_that_expire_unread_still_count_as_lost_after_a_retry(relayed, is_running, monkeypatch):
     topic = relayed.source("calls", CALLS, 1)
     relayed.relay_to_end()
     relayed.publish(topic, map(call, range(5)))
@@ -179,7 +179,7 @@ main()
 """
 
 
-def test_no_byte_of_a_forgotten_person_stays_or_returns(shop, tmp_path_factory):
+def test_data_of_a_forgotten_person_is_erased_and_does_not_return(shop, tmp_path_factory):
     person = "person_4711"
     home = shop.deployment.home
     (home / "temporary").mkdir()

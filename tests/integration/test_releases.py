@@ -1,4 +1,4 @@
-"""Simulated releases through Kafka and the real worker end as their truth demands."""
+"""Simulated releases, sent through Kafka and the real worker, end with the correct decision."""
 
 import os
 from collections.abc import Sequence

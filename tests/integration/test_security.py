@@ -1,4 +1,4 @@
-"""Encryption, authentication and rights: all clients use the same settings and need only the documented rights."""
+"""Encryption, authentication and permissions: all Kafka clients use the same settings and documented permissions."""
 
 import ssl
 import sys
@@ -46,7 +46,7 @@ def _mutual(broker: ApacheKafka) -> dict[str, Any]:
         pytest.param("mutual", _mutual, id="mutual TLS"),
     ],
 )
-def test_facts_and_dead_letters_over_tls(
+def test_facts_and_dead_letters_are_written_over_tls(
     apache: ApacheKafka,
     deploy: Callable[..., Deployment],
     address: str,
@@ -59,7 +59,9 @@ def test_facts_and_dead_letters_over_tls(
     assert [letter.reason for letter in deployment.letters()] == ["schema_violation"]
 
 
-def test_a_wrong_password_ends_the_worker_in_one_line(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_a_wrong_password_stops_the_worker_with_a_one_line_error(
+    apache: ApacheKafka, deploy: Callable[..., Deployment]
+) -> None:
     deployment = deploy(apache.secure, **secure_settings(apache, "PLAIN"))
     ended = deployment.with_settings(kafka_sasl_password="wrong").evidence("worker")
     assert ended.returncode == 3
@@ -161,7 +163,7 @@ def test_a_revoked_permission_stops_the_worker_with_a_one_line_error(
     assert log.splitlines()[-1].startswith(f"evidence: Kafka refuses access to {name}; give the user the permissions ")
 
 
-def test_a_refused_session_timeout_ends_the_worker_in_one_line(
+def test_a_refused_session_timeout_stops_the_worker_with_a_one_line_error(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:
     """Faust has not started then: it waits for the first partitions."""

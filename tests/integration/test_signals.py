@@ -30,7 +30,7 @@ def test_a_severe_issue_is_published_at_once(embedded: str, deploy: Callable[...
 
 
 def test_a_severe_issue_is_published_before_its_checkpoint(embedded: str, deploy: Callable[..., Deployment]) -> None:
-    """The checkpoint may wait for a long close. It finds the signal raised."""
+    """The checkpoint may be delayed by a long close. When it runs, the signal has already been raised."""
     deployment = deploy(embedded, flag=FLAG + RULES)
     book = ContractBook([contract(FLAG + RULES)])
     storage = MemoryStorage()
@@ -49,8 +49,8 @@ def test_a_severe_issue_is_published_before_its_checkpoint(embedded: str, deploy
     assert deployment.signals() == SignalStore(storage).all() == [signal]
 
 
-def test_a_signal_whose_writer_died_is_published_by_another(embedded: str, deploy: Callable[..., Deployment]) -> None:
-    """Published at the second check: at the first, its writer may still do so. The alert is raised at the first."""
+def test_another_worker_publishes_a_signal_whose_writer_died(embedded: str, deploy: Callable[..., Deployment]) -> None:
+    """The first check only raises the alert, as the writer may still be alive. The second publishes the signal."""
     deployment = deploy(embedded, flag=FLAG + RULES)
     storage = MemoryStorage()
     now = time.time_ns() // 1_000_000 * 1_000  # a severe issue does not end for half an hour

@@ -30,7 +30,7 @@ def audited(deployed: Deployment, *arguments: str, clean: bool = True) -> dict[s
     return {check["check"]: check for check in json.loads(answer.stdout)["checks"]}
 
 
-def test_the_lake_of_the_planted_traffic_is_clean(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+def test_the_lake_of_the_demo_traffic_passes_the_audit(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
     """Needs Apache Kafka: the embedded broker reports a wrong end if the last batch has several dead letters."""
     now = time.time_ns() // 1_000_000 * 1_000
     text = contract_for(EXAMPLE.read_text(), datetime.fromtimestamp(now // 1_000_000, UTC).date())
@@ -74,7 +74,7 @@ def test_a_lake_is_audited_while_a_worker_writes_it(deployment: Deployment) -> N
     audited(deployment)
 
 
-def test_a_truncated_file_and_one_partition(deployment: Deployment) -> None:
+def test_a_truncated_file_fails_only_the_audit_of_its_partition(deployment: Deployment) -> None:
     deployment.publish(message for number in range(20) for message in pair(f"u{number}", number))
     deployment.read_to_end("--close-windows")
     file = min((Path(deployment.settings.lake) / "tables" / "facts").rglob("*.parquet"))

@@ -43,7 +43,7 @@ def test_a_killed_worker_is_replaced(apache: ApacheKafka, deploy: Callable[..., 
 
 
 def test_a_worker_that_hung_is_fenced(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
-    """It resumes after another worker took its partition, does not publish its old checkpoint, and continues."""
+    """The worker resumes after losing its partition. It must not publish its old checkpoint, and must keep running."""
     deployment = deploy(apache.bootstrap, out_of_orderness=OUT_OF_ORDERNESS)
     with _traffic(deployment) as units, deployment.worker() as first:
         _owns_all(first)

@@ -44,7 +44,7 @@ def test_promtool_finds_no_fault(arguments: tuple[str, ...]) -> None:
     assert answer.returncode == 0, answer.stdout + answer.stderr
 
 
-def test_each_alert_has_a_case_in_which_it_fires_and_one_in_which_it_keeps_quiet() -> None:
+def test_each_alert_has_a_firing_and_a_non_firing_test_case() -> None:
     tests = [test for file in CASES for test in yaml.safe_load(file.read_text())["tests"]]
     looks = [look for test in tests for kind in ("promql_expr_test", "alert_rule_test") for look in test.get(kind, ())]
     seen = {True: set[str](), False: set[str]()}
@@ -79,5 +79,5 @@ def test_each_alert_has_a_severity() -> None:
     assert {rule["labels"]["severity"] for rule in RULES.values()} == {"page", "ticket"}
 
 
-def test_rules_can_be_made_faster() -> None:
+def test_alert_durations_can_be_shortened_for_tests() -> None:
     assert sixty_times_faster("rate(a[5m]) > 300\nfor: 1d\nfor: 30s") == "rate(a[5s]) > 300\nfor: 1440s\nfor: 1s"

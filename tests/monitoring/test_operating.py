@@ -1,4 +1,4 @@
-"""Every command on the pages exists; those for operators run, and their tables are complete."""
+"""Every command in the manual exists, the commands for operators run, and the reference tables are complete."""
 
 import json
 import re
@@ -42,7 +42,7 @@ def typed(pages: str) -> list[str]:
 
 
 @pytest.mark.parametrize("line", typed(ALL_PAGES))
-def test_commands_exist(line: str) -> None:
+def test_documented_commands_exist(line: str) -> None:
     _, name, *words = re.sub(r'"[^"]*"', "SQL", line).split()
     if words and f"{name} {words[0]}" in COMMANDS:
         name += f" {words.pop(0)}"
@@ -56,7 +56,7 @@ def test_commands_exist(line: str) -> None:
 
 
 @pytest.mark.parametrize("line", [line for line in typed(PAGE) if line.startswith('evidence query "')])
-def test_queries_run(line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_queries_run(line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     [sql] = re.findall(r'"(.*)"', line)
     open_lake(LocalStorage(tmp_path), lambda: "lake")
     monkeypatch.setenv("EVIDENCE_LAKE", str(tmp_path))
@@ -100,22 +100,22 @@ def test_the_named_version_of_kafka_is_tested() -> None:
     assert re.findall(r"Apache Kafka ([\d.]+\d)", PAGE) == re.findall(r"<kafka\.version>(\d+\.\d+)", pom)
 
 
-def test_every_setting_is_in_the_table() -> None:
+def test_every_setting_is_documented() -> None:
     cells = [[f"`{row.name}`", f"`{row.default}`" if row.default else "", row.meaning] for row in describe_settings()]
     assert table("| setting |") == cells
 
 
 @pytest.mark.parametrize(("header", "metrics"), [("| metric |", METRICS), ("| responder metric |", RESPONDER_METRICS)])
-def test_every_metric_is_in_the_table(header, metrics) -> None:
+def test_every_metric_is_documented(header, metrics) -> None:
     cells = [[f"`{name}`", ", ".join(f"`{each}`" for each in one.labels), one.help] for name, one in metrics.items()]
     assert table(header) == cells
 
 
-def test_every_exit_code_is_in_the_table() -> None:
+def test_every_exit_code_is_documented() -> None:
     assert [code for code, _ in table("| exit code |")] == [str(code.value) for code in ExitCode]
 
 
-def test_every_reason_is_in_the_table() -> None:
+def test_every_dead_letter_reason_is_documented() -> None:
     assert {reason.strip("`") for reason, *_ in table("| reason |")} == {*REASONS}
 
 

@@ -75,7 +75,7 @@ IDS = st.one_of(
 @example(identifier="48151623", keep_facts=True)
 @example(identifier="zoë+1@example.com", keep_facts=False)
 @example(identifier="-1712345678.1234", keep_facts=False)
-def test_an_id_is_in_no_file_afterwards_and_other_units_stay(
+def test_a_forgotten_id_is_in_no_file_and_other_units_remain(
     tmp_path_factory: pytest.TempPathFactory, identifier: str, *, keep_facts: bool
 ) -> None:
     rng = random.Random(identifier)  # noqa: S311
@@ -125,7 +125,7 @@ def test_ids_that_are_not_found_or_cannot_be_removed_are_reported(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_a_customer_is_forgotten_with_the_units_that_a_flag_file_ties_to_them(tmp_path: Path) -> None:
+def test_forgetting_a_customer_also_forgets_their_linked_units(tmp_path: Path) -> None:
     world = World(tmp_path, 1)
     refunds = "{event: refund, unit: customer_id, kind: mean, aggregate: count, window: 24h, goal: decrease}"
     world.contract = contract(f"{FLAG}    refunds: {refunds}\n")
@@ -135,7 +135,7 @@ def test_a_customer_is_forgotten_with_the_units_that_a_flag_file_ties_to_them(tm
     assert world.query("SELECT unit_id FROM facts") == [("chat_2",)]
 
 
-def test_a_request_that_was_killed_still_knows_its_units(tmp_path: Path) -> None:
+def test_a_killed_request_resumes_with_the_same_units(tmp_path: Path) -> None:
     def die() -> str:
         raise Killed
 
@@ -160,7 +160,7 @@ def test_old_events_of_a_forgotten_unit_are_dropped_and_new_events_accepted(tmp_
     assert world.query("SELECT hour(event_time) FROM all_events") == [(5,)]
 
 
-def test_keeping_facts_says_that_metrics_from_tables_change(tmp_path: Path) -> None:
+def test_keep_facts_warns_that_metrics_from_tables_change(tmp_path: Path) -> None:
     world = World(tmp_path, 1)
     paid = "{table: paid.csv, columns: {unit: id, time: at}, kind: mean, aggregate: count, window: 24h, goal: increase}"
     world.contract = contract(f"{FLAG}    paid: {paid}\n")

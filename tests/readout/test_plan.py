@@ -114,7 +114,7 @@ def evidence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ([], "the lake has no figures of support_answer_model_route yet; say what control has, such as --baseline 64%"),
+        ([], "the lake has no figures of support_answer_model_route yet; give control's value, such as --baseline 64%"),
         (["--detect", "2"], '--detect 2: write it as "2 points" of a proportion, or 10% of control'),
         (["--baseline", "x=1%"], "--baseline x=1%: name a metric, such as resolved=64%; there are: resolved, human_"),
         (["--baseline", "cost=1%"], "--baseline cost=1%: cost is a mean; it needs its standard deviation, such as"),

@@ -47,12 +47,14 @@ def find_target(rollback: RollbackRequest, variations: Sequence[Json], service: 
         variation for variation in variations if rollback.is_target(variation.get("name"), variation.get("value"))
     ]
     if not matching:
-        raise RollbackRefused(f"the flag has no variation {rollback.target} in {service}; give one this name")
+        raise RollbackRefused(
+            f"the flag has no variation {rollback.target} in {service}; give one of its variations this name"
+        )
     return max(matching, key=lambda variation: variation.get("name") == rollback.target)
 
 
 def find_harmful(rollback: RollbackRequest, variations: Sequence[Json], service: str) -> list[Json]:
-    """Return the variations to take away. If the target has only one alternative, that may have any name."""
+    """Return the variations to stop serving. If there is only one besides the target, its name does not matter."""
     target = find_target(rollback, variations, service)
     others = [variation for variation in variations if variation is not target]
     harmful = [variation for variation in others if rollback.is_harmful(variation.get("name"), variation.get("value"))]

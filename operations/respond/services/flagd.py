@@ -118,7 +118,7 @@ def _find_flag(flags: Any, key: str, file: str) -> Any:  # noqa: ANN401 - JSON o
     if not matches:
         raise RollbackRefused(f"{file} does not have this flag")
     if len(matches) > 1:
-        raise RollbackRefused(f"{file} has this flag in {len(matches)} flag sets; change the right one by hand")
+        raise RollbackRefused(f"{file} has this flag in {len(matches)} flag sets; change the affected flag by hand")
     return matches[0]
 
 

@@ -28,7 +28,7 @@ class LaunchDarkly(HttpService):
         rollback.authorize(state["lastModified"] * 1000, "replace the variation in LaunchDarkly", rollback.target)
         patch = []
         for pointer, index in served.items():
-            if index in harmful:  # the test fails if somebody has just reordered the rules
+            if index in harmful:  # the "test" operation fails if somebody has just reordered the rules
                 location = f"/environments/{self.environment}/{pointer}"
                 patch.append({"op": "test", "path": location, "value": index})
                 patch.append({"op": "replace", "path": location, "value": target_index})
@@ -38,7 +38,7 @@ class LaunchDarkly(HttpService):
         return f"Replaced the variation in LaunchDarkly, so its users get {rollback.target}"
 
     def _turn_off(self, rollback: RollbackRequest, path: str, flag: Json, target: Json) -> str:
-        """Turn the flag off, with the target as its off variation. By default, that would be the last variation."""
+        """Turn the flag off, with the target as its off variation. LaunchDarkly's default is the last variation."""
         state = flag["environments"][self.environment]
         rollback.authorize(state["lastModified"] * 1000, "turn the flag off in LaunchDarkly", rollback.target)
 

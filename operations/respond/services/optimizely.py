@@ -10,7 +10,7 @@ _SWITCH: Final = {"on": True, "off": False}  # the variations that every flag ha
 
 
 class Optimizely(HttpService):
-    """Disables the rules that serve the harmful variation. With a weight of 0, users with a profile would keep it."""
+    """Disables the rules that serve the harmful variation. A weight of 0 would not move users with sticky bucketing."""
 
     default_url = "https://api.optimizely.com"
     token_prefix = "Bearer "  # noqa: S105 - no secret

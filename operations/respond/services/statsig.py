@@ -7,7 +7,9 @@ from operations.respond.rollback import RollbackRefused, RollbackRequest
 from operations.respond.services.api import NotFound
 from operations.respond.services.base import HttpService, Json, url_path
 
-_DEFAULTS: Final = "Statsig's default values, which we cannot read and which need not be control's"
+_DEFAULTS: Final = (
+    "Statsig's default values, which the responder cannot read and which may differ from control's values"
+)
 
 
 class Statsig(HttpService):

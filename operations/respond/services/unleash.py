@@ -20,7 +20,7 @@ class Unleash(HttpService):
 
         try:
             events = self.api.get(url_path("/api/admin/search/events?feature=IS:{}", key))["events"]
-        except RollbackRefused:  # older servers have only this endpoint, which newer ones deprecate
+        except RollbackRefused:  # older servers have only this endpoint, which newer servers deprecate
             events = self.api.get(url_path("/api/admin/events/{}", key))["events"]
 
         changed_at = 0

@@ -134,7 +134,7 @@ def test_a_usage_error_is_reported_in_one_line(
     assert expected in complaint(ended)
 
 
-def test_the_other_files_are_checked_although_one_is_broken(flags: Path) -> None:
+def test_a_broken_file_does_not_stop_the_check_of_other_files(flags: Path) -> None:
     (flags / "1.yaml").write_text("")
     (flags / "2.yaml").write_bytes(b"flag:\n  key: \xff\n")
     (flags / "3.yml").write_text("a" * 300_000)

@@ -1,4 +1,4 @@
-"""The rules for flag files: the example breaks none, and each test changes it to break one."""
+"""The rules for flag files. The example breaks no rule, and each test changes it to break one rule."""
 
 import re
 from datetime import date
@@ -104,7 +104,7 @@ BROKEN: list[tuple[str, list[tuple[str, str]]]] = [
         ),
     ],
 )
-def test_the_advice_moves_a_wrong_bound_in_the_right_direction(bound: str, advice: str) -> None:
+def test_the_advice_corrects_a_wrong_threshold_in_the_right_direction(bound: str, advice: str) -> None:
     [message] = messages("rollback-bounds", ("metric: latency, above: 4000", bound))
     assert message.endswith(advice)
 
@@ -137,7 +137,7 @@ def test_a_broken_rule_is_found(rule: str, edits: list[tuple[str, str]]) -> None
 
 
 @pytest.mark.slow
-def test_a_typo_in_any_line_breaks_no_check() -> None:
+def test_a_typo_in_any_line_does_not_crash_the_check() -> None:
     """Checks the example with each line in turn missing, and with a wrong value."""
     lines = EXAMPLE.splitlines(keepends=True)
     for number, line in enumerate(lines):
@@ -181,7 +181,7 @@ experiment: {{key: e, metrics: {{m: {{event: e, kind: mean, aggregate: count, wi
         pytest.param(date(2026, 7, 13), [], id="in cleanup"),
     ],
 )
-def test_the_decision_date_has_not_passed(today: date, rules: list[str]) -> None:
+def test_a_decision_date_in_the_past_is_reported(today: date, rules: list[str]) -> None:
     assert [finding.rule for finding in found(EXAMPLE, today)] == rules
 
 
@@ -210,7 +210,7 @@ def test_the_fields_that_differ_from_control_are_named() -> None:
         ("second_contact", {"latency", "cost"}),
     ],
 )
-def test_latency_and_cost_are_known_by_their_names(name: str, rules: set[str]) -> None:
+def test_latency_and_cost_metrics_are_recognised_by_name(name: str, rules: set[str]) -> None:
     text = f"""
 flag: {{key: f, type: string, variations: {{control: m}}}}
 experiment:
@@ -238,7 +238,7 @@ def test_variations_may_have_the_names_of_the_flag_service(kind: str, control: s
     assert found(text) == []
 
 
-def test_a_boolean_without_routes_is_a_warning() -> None:
+def test_a_boolean_flag_without_routes_gives_a_warning() -> None:
     text = edited(
         ("type: json", "type: boolean"),
         (ROUTES, "    false: false\n    true: true\n"),

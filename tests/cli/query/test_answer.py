@@ -1,4 +1,4 @@
-"""Answers while files are replaced, from damaged lakes and from new ones."""
+"""Query results while files are replaced, from damaged lakes, and from new lakes."""
 
 import threading
 from collections.abc import Callable
@@ -160,7 +160,7 @@ def test_a_query_of_a_new_lake_reports_when_the_first_facts_come(tmp_path: Path)
     assert [*run_query(settings, "FROM facts LIMIT 5")] == [expected]
 
 
-def test_a_query_of_a_lake_without_exposures_reports_that(tmp_path: Path) -> None:
+def test_an_empty_result_explains_that_the_lake_has_no_exposures(tmp_path: Path) -> None:
     open_lake(LocalStorage(tmp_path), lambda: "id")
     expected = "0 rows; there are no facts yet, nor exposures: see evidence status"
     assert [*run_query(Settings(lake=tmp_path), "FROM facts LIMIT 5")] == [expected]

@@ -23,7 +23,7 @@ def printed(
     return "\n".join(format_result(connection.sql(sql), form, width)).split("\n")
 
 
-def test_a_table_has_numbers_on_the_right(connection: duckdb.DuckDBPyConnection) -> None:
+def test_a_table_aligns_numbers_to_the_right(connection: duckdb.DuckDBPyConnection) -> None:
     assert printed(connection, "VALUES ('control', 3840), ('b', NULL)") == [
         "col0     col1",
         "───────  ────",
@@ -62,7 +62,7 @@ def test_texts_of_several_lines_are_readable(connection: duckdb.DuckDBPyConnecti
 
 
 @pytest.mark.parametrize("form", ["text", "csv", "json"])
-def test_no_value_controls_the_terminal(connection: duckdb.DuckDBPyConnection, form: OutputFormat) -> None:
+def test_control_characters_in_values_are_escaped(connection: duckdb.DuckDBPyConnection, form: OutputFormat) -> None:
     assert all("\x1b" not in line for line in printed(connection, "SELECT e'\\x1b[2J' AS a", form, width=80))
 
 
@@ -73,7 +73,7 @@ def test_csv_distinguishes_null_from_an_empty_text(connection: duckdb.DuckDBPyCo
     assert next(reader(found[1:]))[3] == 'x,"y"'
 
 
-def test_spreadsheets_show_text_in_csv_as_text(connection: duckdb.DuckDBPyConnection) -> None:
+def test_csv_escapes_text_that_looks_like_a_formula(connection: duckdb.DuckDBPyConnection) -> None:
     texts = ["=1+1", "+49", "-5", "@x", "\t=1", "\r=1", "a=b", "'"]
     rows = connection.sql("""SELECT unnest($1) AS "=a", -0.5 AS b, -3::HUGEINT AS c""", params=[texts])
     header, *found = reader(StringIO("\n".join(format_result(rows, "csv", None)), newline=""))
@@ -85,7 +85,7 @@ def test_csv_of_no_rows_has_a_header(connection: duckdb.DuckDBPyConnection) -> N
     assert printed(connection, "SELECT 1 AS a WHERE false", "csv") == ['"a"']
 
 
-def test_json_has_every_value_in_its_type(connection: duckdb.DuckDBPyConnection) -> None:
+def test_json_preserves_the_type_of_each_value(connection: duckdb.DuckDBPyConnection) -> None:
     sql = "SELECT 1 AS a, 0.5 AS b, sum(3) AS c, NULL AS d, MAP {'cost': 0.5} AS e, ['x'] AS f, true AS g, 'NaN' AS h"
     [row] = printed(connection, sql, "json")
     assert json.loads(row) == {

@@ -79,7 +79,7 @@ def test_no_statement_writes_into_the_lake(settings: Settings, statement: str) -
     assert files(Path(settings.lake)) == before
 
 
-def test_these_statements_would_write_into_the_lake_otherwise(settings: Settings) -> None:
+def test_the_refused_statements_write_into_the_lake_without_the_guard(settings: Settings) -> None:
     """Shows that the guard is needed. If this fails, DuckDB refuses such statements itself: remove the guard."""
     with duckdb.connect() as connection:
         connection.execute("WITH x AS (COPY (SELECT 1) TO 'lake/new.csv') FROM x")
@@ -95,7 +95,7 @@ def test_these_statements_would_write_into_the_lake_otherwise(settings: Settings
         "COPY (SELECT 42 AS a, 1 AS b) TO 'elsewhere' (FORMAT csv, PARTITION_BY b, FILENAME_PATTERN 'part_{{i}}')",
     ],
 )
-def test_results_are_copied_to_other_places(settings: Settings, statement: str) -> None:
+def test_results_can_be_copied_to_locations_outside_the_lake(settings: Settings, statement: str) -> None:
     assert [*run_query(settings, statement.format())] == ["Count", "─────", "    1"]
     [file] = Path("elsewhere").rglob("*.csv")
     assert file.read_text() == "a\n42\n"

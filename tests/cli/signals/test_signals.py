@@ -81,7 +81,7 @@ def test_a_backtest_finds_silence_that_has_not_ended(tmp_path: Path) -> None:
 
 
 def harmed(lake: Path, units: int) -> Json:
-    """Write an experiment that fails a segment of the candidate; return what the rule about it would have done."""
+    """Write an experiment that harms one segment of the candidate; return the backtest of the segment's rule."""
     rule = "{attribute: plan, segments: [enterprise], metric: resolved, worseBy: 0.05, minimumUnits: 10}"
     flag = f"{experiments.FLAG}  rollbackWhen: {{harm: {rule}}}\n"
     unlucky = [
@@ -96,8 +96,8 @@ def harmed(lake: Path, units: int) -> Json:
     return found
 
 
-def test_a_segment_with_few_units_could_not_fire(tmp_path: Path) -> None:
-    """They are more than minimumUnits, but too few to compare."""
+def test_a_backtest_says_that_a_rule_could_not_fire_for_a_small_segment(tmp_path: Path) -> None:
+    """The segment has more units than minimumUnits, but too few for a comparison."""
     rule = harmed(tmp_path / "lake", 60)
     assert rule["most_units"] >= 10
     assert words.describe_firings(rule) == "could not"
@@ -123,7 +123,7 @@ def healthy(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.slow
-def test_a_backtest_names_the_strictest_bound_that_stays_quiet(healthy: Path) -> None:
+def test_a_backtest_names_the_strictest_threshold_that_does_not_fire(healthy: Path) -> None:
     rules = {rule["name"]: rule for rule in replayed(healthy)["rules"]}
     assert [name for name, rule in rules.items() if rule["fired"]] == []
     name, past = "latency_guardrail", history(healthy)
@@ -166,13 +166,13 @@ def test_the_page_on_signals_shows_the_real_output(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_chart_has_the_bound_of_the_signal_after_the_file_has_changed(healthy: Path) -> None:
+def test_the_chart_keeps_the_original_threshold_after_the_flag_file_changes(healthy: Path) -> None:
     evidence = SIGNAL.evidence.model_copy(update={"since": HARM - 15 * MINUTE, "until": HARM, "bound": 0.3})
     about = {"flag_key": CONTRACT.flag_key, "rule": "fallback_guardrail", "time": HARM, "evidence": evidence}
     assert explain_signal(healthy, SIGNAL.model_copy(update=about))["rule"]["limit"] == 0.3
 
 
-def test_a_signal_is_explained_although_its_rule_is_of_another_kind_today(healthy: Path) -> None:
+def test_a_signal_is_explained_after_its_rule_has_changed_kind(healthy: Path) -> None:
     evidence = SIGNAL.evidence.model_copy(update={"since": HARM - 15 * MINUTE, "until": HARM, "bound": 0.3})
     about = {"flag_key": CONTRACT.flag_key, "rule": "telemetry_missing", "time": HARM, "evidence": evidence}
     assert explain_signal(healthy, SIGNAL.model_copy(update=about))["rule"]["limit"] == 10

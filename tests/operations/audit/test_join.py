@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 WINDOWS, CLOSES = 100_000, 1_000
 
 
-def test_a_unit_with_many_windows_takes_time_in_proportion() -> None:
+def test_join_time_grows_linearly_with_the_windows_of_a_unit() -> None:
     """Takes 5 s of CPU time; comparing every pair of windows would take hours."""
     flag = contract()
     arrivals: dict[int, list[AuditedEvent]] = {number: [] for number in range(CLOSES)}

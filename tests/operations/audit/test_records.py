@@ -50,14 +50,14 @@ def test_alternating_contract_versions_are_both_in_force(older: Contract) -> Non
     assert not refused
 
 
-def test_an_event_without_a_flag_is_right_in_any_partition() -> None:
+def test_an_event_without_a_flag_is_accepted_in_any_partition() -> None:
     alone = {"flagKey": ..., "variation": ...}
     some = [record for place in range(12) for record in records(place, unitId=f"conv_{place}", **alone)]
     events, refused, once_refused, unit_events = reader(partitions=12).read(some)
     assert (len(events), refused, once_refused, len(unit_events)) == (0, {}, {*range(12)}, 12)
 
 
-def test_a_record_in_a_wrong_partition_was_rerouted_and_a_copy_there_is_misplaced() -> None:
+def test_in_a_wrong_partition_an_original_is_rerouted_and_a_copy_is_misplaced() -> None:
     read = reader((CONTRACT, 0, 99), partitions=12)
     some = [record for place in range(12) for record in records(place, unitId=f"conv_{place}")]
     events, refused, *_ = read.read(some)

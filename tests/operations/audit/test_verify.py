@@ -54,7 +54,7 @@ def overwrite(storage: MemoryStorage, name: str, data: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_what_the_pipeline_wrote_is_clean(lab: Lab) -> None:
+def test_a_lake_that_the_pipeline_wrote_passes_the_audit(lab: Lab) -> None:
     report = audited(lab)
     assert report.clean
     assert {check.status for check in report.checks} == {"ok"}
@@ -75,7 +75,7 @@ def test_each_check_reports_how_much_it_compared(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_a_close_in_parts_is_clean(lab: Lab) -> None:
+def test_windows_that_were_closed_in_parts_pass_the_audit(lab: Lab) -> None:
     lab.memory = 1  # bytes, so that each unit is a part
     writer = lab.writer()
     lab.checkpoint(writer, close=True, everything=True)
@@ -87,13 +87,13 @@ def test_a_close_in_parts_is_clean(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_an_empty_lake_is_clean() -> None:
+def test_an_empty_lake_passes_the_audit() -> None:
     lab = Lab()
     lab.storage.create_once("lake.json", b'{"lake_id": "lake", "schema_version": 1}')
     assert audited(lab).clean
 
 
-def test_no_lake_is_an_error() -> None:
+def test_a_missing_lake_is_an_error() -> None:
     with pytest.raises(LakeError, match="no lake here"):
         audit(MemoryStorage(), None)
 
@@ -127,7 +127,7 @@ def test_table_files_that_are_not_published_yet_are_read_where_they_are_staged(l
         pytest.param("segments/p00000/000000000001-dead-0.parquet", id="a dead writer"),
     ],
 )
-def test_files_of_other_writers_are_not_judged(lab: Lab, name: str) -> None:
+def test_files_of_other_writers_are_not_reported_as_faults(lab: Lab, name: str) -> None:
     lab.storage.create_once(name, b"")
     assert audited(lab).clean
 
@@ -139,7 +139,7 @@ def test_a_dead_letter_may_be_sent_twice(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_a_record_that_only_the_worker_s_settings_refuse_is_no_event(lab: Lab) -> None:
+def test_a_record_refused_because_of_worker_settings_is_not_expected_as_an_event(lab: Lab) -> None:
     writer = lab.writer()
     lab.publish("outcomes", outcome("u1", 72) + b" " * 2**20)
     lab.read_all(writer)
@@ -192,7 +192,7 @@ def test_a_foreign_file_in_a_table_is_found(lab: Lab, name: str) -> None:
     assert wrong(audited(lab)) == {"foreign files": {"in a table": 1}}
 
 
-# Wrong rows in files that are as they were written, and wrong manifests: defects of the pipeline
+# Defects of the pipeline: wrong rows in undamaged files, and wrong manifests
 
 
 def changed(table: str, change: Callable[[Rows], Rows]) -> Callable[[Lab], None]:
@@ -286,7 +286,7 @@ DAMAGE: Final = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", DAMAGE)
-def test_damage_is_found_where_it_is(lab: Lab, name: str) -> None:
+def test_damage_is_reported_by_the_matching_check(lab: Lab, name: str) -> None:
     damage, faults = DAMAGE[name]
     damage(lab)
     found = [f"{check}: {count} {what}" for check, each in wrong(audited(lab)).items() for what, count in each.items()]
@@ -335,7 +335,7 @@ def test_a_lost_event_is_found_without_kafka_too(lab: Lab) -> None:
 
 @pytest.mark.slow
 def test_a_lake_written_by_a_stricter_decoder_passes_the_audit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It refused records that are read today. A valid record is still missed."""
+    """That decoder refused some records that are accepted today. A missing valid record must still be reported."""
     odd = [outcome("u1", 2, cost=None), outcome("u1", 2, status="done"), b"\xef\xbb\xbf" + outcome("u1", 2)]
     with monkeypatch.context() as patch:
         patch.setattr("pipeline.decode.spellings.SpellingReader.read", lambda *_: None)
@@ -378,13 +378,13 @@ def test_a_dead_letter_with_other_content_is_found(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_dead_letters_that_retention_deleted_are_not_missing(lab: Lab) -> None:
+def test_expired_dead_letters_are_not_reported_as_missing(lab: Lab) -> None:
     reader = reader_of(lab)
     reader.logs["guardrails.dlq"], reader.first["guardrails.dlq", 0] = {0: []}, 2
     report = audit(lab.storage, AuditedTopics(reader))
     assert report.clean
     assert [*check_of(report, "dead letters").undone] == [
-        "guardrails.dlq [0] begins at offset 2: earlier ones are gone"
+        "guardrails.dlq [0] begins at offset 2: earlier dead letters were deleted"
     ]
 
 
@@ -421,7 +421,7 @@ def test_units_without_an_earlier_record_are_compared(lab: Lab) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start", [0, 1, 3, 99])
-def test_an_undamaged_lake_is_clean_from_any_offset_on(lab: Lab, start: int) -> None:
+def test_an_undamaged_lake_passes_the_audit_from_any_start_offset(lab: Lab, start: int) -> None:
     calls: list[tuple[int, int]] = []
     topics = topics_of(lab, **dict.fromkeys(TOPICS, start))
     report = audit(lab.storage, topics, progress=lambda done, total: calls.append((done, total)))
@@ -449,7 +449,7 @@ def test_one_partition_is_audited_alone(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_a_partition_that_the_lake_does_not_have_is_a_wrong_option(lab: Lab) -> None:
+def test_an_unknown_partition_is_a_usage_error(lab: Lab) -> None:
     with pytest.raises(SettingsError, match=r"the lake has no partition 7; it has: 0$"):
         audit(lab.storage, topics_of(lab), partitions=[0, 7])
 
@@ -516,7 +516,7 @@ def test_the_report_names_the_fix(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_the_json_report_has_everything(lab: Lab) -> None:
+def test_the_json_report_has_the_results_of_all_checks(lab: Lab) -> None:
     lab.sent.pop()
     report = json.loads(json.dumps(audited(lab).as_json()))
     assert report["clean"] is False

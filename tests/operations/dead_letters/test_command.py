@@ -14,7 +14,7 @@ from cli.main import main
     [
         pytest.param(["ls", "--since", "soon"], "'soon' is not a time", id="time"),
         pytest.param(["ls", "--reason", "lat"], "'lat' is not a reason", id="reason"),
-        pytest.param(["show", "outcomes"], "'outcomes' is not the place of a record", id="place"),
+        pytest.param(["show", "outcomes"], "'outcomes' is not the position of a record", id="place"),
         pytest.param(["replay"], "EVIDENCE_FLAGS", id="no flag files"),
     ],
 )

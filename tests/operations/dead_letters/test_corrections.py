@@ -1,4 +1,4 @@
-"""What a producer got wrong is corrected in its records."""
+"""A replay can correct a producer's mistakes in the records."""
 
 import json
 from pathlib import Path
@@ -36,14 +36,14 @@ def corrected(of: DeadLetter, *assignments: str, shift: str | None = None) -> di
         pytest.param("flagKey=", "flagKey", None, id="nothing removes the field"),
     ],
 )
-def test_a_field_gets_the_text_that_was_typed(assignment: str, name: str, value: str | None) -> None:
+def test_set_stores_the_value_exactly_as_typed(assignment: str, name: str, value: str | None) -> None:
     before = json.loads(outcome("u1", 1))
     event = corrected(letter(outcome("u1", 1)), assignment)
     assert event.get(name) == value
     assert {key: each for key, each in event.items() if key != name} == {k: v for k, v in before.items() if k != name}
 
 
-def test_the_record_says_what_was_changed() -> None:
+def test_a_header_of_the_corrected_record_lists_the_changes() -> None:
     changed = RecordCorrection.parse(["flagKey=é"], "-1h", BOOK).apply(letter(outcome("u1", 1)), "outcome")
     assert changed.original_headers == ((CHANGED_HEADER, '{"set": {"flagKey": "é"}, "shift": "-3600s"}'.encode()),)
 
@@ -80,7 +80,7 @@ def test_a_corrected_record_is_unwrapped_from_its_envelope(form: str) -> None:
 
 
 @pytest.mark.parametrize("value", [None, b"", b"{", b"[]", b"\0\0\0\0\7Avro"])
-def test_a_record_without_an_event_stays_as_it_is(value: bytes | None) -> None:
+def test_a_record_that_is_not_a_json_object_is_left_unchanged(value: bytes | None) -> None:
     of = letter(value)
     assert RecordCorrection.parse(["unitId=u2"], "1h", BOOK).apply(of, "outcome") is of
 
@@ -100,7 +100,7 @@ def test_a_wrong_option_is_an_error(assignment: str, shift: str | None, message:
 
 
 @pytest.mark.slow
-def test_a_record_of_a_wrong_clock_is_sent_only_with_another_time(tmp_path: Path) -> None:
+def test_a_record_with_a_future_timestamp_is_sent_only_with_a_shift(tmp_path: Path) -> None:
     """It was refused an hour ago, and would be accepted by now, with an event time an hour too late."""
     lab = lab_on_disk(tmp_path / "lake")
     begin_at(lab, 1_000)

@@ -62,7 +62,7 @@ def test_a_record_is_sent_only_if_the_lake_lacks_its_event(busy: Lab) -> None:
     assert found == {case: code for case, (_, code) in CASES.items()}
 
 
-def test_a_record_is_sent_once_its_flag_file_is_there(busy: Lab) -> None:
+def test_a_record_is_sent_once_its_flag_file_exists(busy: Lab) -> None:
     unknown = letter(outcome("u2", 72, flagKey="other"), REFUSED)
     [decision] = decided(busy, unknown)
     assert decision == ReplayDecision("refused", "unknown_flag: flagKey: no contract has the flag 'other'")
@@ -101,7 +101,7 @@ def test_a_record_goes_to_the_partition_of_its_unit(tmp_path: Path) -> None:
     assert found == murmur2_partition(units, 4).tolist()
 
 
-def test_records_of_forgotten_ids_are_neither_sent_nor_awaited(tmp_path: Path) -> None:
+def test_records_of_forgotten_ids_are_skipped_and_need_no_fix(tmp_path: Path) -> None:
     lab = lab_on_disk(tmp_path / "lake")
     values = [
         outcome("cust_0001", 1, flagKey="other"),

@@ -37,12 +37,12 @@ def test_a_time_option_accepts_a_timestamp_or_an_age() -> None:
         parse_time_or_age("yesterday", NOON)
 
 
-def test_an_unknown_reason_is_an_error_that_lists_them() -> None:
+def test_the_error_for_an_unknown_reason_lists_the_valid_reasons() -> None:
     with pytest.raises(SettingsError, match="'lat' is not a reason; the reasons are bad_framing, future_timestamp, "):
         DeadLetterFilter(reasons=("lat",))
 
 
 @pytest.mark.parametrize("text", ["outcomes", "outcomes/5", "outcomes/5/x", "outcomes/5/9-30", "a b/1/2", "\x1b/1/2"])
-def test_a_place_has_topic_partition_and_offset(text: str) -> None:
-    with pytest.raises(SettingsError, match="is not the place of a record; write it as outcomes/5/17"):
+def test_a_position_needs_topic_partition_and_offset(text: str) -> None:
+    with pytest.raises(SettingsError, match="is not the position of a record; write it as outcomes/5/17"):
         DeadLetterFilter(origins=(text,))

@@ -136,7 +136,7 @@ def test_the_list_of_letters_fits_a_narrow_terminal() -> None:
     assert len(Console(width=80).render_lines(output.groups_table([group], LATER + 45 * MINUTE))) == 2
 
 
-def test_names_from_records_cannot_fill_the_memory() -> None:
+def test_the_number_of_dead_letter_groups_is_limited() -> None:
     groups = output.count_letters((made(number, flag=f"flag-{number}") for number in range(1_100)), LATER)
     assert (len(groups), groups[0].flag, groups[0].letters) == (1_001, "(others)", 100)
     summary = ReplaySummary()

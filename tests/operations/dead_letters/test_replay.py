@@ -77,7 +77,7 @@ def origins(records: list[Record]) -> list[str]:
     return sorted((dict(record.headers)[REPLAYED_HEADER] or b"").decode() for record in records)
 
 
-def test_key_and_value_are_those_of_the_record() -> None:
+def test_a_replay_keeps_the_key_and_value_of_the_record() -> None:
     desk = Desk(topics_with(refused(1)))
     desk.replay()
     [again] = desk.sent()
@@ -93,7 +93,7 @@ def test_a_second_replay_sends_nothing() -> None:
     assert len(desk.sent()) == 3
 
 
-def test_a_letter_that_is_there_twice_is_sent_once() -> None:
+def test_a_duplicate_dead_letter_is_sent_once() -> None:
     """A worker that died before its checkpoint refuses the records again."""
     desk = Desk(topics_with(refused(2) * 2))
     desk.replay()
@@ -111,7 +111,7 @@ def test_a_dry_run_sends_and_writes_nothing() -> None:
     assert (len(desk.sent()), desk.storage.list("replays")) == (2, before)
 
 
-def test_sent_letters_count_however_many_problems_others_have() -> None:
+def test_sent_letters_are_counted_even_with_many_distinct_problems() -> None:
     summary = ReplaySummary()
     for number, each in enumerate(refused(200)):
         summary.add(each, ReplayDecision("refused", f"problem {number}"))
@@ -144,7 +144,7 @@ def test_the_second_of_two_concurrent_replays_stops() -> None:
         first.finish(["a"])
 
 
-def test_the_ledger_knows_what_was_changed_and_dismissed() -> None:
+def test_the_ledger_records_corrections_and_dismissals() -> None:
     storage = MemoryStorage()
     ledger = ReplayLedger(storage, "a")
     ledger.begin(["a"], {}, NOON, {"set": {"flagKey": "route"}})
@@ -197,7 +197,7 @@ def test_foreign_records_in_a_dead_letter_topic_are_skipped() -> None:
 
 
 def test_only_partitions_and_offsets_that_may_match_are_read() -> None:
-    """Millions of old letters must not slow down a search in those of the last hour."""
+    """Millions of old dead letters must not slow down a search of the last hour."""
     topics = topics_with(refused(5))
     topics.logs["outcomes.dlq"][1] = topics.logs["outcomes.dlq"][0]
     read = set[int]()

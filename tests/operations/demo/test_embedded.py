@@ -13,7 +13,7 @@ from pipeline.runtime.kafka.topics import await_brokers
 
 @pytest.mark.embedded
 @pytest.mark.usefixtures("embedded")  # skipped without it
-def test_broker_answers_inside_the_block_only(tmp_path: Path) -> None:
+def test_the_broker_runs_only_inside_the_with_block(tmp_path: Path) -> None:
     with embedded_broker(tmp_path / "broker.log") as bootstrap:
         assert bootstrap.startswith("127.0.0.1:")
         await_brokers({"bootstrap.servers": bootstrap})
@@ -34,7 +34,7 @@ def test_a_broker_that_exits_at_once_is_an_error_with_its_output(
         pass
 
 
-def test_a_platform_without_the_program_is_an_error_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unsupported_platform_is_an_error_with_a_fix(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CALF_TANSU_BIN", os.devnull)
     with pytest.raises(KafkaUnavailable, match="EVIDENCE_BOOTSTRAP_SERVERS"), embedded_broker():
         pass

@@ -195,8 +195,8 @@ def test_another_seed_gives_other_bytes(contract: Contract) -> None:
     assert one.first != other.first
 
 
-def test_about_as_many_messages_as_asked_for(traffic: PlantedTraffic) -> None:
-    """Those of the ticket system come besides."""
+def test_the_message_count_is_close_to_the_requested_count(traffic: PlantedTraffic) -> None:
+    """The events of the ticket system are not included in the requested count."""
     alone = traffic.planted.records["by_unit", "outcome"]
     assert 20_000 <= len(traffic.first) + len(traffic.second) - alone < 20_020
     assert alone > 400
@@ -215,7 +215,7 @@ def test_every_fault_is_planted(contract: Contract, events: int) -> None:
 
 
 def test_the_candidate_is_worse_as_assigned_and_better_on_clean_units(traffic: PlantedTraffic) -> None:
-    """Its fallbacks are planted on hard units, so its clean units are the easier ones."""
+    """The candidate's fallbacks are planted on hard units, so its clean units are easier than average."""
     resolved: dict[tuple[str, bool], list[bool]] = defaultdict(list)
     fell_back = set()
     for message in (*traffic.first, *traffic.second):
@@ -240,7 +240,7 @@ def test_each_stage_has_its_share_of_the_candidate(traffic: PlantedTraffic, stag
 
 
 @pytest.mark.slow
-def test_decode_refuses_what_was_planted_and_nothing_else(contract: Contract, traffic: PlantedTraffic) -> None:
+def test_the_decoder_refuses_exactly_the_planted_invalid_records(contract: Contract, traffic: PlantedTraffic) -> None:
     decoder = BatchDecoder(ContractBook([contract]), max_value_bytes=1 << 20, max_future_us=10 * MINUTE)
     reasons: Counter[str] = Counter()
     for kind in ("exposure", "outcome", "guardrail"):
@@ -265,7 +265,7 @@ def test_messages_arrive_out_of_order_by_less_than_a_minute(contract: Contract, 
             newest = max(newest, at)
 
 
-def test_the_first_part_ends_before_the_windows_of_misplaced_messages_do(traffic: PlantedTraffic) -> None:
+def test_windows_of_misplaced_messages_are_still_open_after_the_first_part(traffic: PlantedTraffic) -> None:
     end = max(message.timestamp_ms for message in traffic.first)
     misplaced = [message for message in traffic.first if message.partition != ANY_PARTITION]
     assert len(misplaced) == traffic.planted.records["refused", "rerouted"]
@@ -280,5 +280,5 @@ def test_the_conversation_of_the_documentation_has_an_outcome_without_time(traff
     assert 0 < outcome.timestamp_ms - exposure.timestamp_ms < 10 * 60_000
 
 
-def test_nothing_happens_after_now(traffic: PlantedTraffic) -> None:
+def test_no_message_is_dated_in_the_future(traffic: PlantedTraffic) -> None:
     assert all(message.timestamp_ms * 1_000 < NOW for message in (*traffic.first, *traffic.second))

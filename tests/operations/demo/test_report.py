@@ -1,4 +1,4 @@
-"""The report of the demo shows what is not as planted."""
+"""The demo's report shows each count that differs from the planted count."""
 
 from collections import Counter
 from pathlib import Path
@@ -27,7 +27,7 @@ def test_the_report_ends_with_the_verdict(capsys: pytest.CaptureFixture[str], fo
     assert capsys.readouterr().out.splitlines()[-1] == last
 
 
-def test_a_record_that_was_not_planted_is_wrong() -> None:
+def test_an_unexpected_record_is_reported_as_a_mismatch() -> None:
     found = PLANTED.records + Counter({("open", "exposure"): 1})
     report = DemoReport(PLANTED, PlantedCounts(PLANTED.facts, found), {})
     assert report.mismatches == 1

@@ -69,7 +69,7 @@ def live(seed: int, count: int, harm: PlantedHarm | None = None) -> list[Synthet
         pytest.param(BOOLEAN_FLAG, id="boolean flag"),
     ],
 )
-def test_bodies_are_valid_events_of_any_flag(text: str) -> None:
+def test_generated_events_are_valid_for_any_flag(text: str) -> None:
     contract = load_contract(text, "flag.yaml")
     bodies = EventFactory(rng(0), contract)
     messages = []
@@ -96,7 +96,7 @@ def test_a_unit_keeps_its_variation_and_attributes() -> None:
     assert at[0] == at[1]
 
 
-def test_live_traffic_of_one_seed_and_clock_is_the_same() -> None:
+def test_the_same_seed_and_clock_give_the_same_live_traffic() -> None:
     assert live(5, 300) == live(5, 300) != live(6, 300)
 
 

@@ -38,7 +38,7 @@ def describe(contract, kind, *values):
     return [*EventLog(ContractBook([contract]), Settings()).describe(kind, records, Clock().now())]
 
 
-def test_the_starter_is_short_live_and_passes_the_checklist(contract):
+def test_the_generated_flag_file_is_short_live_and_passes_all_checks(contract):
     assert len([line for line in contract.text.splitlines() if line.partition("#")[0].strip()]) <= 30
     assert timedelta() <= NOW - to_datetime(contract.live_since) < timedelta(minutes=1)
     checked = run({}, "contracts", "check", contract.file)
@@ -54,7 +54,7 @@ def test_a_flag_that_has_a_file_gets_no_second_file(contract, tmp_path, name):
 
 
 @pytest.mark.parametrize("model", ["4.10", "no", "llama3:8b", 'a "b" #c', "$flag"])
-def test_model_names_stay_text(tmp_path, model):
+def test_model_names_are_escaped_in_generated_files_and_code(tmp_path, model):
     starter = StarterFlag("team/answer", "gpt-4.1", model)
     assert starter.save(tmp_path, NOW).variations["candidate"].model_route == model
     assert json.dumps(model) in starter.snippet("python")

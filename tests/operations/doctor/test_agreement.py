@@ -19,7 +19,7 @@ def without_flag(event: str, **fields) -> list[Sent]:
     return [sent.but(kind="outcome", body=body) for sent, body in zip(EXPOSURES, bodies, strict=True)]
 
 
-def test_duplicates_are_not_many_exposures_of_one_unit() -> None:
+def test_duplicates_are_not_reported_as_a_shared_unit_id() -> None:
     assert found([*TRAFFIC, *[EXPOSURES[0]] * 200]) == []
 
 
@@ -67,7 +67,7 @@ def test_refused_records_in_snake_case_get_the_same_findings() -> None:
     assert examined(topics_of(snake_case)).findings == examined(topics_of(sent)).findings != []
 
 
-def test_a_rollback_is_no_sample_ratio_mismatch() -> None:
+def test_a_rollback_is_not_reported_as_a_sample_ratio_mismatch() -> None:
     traffic = healthy(units=600)
     earlier_units = {sent.unit for sent in sorted(traffic, key=lambda sent: sent.at)[: len(traffic) // 3]}
     assert found(sent for sent in traffic if sent.unit in earlier_units or sent.body["variation"] == "control") == []

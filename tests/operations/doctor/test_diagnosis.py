@@ -41,7 +41,7 @@ def text(report: DoctorReport, width: int = 110) -> list[str]:
 
 @pytest.mark.slow
 @given(st.lists(st.lists(RECORDS, max_size=6).map(lambda log: log * 6), min_size=3, max_size=3))
-def test_no_record_stops_the_doctor_or_controls_the_terminal(logs: list[list[Record]]) -> None:
+def test_no_record_crashes_the_doctor_or_injects_control_characters(logs: list[list[Record]]) -> None:
     names = ("exposures", "outcomes", "guardrails")
     numbered = [[record._replace(offset=offset) for offset, record in enumerate(log)] for log in logs]
     report = examined(MemoryReader({name: {0: log} for name, log in zip(names, numbered, strict=True)}))
@@ -49,7 +49,7 @@ def test_no_record_stops_the_doctor_or_controls_the_terminal(logs: list[list[Rec
     json.dumps(report.as_json(), allow_nan=False)
 
 
-def test_the_report_does_not_call_records_accepted_that_are_refused() -> None:
+def test_refused_records_are_not_reported_as_accepted() -> None:
     sent = [one.with_body(event=None) if one.kind == "outcome" else one for one in healthy()]
     report = examined(topics_of(sent))
     assert [finding.id for finding in report.findings] == ["refused_records"]

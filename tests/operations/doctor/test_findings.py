@@ -1,4 +1,4 @@
-"""Each finding appears when its fault is planted, and no other with it."""
+"""Each planted fault produces its own finding, and no other finding."""
 
 import json
 import random
@@ -51,7 +51,7 @@ def no_false(sent: Sent) -> Sent:
 
 
 def without_flag(sent: Sent) -> Sent:
-    """Name the unit alone, as a system does that does not know the flag."""
+    """Keep only the unit ID, as a system that does not know the flag would."""
     return sent.with_body(flagKey=..., variation=...)
 
 
@@ -238,7 +238,7 @@ def test_a_finding_names_the_cause(fault: str, seen: str) -> None:
         ),
     ],
 )
-def test_a_metric_that_lacks_values(fault: Fault, seen: str) -> None:
+def test_a_metric_that_lacks_values_is_reported(fault: Fault, seen: str) -> None:
     assert seen in details(fault)
 
 
@@ -248,7 +248,7 @@ def test_a_small_sample_fails_if_all_records_are_refused(count: int) -> None:
     assert "refused_records" in found(sent)
 
 
-def test_a_rule_that_never_has_enough_units() -> None:
+def test_a_rule_that_never_has_enough_units_is_reported() -> None:
     rule = CONTRACT.text.replace("{above: 0.05, window: 15m}", "{above: 0.05, window: 15m, minimumUnits: 200}")
     [finding] = examined(topics_of(healthy(hours=3.0)), [load_contract(rule, "route.yaml")]).findings
     assert finding.id == "unfit_rules"
@@ -267,7 +267,7 @@ def test_a_rule_that_never_has_enough_units() -> None:
         ("{attribute: plan, segments: [vip], metric: resolved, worseBy: 0.1}", "no unit has the plan vip"),
     ],
 )
-def test_a_rule_that_does_not_fit_the_traffic(rule: str, seen: str) -> None:
+def test_a_rule_that_does_not_fit_the_traffic_is_reported(rule: str, seen: str) -> None:
     flag = CONTRACT.text.replace("  rollbackWhen:\n", f"  rollbackWhen:\n    odd: {rule}\n")
     [finding] = examined(topics_of(healthy()), [load_contract(flag, "route.yaml")]).findings
     [detail] = finding.details
@@ -291,23 +291,23 @@ def test_every_refusal_has_an_example_record() -> None:
         assert b'"event":null' in (topics.logs[topic][int(partition)][int(offset)].value or b"")
 
 
-def test_topics_that_differ_in_their_partitions() -> None:
+def test_unequal_partition_counts_are_reported() -> None:
     report = examined(topics_of(healthy(units=50), (12, 12, 6)))
     assert [finding.id for finding in report.findings] == ["unequal_partitions"]
 
 
-def test_a_topic_without_records() -> None:
+def test_an_empty_topic_is_reported() -> None:
     assert found(sent for sent in healthy() if sent.kind != "outcome") == ["empty_topic"]
     assert found(sent for sent in healthy(units=50) if sent.kind != "guardrail") == []
 
 
-def test_a_topic_that_does_not_exist() -> None:
+def test_a_missing_topic_is_reported() -> None:
     topics = topics_of(healthy(units=50))
     del topics.logs["outcomes"]
     assert [finding.id for finding in examined(topics).findings] == ["missing_topic"]
 
 
-def test_a_topic_that_cannot_be_read() -> None:
+def test_an_unreadable_topic_is_reported() -> None:
     class Locked(MemoryReader):
         """Refuses to read the exposures."""
 
@@ -320,7 +320,7 @@ def test_a_topic_that_cannot_be_read() -> None:
     assert [finding.seen for finding in report.findings] == ["exposures: not authorized."]
 
 
-def test_faults_at_the_same_time_are_all_found() -> None:
+def test_simultaneous_faults_are_all_found() -> None:
     names = ("CRC32 places the keys", "a required field is null", "one variation falls back")
 
     def planted(sent: Sent) -> Sent | None:
@@ -331,14 +331,14 @@ def test_faults_at_the_same_time_are_all_found() -> None:
     assert found(map(planted, healthy())) == [FAULTS[name][0] for name in names]
 
 
-def test_outcomes_without_a_flag_are_no_fault() -> None:
+def test_outcomes_without_a_flag_produce_no_finding() -> None:
     """Metrics read them, and many of their units may never have been exposed."""
     sent = [without_flag(each) if each.kind == "outcome" else each for each in healthy()]
     others = [each.with_body(unitId=f"ticket{each.at}") for each in sent if each.kind == "outcome"]
     assert found([*sent, *others]) == []
 
 
-def test_events_of_customers_are_no_fault_where_a_metric_counts_by_them() -> None:
+def test_events_with_customer_ids_produce_no_finding_if_a_metric_joins_by_customer() -> None:
     metric = "refunds: {event: refund, kind: mean, aggregate: count, window: 1h, goal: decrease, unit: plan}"
     contract = load_contract(CONTRACT.text.replace("  metrics:\n", f"  metrics:\n    {metric}\n", 1), "route.yaml")
     sent = healthy()
@@ -365,7 +365,7 @@ def test_every_kind_of_finding_has_a_test_case() -> None:
         (False, "ab", False),
     ],
 )
-def test_attempts_need_a_shared_trace(failed, traces, is_found) -> None:
+def test_attempts_without_a_shared_trace_are_reported(failed, traces, is_found) -> None:
     def with_attempts(sent: Sent) -> list[Sent]:
         if sent.kind != "exposure":
             return [sent]
@@ -398,8 +398,11 @@ def test_an_unfamiliar_name_is_reported_although_the_variation_lists_its_models(
     ("where", "hint"),
     [
         ("{status: escalated}", None),
-        ("{status: Escalated}", "status is never Escalated, as where has it; did you mean escalated?"),
-        ("{staus: escalated}", "has staus, which where names; did you mean status?"),
+        (
+            "{status: Escalated}",
+            "status is never Escalated, which the metric's where condition names; did you mean escalated?",
+        ),
+        ("{staus: escalated}", "has staus, which the metric's where condition needs; did you mean status?"),
     ],
 )
 def test_a_condition_that_no_event_can_meet_is_reported(where, hint) -> None:

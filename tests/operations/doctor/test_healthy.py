@@ -38,7 +38,7 @@ def test_a_backfill_is_not_taken_for_a_wrong_clock() -> None:
     assert found(sent.but(at=NOW - MINUTE + number) for number, sent in enumerate(healthy())) == []
 
 
-def test_a_few_faulty_records_are_no_finding() -> None:
+def test_a_few_faulty_records_produce_no_finding() -> None:
     sent = healthy()
     odd = [one.with_body(variation="typo") for one in sent[:4]] + [one.but(key=b"?") for one in sent[4:8]]
     report = examined(topics_of([*odd, *sent[8:]]))

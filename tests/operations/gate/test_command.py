@@ -74,13 +74,13 @@ def test_an_error_without_a_score_counts_against_the_candidate_until_a_rerun(gat
     ("text", "problem"),
     [
         ("case,variation,cost\n1,control,1", "has no column .correct.*--score NAME=COLUMN"),
-        ("case,variation,correct,cost\n1,control,1,1", "the results are of control; add files"),
-        ("case,variation,correct,cost\n1,control,1,1\n1,new,1,1", "does not name one variation"),
+        ("case,variation,correct,cost\n1,control,1,1", "the results cover control; add files"),
+        ("case,variation,correct,cost\n1,control,1,1\n1,new,1,1", "does not identify a variation"),
         ("case,correct,cost\n1,1,1", "write it as control=a.csv"),
         ("case,variation,correct,cost\n1,control,1,1\n1,candidate,1,much", "is not a number"),
     ],
 )
-def test_unusable_input_is_one_line_and_no_verdict(gate, tmp_path, text, problem):
+def test_unusable_input_gives_a_one_line_error_and_no_verdict(gate, tmp_path, text, problem):
     (tmp_path / "a.csv").write_text(text)
     code, error = gate("a.csv")
     assert code == 2
@@ -136,7 +136,7 @@ SHAPES = {
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_common_shapes_give_the_measured_values(gate, shape):
+def test_common_file_layouts_give_the_measured_values(gate, shape):
     document, options = SHAPES[shape]
     code, result = gate(save(document), *options.split())
     assert code == 0, result
@@ -184,7 +184,7 @@ CALL = {"event": "model", "output": {"usage": {"total_cost": 0.5}}}
         {"model_usage": {"gpt-5-mini": {"total_cost": 1}}, "events": [CALL, {"type": "scorers"}, CALL]},
     ],
 )
-def test_the_judge_is_not_part_of_the_cost(gate, usage):
+def test_the_cost_excludes_calls_of_the_judge_model(gate, usage):
     log = inspect_log("gpt-5-mini", "CCCC")
     log["samples"] = [sample | usage for sample in log["samples"]]
     _, result = gate(save(log), save(inspect_log("gpt-4.1", "CCCC"), "a.json"), "--score", "correct=match")

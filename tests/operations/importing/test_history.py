@@ -64,14 +64,14 @@ def test_changed_rows_in_a_renamed_file_require_replace(user):
     assert user.query(TOTALS) == [(20, 40)]
 
 
-def test_two_exports_in_one_import_are_refused(user):
+def test_two_conflicting_exports_in_one_import_are_refused(user):
     request = ImportRequest([user.save("x.csv", *costing(1)), user.save("y.csv", *costing(2))], local=True)
     with pytest.raises(UnreadableTable, match="the same rows with other values"):
         ImportJob(user.settings, request, ImportDialogue()).run()
 
 
 @pytest.mark.slow
-def test_another_test_gets_its_own_flag(user):
+def test_data_of_another_experiment_gets_its_own_flag(user):
     user.imports("x.csv", *costing(1))
     assert user.imports("y.csv", *costing(2, time=lambda n, _: at(9_000 + n))).flags == ["y"]
     assert user.query(TOTALS) == [(20, 20)]

@@ -1,4 +1,4 @@
-"""Imports of tables and events: each row counts once, and bad ones are named."""
+"""Imports of tables and events: each row counts once, and bad rows are reported."""
 
 import json
 import random
@@ -105,7 +105,7 @@ def test_texts_and_empty_cells_reach_the_events_as_they_are(user):
     ]
 
 
-def test_rows_without_a_model_do_not_say_what_ran(user):
+def test_rows_without_a_model_column_publish_no_model_route(user):
     user.imports("x.csv", *tickets(4, model=lambda n, _: "gpt-4.1" if n else ""))
     rows = user.query("SELECT unit_id, model_route, prompt_version, failed FROM events WHERE kind = 'exposure'")
     assert rows[:2] == [("t0", None, None, None), ("t1", "gpt-4.1", None, None)]
@@ -137,7 +137,7 @@ def test_plain_rows_are_read_from_json(user, form):
 
 
 @pytest.mark.slow
-def test_an_option_settles_the_order_of_dates(user):
+def test_the_dates_option_resolves_ambiguous_dates(user):
     rows = tickets(2, time=lambda *_: "06/07/2026")
     with pytest.raises(UnreadableTable, match="add --dates day-first or --dates month-first"):
         user.imports("x.csv", *rows)
@@ -190,7 +190,7 @@ def test_a_column_that_is_not_imported_is_named(user):
     assert "unused columns (--metric, --attribute): note" in user.notes[0]
 
 
-def test_names_stay_text_in_the_starter_file(user):
+def test_names_are_escaped_in_the_generated_flag_file(user):
     odd = "it's: {a} #b"
     user.imports("x.csv", f"variant,{odd}", "true,5", f"{odd},7", control="true", metrics=[f"{odd}:decrease"])
     contract = load_contract((user.settings.flags / "x.yaml").read_text(), "x.yaml")

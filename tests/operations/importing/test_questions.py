@@ -1,4 +1,4 @@
-"""What a table does not settle is asked, and is never decided by a guess."""
+"""If a table is ambiguous, the import asks the user instead of guessing."""
 
 import os
 import pty
@@ -125,7 +125,7 @@ def test_one_value_of_a_column_can_be_a_metric(user):
         user.plan(tickets(state=lambda *_: "done"), metrics=["state=Dne"])
 
 
-def test_the_column_with_a_control_is_the_variation(user):
+def test_the_column_that_contains_control_is_chosen_as_the_variation(user):
     plan = user.plan(
         tickets(variation=None, age_group=lambda _, x: ("18-34", "35+")[x < 0.5], split=lambda n, _: ARMS[n % 2])
     )
@@ -133,7 +133,7 @@ def test_the_column_with_a_control_is_the_variation(user):
 
 
 @pytest.mark.slow
-def test_a_stray_spelling_is_no_variation(user):
+def test_a_rare_misspelling_does_not_become_a_variation(user):
     rows = tickets()
     rows[0]["variation"], rows[2]["variation"], rows[4]["variation"] = "Control", "contrl", "\uff43ontrol."
     assert [row.line for row in user.imports("x.csv", *rows).bad_rows] == [4]
@@ -141,7 +141,7 @@ def test_a_stray_spelling_is_no_variation(user):
 
 
 @pytest.mark.slow
-def test_words_statuses_and_calls_are_read(user):
+def test_yes_no_words_status_columns_and_per_call_rows_are_read(user):
     columns = {
         "solved": None,
         "ticket": lambda n, _: f"c{n}" if n % 2 == 0 else f"c{n // 8 * 8 + 1}",  # four calls in each of the candidate's
@@ -220,7 +220,7 @@ def test_questions_are_asked_interactively_on_a_terminal(user):
 
 
 @pytest.mark.slow
-def test_a_wide_table_is_asked_for_its_outcomes_first(user):
+def test_for_a_wide_table_the_first_question_is_which_columns_are_outcomes(user):
     facts = {f"fact{letter}": lambda _, x: x for letter in "abcdefgh"}
     rows = tickets(solved=None, **facts, exam=lambda n, x: x + n % 2, cost=lambda _, x: x)
     [question] = user.plan(rows).questions

@@ -59,7 +59,7 @@ def test_debezium_decimals_and_local_times_are_read_without_their_schema():
     assert (event["unitId"], event["total"], event["tax"], event["timestamp"]) == ("1", 12.5, 1.125, AT)
 
 
-def test_an_outbox_payload_is_read_in_its_row_and_by_itself():
+def test_an_outbox_payload_is_read_with_or_without_its_enclosing_row():
     [change] = debezium("outbox")
     text = change["value"]["payload"]["after"]["payload"]
     for prefix, value in (("payload.after.payload.", change["value"]), ("", json.dumps(text).encode())):
@@ -74,7 +74,7 @@ def test_a_tombstone_deletes_the_row_in_its_key_and_other_tables_delete_nothing(
 
 
 @pytest.mark.parametrize(("field", "condition"), [("v: details.v", ""), ("v: details", ""), ("", "details.v: 1")])
-def test_an_omitted_column_replaces_no_version_unless_the_row_no_longer_matches(field, condition):
+def test_an_update_with_an_omitted_column_keeps_the_old_version_if_the_row_still_matches(field, condition):
     rows = outcomes(f"unitId: u, eventId: id, {field}", more=f"changes: {{}}, where: {{paid: true, {condition}}}")
     update = {"id": 1, "u": "a", "paid": True, "details": "__debezium_unavailable_value"}
     mapped = rows.read(message(update))
@@ -93,19 +93,19 @@ def test_a_flattened_deletion_gets_the_time_of_its_record(time):
 
 
 @pytest.mark.parametrize(("changes", "tables"), [("{}", 2), ("{sharedIds: true}", 1)])
-def test_changes_name_their_table(changes, tables):
+def test_change_records_identify_their_table(changes, tables):
     rows = outcomes("unitId: u, eventId: id", more=f"changes: {changes}")
     records = [{"op": "u", "id": 1, "u": "a", "source": {"db": db, "lsn": lsn}} for lsn, db in enumerate("aab")]
     assert len({events(rows, change)[0].get(TABLE_MARKER) for change in records}) == tables
 
 
-def test_a_tombstone_has_the_table_of_its_row():
+def test_a_tombstone_belongs_to_the_same_table_as_its_row():
     rows = outcomes("unitId: u, eventId: $key.id", more="changes: {}")
     [insert] = events(rows, {"op": "c", "u": "a", "source": {"db": "a"}}, key=b'{"id": 3}')
     assert events(rows, None, key=b'{"id": 3}')[0][TABLE_MARKER] == insert[TABLE_MARKER]
 
 
-def test_segment_skips_other_experiments():
+def test_the_segment_example_skips_other_experiments():
     assert events(source("segment"), track("Experiment Viewed", "m", experiment_name="x", variation_name="a")) == []
 
 
@@ -126,7 +126,7 @@ def test_avro_types_of_one_topic_have_names_and_keys_are_decoded(server):
         ({"type": {"type": "string", "logicalType": "uuid"}}, b"\0"),
     ],
 )
-def test_an_unmapped_avro_field_refuses_no_record(server, field, value):
+def test_an_invalid_avro_field_is_ignored_if_it_is_not_mapped(server, field, value):
     frame = register(server, record("Closed", TICKET, {"name": "other", **field}))
     assert len(events(outcomes("unitId: ticket", server, "avro"), frame + b"\2a" + value)) == 1
 
@@ -140,7 +140,7 @@ def test_a_schema_is_looked_up_in_the_context_of_its_topic(server):
     assert events(outcomes("unitId: ticket", server, "avro"), b"\0\0\0\0\1\2a")[0]["unitId"] == "a"
 
 
-def test_descriptors_of_karapace_are_repaired_and_an_unset_zero_hides_no_path(server):
+def test_karapace_descriptors_are_repaired_and_an_unset_field_falls_back_to_the_next_path(server):
     file = FileDescriptorProto(syntax="proto3")
     fields = file.message_type.add(name="Ticket").field
     fields.add(name="old", number=1, type="TYPE_INT32", label=1)
@@ -154,5 +154,5 @@ def test_descriptors_of_karapace_are_repaired_and_an_unset_zero_hides_no_path(se
 
 @pytest.mark.parametrize("form", ["json", "avro"])
 @pytest.mark.parametrize(("value", "name"), [(b"\3\0" + bytes(20), "Glue"), (bytes(8) + b"\7\2a", "Apicurio")])
-def test_other_framings_are_named(server, form, value, name):
+def test_unsupported_framings_are_named_in_the_error(server, form, value, name):
     assert name in outcomes("unitId: u", server, form).read(message(value)).problem

@@ -72,7 +72,7 @@ def valid_events(name, record):
     return [read_event(kind, encode_event(fields))[0] for kind, fields, *_ in mapped.events]
 
 
-def test_segment():
+def test_the_segment_example_maps_its_records():
     [viewed] = valid_events("segment", track("Experiment Viewed", "m1", experiment_name=FLAG, variation_name="control"))
     [closed] = valid_events("segment", track("Ticket Closed", "m2", user=None, resolved=True))
     assert (viewed.event_id, viewed.unit_id, viewed.flag_key, viewed.variation) == ("m1", "user_77", FLAG, "control")
@@ -80,7 +80,7 @@ def test_segment():
     assert valid_events("segment", track("Page Viewed", "m3")) == []
 
 
-def test_go_feature_flag():
+def test_the_go_feature_flag_example_maps_its_records():
     [exposure] = valid_events("go-feature-flag", evaluation())
     assert (exposure.unit_id, exposure.variation, exposure.model_route) == ("conv_1", "candidate", None)
     assert exposure.timestamp == 1780827330 * 10**6
@@ -88,7 +88,7 @@ def test_go_feature_flag():
     assert valid_events("go-feature-flag", evaluation(key="dark_mode")) == []
 
 
-def test_litellm():
+def test_the_litellm_example_maps_its_records():
     exposure, outcome = valid_events("litellm", call_log())
     assert (exposure.model_route, exposure.failed, exposure.trace_id) == ("support_model_b", False, "trace-1")
     assert outcome.metrics == {"cost": 0.0141, "latencyMs": 840, "inputTokens": 912, "outputTokens": 188}
@@ -102,7 +102,7 @@ def test_each_element_of_an_array_is_mapped_as_a_record():
     assert ids == ["t/0/7@1780827330000.0", "t/0/7@1780827330000.2"]
 
 
-def test_key_and_headers_have_paths():
+def test_paths_can_read_the_key_and_the_headers():
     text = "topic: t\nevents: [{kind: outcome, fields: {unitId: $key, event: $headers.ce.type}}]"
     [event] = events(source(text), {}, key=b"u1", headers=[("ce.type", b"closed")])
     assert (event["unitId"], event["event"]) == ("u1", "closed")
@@ -110,7 +110,7 @@ def test_key_and_headers_have_paths():
 
 
 @pytest.mark.parametrize("prefix", [b"\xef\xbb\xbf", b"\0\0\0\0\7", b""])
-def test_json_as_producers_write_it(prefix):
+def test_nonstandard_json_is_decoded(prefix):
     value = json.dumps(call_log(response_cost=float("nan"), messages="\ud83d")).encode()
     _, outcome = events(source("litellm"), prefix + value)
     assert outcome["latencyMs"] == 840
@@ -151,7 +151,7 @@ def test_avro_schemas_may_refer_to_others(server):
 @pytest.mark.parametrize(
     "options", [{}, {"schema.id.serializer": header_schema_id_serializer}], ids=["prefix", "header"]
 )
-def test_protobuf(server, options):
+def test_protobuf_records_are_mapped(server, options):
     pool = descriptor_pool.DescriptorPool()
     for known in (timestamp_pb2, wrappers_pb2):
         pool.AddSerializedFile(known.DESCRIPTOR.serialized_pb)
@@ -200,14 +200,14 @@ def test_a_wrong_format_is_named(server):
         source("tickets")
 
 
-def test_an_unknown_schema_is_asked_for_once(server):
+def test_an_unknown_schema_is_requested_only_once(server):
     tickets = source("tickets", schema_registry_url=server.url)
     assert {tickets.read(message(b"\0\0\0\0\x09")).problem for _ in range(5)} == {"the registry has no schema 9"}
     assert server.requests == 2  # with the subject of the topic, and without
 
 
 @pytest.mark.parametrize("status", [401, 404, 503])
-def test_a_failing_registry_makes_no_record_unreadable(server, status, monkeypatch):
+def test_a_registry_outage_does_not_turn_records_into_dead_letters(server, status, monkeypatch):
     monkeypatch.setattr(registry, "RETRY_S", 0)
     tickets = source("tickets", schema_registry_url=server.url)
     value = avro(server.url, ticket_schema(), ticket())
@@ -221,7 +221,7 @@ def test_a_failing_registry_makes_no_record_unreadable(server, status, monkeypat
 @pytest.mark.parametrize(
     ("user", "authorization"), [("key", f"Basic {base64.b64encode(b'key:p@ss:1').decode()}"), (None, "Bearer p@ss:1")]
 )
-def test_authentication_and_tls(server, tmp_path, user, authorization):
+def test_the_registry_client_supports_authentication_and_tls(server, tmp_path, user, authorization):
     value = avro(server.url, ticket_schema(), ticket())
     certificates = make_certificates(tmp_path)
     with registry_server(certificates) as secured:

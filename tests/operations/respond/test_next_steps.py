@@ -49,7 +49,7 @@ class Release:
         self.lab.checkpoint(self.writer, close=False)
 
     def goes(self, *steps):
-        """Let the readout have these steps, a minute each and with new data; return those that people were told."""
+        """Simulate one readout per minute with these next steps; return the steps that were notified."""
         self.told.clear()
         for step in steps:
             self.lab.publish("exposures", *[exposure(f"unit {self.now}", 12)] * (1 + self.computed))
@@ -101,7 +101,7 @@ def test_readouts_need_new_data_and_take_a_tenth_of_a_core(release):
     assert release.computed == 2
 
 
-def test_a_readout_waits_for_a_tenth_more_data_or_an_hour_or_a_new_flag_file(release):
+def test_a_readout_is_recomputed_after_data_growth_an_hour_or_a_flag_file_change(release):
     def computed_after(exposures, time=MINUTE):
         release.lab.publish("exposures", *[exposure("a", 12)] * exposures)
         release.checkpoint()

@@ -158,13 +158,13 @@ def test_signals_that_need_a_person_change_nothing(scene):
     assert (scene.after(2), scene.hook.changes) == (["needs_action"] * 4, [])
 
 
-def test_a_redirect_to_a_login_page_is_no_rollback(scene):
+def test_a_redirect_to_a_login_page_does_not_count_as_a_rollback(scene):
     scene.hook.status = 302
     scene.signal()
     assert scene.after(2) == ["needs_action"]
 
 
-def test_an_outage_is_retried_while_the_chat_hangs(scene):
+def test_a_rollback_is_retried_while_a_notification_hangs(scene):
     chat = webhook()
     released = threading.Event()
     chat.answer = lambda *_: (200, released.wait())
@@ -194,7 +194,7 @@ def test_a_rollback_does_not_wait_for_a_lake_that_hangs_and_is_recorded_later(sc
     assert (scene.after(2), len(scene.hook.changes)) == ([], 1)
 
 
-def test_metrics_show_a_failing_rollback_and_the_probe_a_stuck_responder(scene):
+def test_metrics_report_a_failing_rollback_and_the_probe_reports_a_stuck_responder(scene):
     health = ResponderHealth(scene.responder, Notifier([]), None, None, lambda: scene.now, scene.now)
     monitor, port = ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live), free_port()
     failure = 'evidence_responder_rollback_failure_timestamp_seconds{flag_key="route"}'
@@ -274,7 +274,7 @@ def test_a_heartbeat_counts_for_the_variation_whose_route_it_names(scene, models
     assert statuses == ["changed", status]
 
 
-def test_our_own_change_is_no_restart_but_a_later_edit_is(scene):
+def test_only_edits_by_others_count_as_a_restart_of_the_flag(scene):
     double = growthbook("2026-01-01T00:00:00Z")
     [feature] = (answer["feature"] for answer in double.answers.values())
     double.reply = lambda _: feature.update(dateUpdated=format_time(scene.now))

@@ -42,7 +42,7 @@ def change_of(name, double, rollback=ROLLBACK):
 
 @pytest.mark.parametrize("names", [("control", "candidate"), (None, None)], ids=["named", "by value"])
 @pytest.mark.parametrize("off", [{"offVariation": 1}, {"offVariation": 0}, {}], ids=["last", "control", "none"])
-def test_launchdarkly(tmp_path, names, off):
+def test_the_launchdarkly_sdk_sees_the_rollback(tmp_path, names, off):
     split = {"rollout": {"variations": [{"variation": 0, "weight": 50_000}, {"variation": 1, "weight": 50_000}]}}
     state = {"on": True, "fallthrough": split, "targets": [{"variation": 1, "values": USERS[:1]}], **off}
 
@@ -101,7 +101,7 @@ def flagsmith_with(base, option, override):
     [("old", "new", "old"), ("new", "old", "new"), ("old", None, "new"), ("new", None, "new")],
     ids=["a variant", "beside the variants", "a segment", "everywhere"],
 )
-def test_flagsmith(base, option, override):
+def test_the_flagsmith_sdk_sees_the_rollback(base, option, override):
     double, default, segment = flagsmith_with(base, option, override)
 
     def feature(state):
@@ -138,7 +138,7 @@ def test_flagsmith_is_left_alone_if_no_value_is_known_to_be_the_target():
 
 
 @pytest.mark.parametrize("is_enabled", [True, False])
-def test_featbit(is_enabled):
+def test_the_featbit_sdk_sees_the_rollback(is_enabled):
     split = [{"id": "C", "rollout": [0, 0.5]}, {"id": "N", "rollout": [0.5, 1]}]
     rule = {
         "conditions": [{"property": "keyid", "op": "Equal", "value": USERS[0]}],
@@ -168,7 +168,7 @@ def test_featbit(is_enabled):
     assert served() == {"old"}
 
 
-def test_growthbook():
+def test_the_growthbook_sdk_sees_the_rollback():
     features = {KEY: {"defaultValue": "new", "rules": [{"variations": ["old", "new"]}]}}
 
     def served():
@@ -180,7 +180,7 @@ def test_growthbook():
     assert served() == {"code"}
 
 
-def test_unleash():
+def test_the_unleash_sdk_sees_the_rollback():
     variants = [{"name": name, "weight": 500, "stickiness": "default"} for name in ("control", "candidate")]
     rollout = {"rollout": "100", "stickiness": "default", "groupId": KEY}
     flag = {
@@ -209,7 +209,7 @@ def test_a_flag_is_not_disabled_if_false_is_the_harmful_variation(name):
 
 
 @pytest.mark.parametrize("is_list", [False, True], ids=["map", "list"])
-def test_flagd(tmp_path, is_list):
+def test_the_flagd_evaluator_sees_the_rollback(tmp_path, is_list):
     targeting = {"fractional": [["a", 50], ["b", 50]]}
     flag = {"state": "ENABLED", "variants": {"a": "old", "b": "new"}, "defaultVariant": "b", "targeting": targeting}
     file = tmp_path / "flags.json"

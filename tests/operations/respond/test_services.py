@@ -31,7 +31,7 @@ def roll_back(name, double, token="token", environment="production", **options):
 
 
 @pytest.mark.parametrize("name", DOUBLES)
-def test_the_flag_is_changed(name):
+def test_a_rollback_changes_the_flag_in_each_service(name):
     double = DOUBLES[name](BEFORE)
     roll_back(name, double)
     assert double.changes == [double.expected]
@@ -42,7 +42,7 @@ def test_the_flag_is_changed(name):
     ("changed", "options", "reason"),
     [(AFTER, {}, "changed after the signal"), (BEFORE, {"apply": False}, "dry run"), (BEFORE, {"token": "x"}, "401")],
 )
-def test_the_flag_is_left_alone(name, changed, options, reason):
+def test_a_refused_rollback_leaves_the_flag_unchanged(name, changed, options, reason):
     double = DOUBLES[name](changed)
     with pytest.raises(RollbackRefused, match=reason):
         roll_back(name, double, **options)
@@ -50,7 +50,7 @@ def test_the_flag_is_left_alone(name, changed, options, reason):
 
 
 @pytest.mark.parametrize(("name", "dump"), [("flags.json", json.dumps), ("flags.yaml", yaml.safe_dump)])
-def test_a_flag_in_a_flagd_file_is_changed_until_someone_edits_that_flag(tmp_path, name, dump):
+def test_a_flagd_flag_is_rolled_back_unless_it_was_edited_after_the_signal(tmp_path, name, dump):
     variants = {"candidate": "on", "fallback": "a"}
     flags = {key: {"variants": {**variants}, "defaultVariant": "candidate", "targeting": {"if": []}} for key in "abc"}
     file = tmp_path / name
@@ -87,7 +87,7 @@ def test_a_dry_run_finds_a_missing_flag(name):
 
 def test_statsig_says_that_its_defaults_are_unknown_and_guesses_no_group():
     double = DOUBLES["statsig"](BEFORE)
-    with pytest.raises(RollbackRefused, match="default values, which we cannot read"):
+    with pytest.raises(RollbackRefused, match="default values, which the responder cannot read"):
         roll_back("statsig", double, apply=False)
     [groups] = (answer["data"]["groups"] for answer in double.answers.values())
     groups.append({"name": "Test 2"})
@@ -109,7 +109,7 @@ def test_optimizely_must_permit_and_apply_the_change():
         roll_back("optimizely", double, apply=False)
 
 
-def test_requests_keep_to_the_rate_limit_and_to_retry_after(monkeypatch):
+def test_requests_obey_the_rate_limit_and_retry_after(monkeypatch):
     pauses = []
     clock = SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
     monkeypatch.setattr("operations.respond.services.api.time", clock)

@@ -72,7 +72,7 @@ def test_unknown_names_raise_attribute_error():
 
 @pytest.mark.slow
 def test_the_api_works_beside_user_packages_of_the_same_names(lake, tmp_path):
-    """One of them is imported before, and the others afterwards."""
+    """One of the user's packages is imported before the API, and the others after it."""
     for package in PACKAGES:
         (tmp_path / package).mkdir()
         (tmp_path / package / "__init__.py").write_text("OWNER = 'user'")

@@ -86,7 +86,7 @@ def test_each_call_has_the_model_that_ran_and_its_own_outcomes(tmp_path, is_clos
 
 
 @pytest.mark.slow
-def test_late_records_count(tmp_path):
+def test_the_export_includes_late_records(tmp_path):
     lab = lab_with([call(0, "b")], [])
     storage = LocalStorage(tmp_path / "lake")
     begin_lake(storage, lambda: "lake")
@@ -123,7 +123,7 @@ def test_exported_values_with_colliding_names_are_all_kept(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("key", "folder"), [("../up", "%2E.%2Fup"), ("New Route", "New%20Route")])
-def test_a_flag_key_is_one_folder(tmp_path, key, folder):
+def test_any_flag_key_is_escaped_as_a_single_folder_name(tmp_path, key, folder):
     flag = f"flag: {{key: '{key}', type: string, variations: {{control: a, candidate: b}}}}"  # without an experiment
     lake = joined(tmp_path / "lake", lab_with([call(0, "b", flagKey=key)], [], flag))
     assert export(lake, tmp_path / "results", key).rows == {"units": 0, "calls": 1, "metrics": 0}
@@ -131,7 +131,7 @@ def test_a_flag_key_is_one_folder(tmp_path, key, folder):
 
 
 @pytest.mark.slow
-def test_the_files_have_the_tables_of_the_api_also_in_a_bucket(lake, bucket_lake):
+def test_files_in_a_directory_or_bucket_match_the_tables_of_the_api(lake, bucket_lake):
     for _ in range(2):
         export(lake, bucket_lake, "answers")
     storage = open_storage(bucket_lake)
@@ -182,7 +182,7 @@ def test_a_wrong_option_writes_nothing(lake, tmp_path, options, code, said):
 
 
 @pytest.mark.slow
-def test_a_flag_that_cannot_be_read_keeps_its_files_and_stops_no_other(tmp_path):
+def test_an_unreadable_flag_keeps_its_old_files_while_other_flags_are_exported(tmp_path):
     lab = lab_with([call(0, "b"), call(0, "b", flagKey="other")], [event(1, "done", cost=1)])
     lab.contracts += (load_contract(FLAG.replace("route", "other"), "other.yaml"),)
     lake = joined(tmp_path / "lake", lab)

@@ -43,7 +43,7 @@ def follow(phone, selector: str) -> str:
     return phone.inner_text("main")
 
 
-def test_a_signal_leads_to_its_action_its_units_and_the_readout(phone, tmp_path: Path) -> None:
+def test_the_signal_page_shows_the_action_and_links_to_units_and_the_readout(phone, tmp_path: Path) -> None:
     lake = written(tmp_path / "lake", "fallbacks")
     [fired] = [signal for rule in replayed(lake)["rules"] for signal in rule["fired"]]
     SignalStore(LocalStorage(lake)).add(Signal.model_validate(fired))

@@ -80,7 +80,7 @@ def test_an_address_beyond_loopback_without_a_login_is_a_warning(caplog: pytest.
     assert "set EVIDENCE_SERVE_PASSWORD" in caplog.text
 
 
-def test_the_log_has_each_request_and_no_unit(lake: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_requests_are_logged_without_unit_ids(lake: Path, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.DEBUG), served(lake) as address:
         for path in ("answers?id=conv_7", "?unit=conv_7", "conv_7", "units/conv_7", "?unit=" + "conv_7" * 2_000):
             get(address + path)
@@ -89,7 +89,7 @@ def test_the_log_has_each_request_and_no_unit(lake: Path, caplog: pytest.LogCapt
     assert "conv_7" not in caplog.text
 
 
-def test_unknown_paths_and_further_viewers_compute_nothing(lake: Path, readouts: Readouts) -> None:
+def test_unknown_paths_and_additional_viewers_trigger_no_computation(lake: Path, readouts: Readouts) -> None:
     with served(lake) as address:
         for path in ("favicon.ico", "a/b", "api/readouts/x", "dead-letters/x", "signals/x", "answers?experiment=x"):
             assert get(address + path).status == 404
@@ -105,7 +105,7 @@ def test_links_keep_the_experiment_under_a_path_prefix(lake: Path) -> None:
         assert get(address.removesuffix("tools/evidence/")).status == 404
 
 
-def test_a_flag_key_stays_text(lake: Path) -> None:
+def test_a_flag_key_is_escaped_in_pages(lake: Path) -> None:
     text = FLAG.replace("key: answers\n", 'key: "a/<b>{?#"\n')
     ContractStore(LocalStorage(lake)).save(load_contract(text, "odd.yaml"))
     link = "a%2F%3Cb%3E%7B%3F%23"

@@ -96,7 +96,7 @@ def test_a_sealed_lake_fences_its_workers(world: World) -> None:
     assert checked
 
 
-def test_of_two_adoptions_at_once_one_takes_effect(world: World) -> None:
+def test_only_one_of_two_concurrent_adoptions_takes_effect(world: World) -> None:
     world.cluster.grow(4)
     with pytest.raises(Fenced, match="another command has started generation 2"):
         world.adoption(lambda step: step == "switch" and world.adoption().apply()).apply()

@@ -1,4 +1,4 @@
-"""Random streams give the facts of a naive oracle, whatever happens to the topics and whoever is killed.
+"""Random streams produce the same facts as a naive reference join, despite topic changes and killed processes.
 
 SEEDS=200 runs more of them.
 """
@@ -128,11 +128,11 @@ def play(lake: object, seed: int, changes: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SEEDS", "2"))))
-def test_facts_equal_those_of_the_oracle_in_a_directory(tmp_path: Path, seed: int, monkeypatch) -> None:
+def test_facts_in_a_directory_match_the_reference_join(tmp_path: Path, seed: int, monkeypatch) -> None:
     if seed % 2:
         shrink(random.Random(seed), monkeypatch)  # noqa: S311
     play(tmp_path, seed, changes=3)
 
 
-def test_facts_equal_those_of_the_oracle_in_a_bucket(bucket_lake: str) -> None:
+def test_facts_in_a_bucket_match_the_reference_join(bucket_lake: str) -> None:
     play(bucket_lake, seed=5, changes=2)
