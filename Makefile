@@ -13,7 +13,7 @@ COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-ver
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint bench recovery broker lock release
+.PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint bench broker lock release
 
 help: ## list these recipes
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 12
@@ -55,22 +55,18 @@ lint: venv ## ruff, mypy, import-linter
 	$(BIN)/mypy --config-file client/pyproject.toml client/evidence_client
 	$(BIN)/lint-imports
 
-bench: venv ## benchmark the hot path, then the whole pipeline against simpler alternatives; takes minutes
-	$(BIN)/pytest benchmarks --benchmark-only --benchmark-columns=min,median,rounds
+bench: venv ## measure speed and memory for benchmarks/README.md; run it on an idle machine
 	$(BIN)/python -m benchmarks.live
+	$(BIN)/python -m benchmarks.outages
 	$(BIN)/python -m benchmarks.backlogs users
 	$(BIN)/python -m benchmarks.backlogs spellings
-	$(BIN)/python -m benchmarks.open_units
-	$(BIN)/python -m benchmarks.end_to_end
-	$(BIN)/python -m benchmarks.shapes
-	$(BIN)/python -m benchmarks.scaling --events 3000000
-	$(BIN)/python -m benchmarks.bucket partitions
-	$(BIN)/python -m benchmarks.bucket backlog
-	$(BIN)/python -m benchmarks.client_latency
-	$(BIN)/python -m benchmarks.soak --units 300000 --minutes 5 --picture build/soak.png
-
-recovery: venv ## measure how long partitions are stalled when their worker is killed
-	$(BIN)/python -m benchmarks.recovery
+	$(BIN)/python -m benchmarks.end_to_end --rounds 1
+	$(BIN)/python -m benchmarks.soak --units 100000 --hours 240 --minutes 4
+	$(BIN)/python -m benchmarks.client_latency 5
+	$(BIN)/python -m benchmarks.relay --records 400000
+	$(BIN)/python -m benchmarks.importing 200000
+	$(BIN)/python -m benchmarks.readout_size
+	$(BIN)/python -m benchmarks.many_flags
 
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
 	$(BIN)/python -m tests.support.kafka.brokers run

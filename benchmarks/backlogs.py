@@ -1,6 +1,6 @@
 """Measures the worker on backlogs of returning users with 7-day windows: by their number, and by spelling.
 
-One partition stands for each of many. Start-up is measured on empty topics, and left out.
+The topics have one partition. Start-up is measured on empty topics, and left out.
 
 python -m benchmarks.backlogs users [--users 17500]
 python -m benchmarks.backlogs spellings [--users 5000]
@@ -70,7 +70,7 @@ def _publish(testbed: Testbed, name: str, messages: Iterable[SyntheticMessage]) 
 
 
 def _work(testbed: Testbed, *backlogs: Backlog) -> list[Usage]:
-    """Let a worker read each backlog, all at the same time; return what they needed."""
+    """Let a worker read each backlog, all at the same time; return each worker's CPU time and memory."""
     with ExitStack() as stack:
         runs = [stack.enter_context(testbed.run(backlog.settings)) for backlog in backlogs]
         for run in runs:

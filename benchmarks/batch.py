@@ -2,7 +2,7 @@
 
 python -m benchmarks.batch FLAGS FILES WATERMARK FACTS.parquet
 
-`FILES` is the path of the three files without their ends, such as `plain-`. Writes the facts of all windows that a
+`FILES` is the common prefix of the three files' paths, such as `plain-`. Writes the facts of all windows that a
 watermark (µs) closes. Each unit must have one variation in each flag.
 """
 
@@ -45,7 +45,7 @@ SELECT
 FROM (SELECT DISTINCT json::VARCHAR::JSON AS json FROM read_ndjson_objects('{path}', maximum_object_size = 1048576))
 """
 
-# one round: for each unit and flag, the first exposure outside of all windows so far opens a new one
+# one round: for each unit and flag, the first exposure outside of all windows so far opens a new window
 _ROUND: Final = """
 INSERT INTO metric_window
 SELECT flag_key, unit_id, arg_min(exposure.variation, t), min(t), min(t) + window_us

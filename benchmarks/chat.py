@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from benchmarks.stream import HOUR, SHAPES, START, VARIATIONS, Stream
+from benchmarks.stream import HOUR, PLAIN, START, VARIATIONS, Stream
 from contracts.columns import Kind
 from contracts.times import format_time
 from operations.demo.traffic import SyntheticMessage
@@ -44,7 +44,7 @@ _RULES: Final = """\
     quality: {metric: solved, worseBy: 0.03}
 """
 
-NO_EVENTS: Final = Stream(SHAPES["plain"], 0, {"chat.yaml": FLAG + _RULES})
+NO_EVENTS: Final = Stream(PLAIN, 0, {"chat.yaml": FLAG + _RULES})
 """Gives `Testbed.prepare` the flag file, with four rollback rules."""
 
 DAY: Final = 24 * HOUR
@@ -59,7 +59,7 @@ _SERVED: Final = json.dumps({"modelRoute": "%(model)s", "promptVersion": "p1", "
 
 @dataclass(frozen=True, slots=True)
 class Spelling:
-    """How a producer writes its records. Texts are templates; one in angle brackets is written without quotes."""
+    """How a producer writes its records. Texts are templates, and angle brackets mean: write no quotes."""
 
     change: Callable[[Event], object] = lambda event: event
     prefix: bytes = b""

@@ -1,6 +1,6 @@
 """Measures the latency that the client adds to a request: `python -m benchmarks.client_latency [SECONDS]`.
 
-One thread records 5,000 events a second, exposures and outcomes in turn, and times each call: with a publisher in
+One thread records 5,000 events per second, exposures and outcomes in turn, and times each call: with a publisher in
 memory, with a broker that is up, with one that is killed halfway, and with one that never existed. The table goes to
 stdout. The maximum includes pauses by other programs on the machine; the row "in memory" shows how long those are.
 The rows "answered" and "streamed" are whole measured calls in memory, with their price; the stream has 100 chunks.
@@ -14,14 +14,14 @@ from typing import Final
 
 from openai.types.chat import ChatCompletion, ChatCompletionChunk
 
-from benchmarks.stream import SHAPES, Stream
+from benchmarks.stream import PLAIN, Stream
 from benchmarks.testbed import start_testbed
 from contracts.columns import KINDS
 from evidence_client import Assignment, Evidence, KafkaPublisher, MemoryPublisher, Publisher
 from examples.rollback_loop.model_server import chat
 
-RATE: Final = 5_000  # events a second
-STEP: Final = 5  # events recorded at once: those of one millisecond
+RATE: Final = 5_000  # events per second
+STEP: Final = 5  # events per millisecond, which are recorded at once
 PARTITIONS: Final = 12
 FLAG: Final = "support_answer_model_route"
 NO_BROKER: Final = "127.0.0.1:1"
@@ -33,7 +33,7 @@ def main(seconds: float) -> None:
     _report("in memory", MemoryPublisher(), seconds)
     _report_measured_calls()
     with start_testbed() as testbed:
-        testbed.prepare("client", Stream(SHAPES["plain"], 0), (), partitions=PARTITIONS)
+        testbed.prepare("client", Stream(PLAIN, 0), (), partitions=PARTITIONS)
         _report("up", _publisher(testbed.broker.bootstrap), seconds)
         _report("killed", _publisher(testbed.broker.bootstrap), seconds, testbed.broker.kill)
     _report("never there", _publisher(NO_BROKER), seconds)
@@ -79,7 +79,7 @@ def _report(name: str, publisher: Publisher, seconds: float, halfway: Callable[[
 
 
 def _durations(evidence: Evidence, seconds: float, halfway: Callable[[], object]) -> list[int]:
-    """Record events for so many seconds; return how many nanoseconds each took."""
+    """Record events for `seconds`, and return the duration of each call in nanoseconds."""
     durations: list[int] = []
     began = time.perf_counter()
     before, clock = True, time.perf_counter_ns

@@ -70,7 +70,7 @@ class Release:
     per_call: bool = False
     """Whether the metrics have `aggregate: each` and a window of seven days."""
     calls: tuple[int, int] = (1, 1)
-    """Per visit, of control and of the candidate."""
+    """The calls per visit, of control and of the candidate."""
 
 
 def detector_of(metric: MetricName, *, per_call: bool = False) -> WorseByDetector:
@@ -106,7 +106,7 @@ def traffic(release: Release, length: int, rng: np.random.Generator) -> EventArr
 def _values(
     release: Release, time: Integers, is_candidate: Booleans, nature: Floats, rng: np.random.Generator
 ) -> tuple[Floats, Booleans]:
-    """Return the value of each visit, and whether it is a bad one. `nature` is what its user adds, as a z-score."""
+    """Return the value of each visit, and whether that value is bad. `nature` is the user's effect, as a z-score."""
     level = 1 + 0.2 * np.sin(2 * np.pi * (time / DAY + rng.random()))
     is_out = release.has_outage & (time >= 6 * DAY) & (time < 6.1 * DAY)
     margins = release.harm * (is_candidate & (time >= release.onset))

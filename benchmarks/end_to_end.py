@@ -13,7 +13,7 @@ import duckdb
 
 from benchmarks.batch import different
 from benchmarks.peers.arguments import COLUMNS
-from benchmarks.stream import EXAMPLE, SHAPES, Stream
+from benchmarks.stream import EXAMPLE, PLAIN, Stream
 from benchmarks.testbed import CLOSING, Run, Testbed, Usage, start_testbed
 
 PROGRAMS: Final = {
@@ -37,7 +37,7 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=4, help="partitions of each topic")
     parser.add_argument("--only", nargs="+", choices=PROGRAMS, default=list(PROGRAMS), help="programs")
     options = parser.parse_args()
-    stream = Stream(SHAPES["plain"], int(options.units * 2.2), EXAMPLE)
+    stream = Stream(PLAIN, int(options.units * 2.2), EXAMPLE)
     runs: dict[tuple[str, str], list[Usage]] = {}
     with start_testbed() as testbed:
         settings = {}

@@ -1,4 +1,4 @@
-"""Simulates offline gates: how often a candidate passes that is worse by exactly its margin, and one that is equal.
+"""Simulates offline gates: how often a candidate passes if it is worse by exactly its margin, and if it is equal.
 
 python -m benchmarks.gate [GATES]
 """

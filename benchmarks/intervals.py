@@ -2,7 +2,7 @@
 
 python -m benchmarks.intervals [--experiments N] [--small] [--tails CSV:COLUMN ...]
 
-`benchmarks.releases` measures whole releases, of which it can play too few for these figures.
+`benchmarks.releases` measures whole releases, but is too slow to give such precise rates.
 """
 
 import argparse
@@ -126,9 +126,9 @@ def _verdicts(
 def small_test_errors(
     quantile: float | None, calls: int, units: ControlAndCandidate[int], experiments: int
 ) -> tuple[float, float]:
-    """Return the false verdicts and false passes of a final analysis of few units, each with so many calls.
+    """Return the false verdicts and false passes of a final analysis of few units, with several calls per unit.
 
-    Values are log-normal, and half of the variance of their logarithm is the unit's.
+    Values are log-normal, and half of the variance of their logarithm is between units.
     """
     rng = np.random.default_rng(1)
     primary = replace(Kind("quantile" if quantile else "mean", _lognormal, quantile).metric, per_call=calls > 1)

@@ -1,6 +1,6 @@
 """Measures a worker with default settings under live traffic, beside a consumer that only validates the same records.
 
-Users return, and guardrail events are rare. A severe one near the end measures the time until its signal is in Kafka.
+Users return, and guardrail events are rare. A severe issue at the end measures the time until its signal is in Kafka.
 Finally, `evidence verify` audits the lake. `--mixed` publishes all documented spellings, without the other consumer.
 
 python -m benchmarks.live [RATE ...] [--minutes 2] [--partitions 12] [--mixed]
@@ -53,7 +53,7 @@ class Service:
         self.topics = {kind: self.settings[f"EVIDENCE_{kind.upper()}S_TOPIC"] for kind in KINDS}
 
     def publish(self, seconds: float) -> int:
-        """Publish for so long; return the number of events. A user calls once a minute on average."""
+        """Publish for `seconds`; return the number of events. A user calls once a minute on average."""
         began = time.time()
         sent = 0
         while (now := time.time()) < began + seconds:

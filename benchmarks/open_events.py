@@ -1,6 +1,6 @@
-"""Generates open events of the example flag, as a worker holds them between checkpoints; takes 1 µs an event."""
+"""Generates open events of the example flag, as a worker holds them between checkpoints."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -10,7 +10,8 @@ import pyarrow.compute as pc
 from benchmarks.stream import EXAMPLE, unit_name
 from contracts.columns import EVENT, TIMESTAMP
 from contracts.durations import HOUR
-from contracts.flags import read_contracts
+from contracts.flags import Contract, read_contracts
+from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.formats.segments import with_unit_hashes
 
 [CONTRACT] = read_contracts(EXAMPLE)
@@ -22,6 +23,7 @@ EVENT_NAMES: Final = {
     "outcome": "support_conversation_outcome",
     "guardrail": "support_guardrail",
 }
+_EVENTS_PER_FETCH: Final = 5_000
 _ATTRIBUTES: Final = pa.array(
     [{"locale": locale, "plan": plan} for locale in ("en", "de", "fr") for plan in ("free", "team", "enterprise")],
     EVENT.field("attributes").type,
@@ -101,6 +103,20 @@ def event_table(schema: pa.Schema, at: Numbers, **columns: object) -> pa.Table:
         else:
             arrays.append(pa.repeat(pa.scalar(values, field.type), len(at)))
     return pa.table(arrays, schema=schema)
+
+
+def as_buffer(
+    events: pa.Table, before: Mapping[str, int], after: Mapping[str, int], watermark: int, contract: Contract = CONTRACT
+) -> PartitionBuffer:
+    """Return the buffer of a partition that has read these events. `before` and `after` are next offsets by topic."""
+    offset_ranges = {topic: (before[topic], after[topic] - 1) for topic in after if after[topic] > before[topic]}
+    return PartitionBuffer(
+        next_offsets=dict(after),
+        watermark=watermark,
+        events=events.to_batches(max_chunksize=_EVENTS_PER_FETCH),
+        rows=len(events),
+        versions={contract.version: offset_ranges} if offset_ranges else {},
+    )
 
 
 def _values(kind: str, names: pa.Array, times: pa.Array) -> pa.Array:

@@ -19,14 +19,16 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from benchmarks.open_events import CONTRACT, START, TOPICS, open_events
-from benchmarks.open_units import A_PART, freeze, open_writer
+from benchmarks.open_events import CONTRACT, START, TOPICS, as_buffer, open_events
 from benchmarks.returning_users import CONTRACT as CHAT
 from benchmarks.returning_users import fill_with_users
 from contracts.durations import DAY
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
+from tests.support.pipeline.lab import Lab
 from unit_metrics.views import connect
+
+_UNITS_PER_CHECKPOINT: Final = 136_000  # 300,000 events
 
 _PLAIN_QUERY: Final = """
     -- The chat product's three metrics, without periods, segments, checks or intervals.
@@ -53,7 +55,7 @@ class Lake(NamedTuple):
 
 
 def main(folder: Path, names: Sequence[str]) -> None:
-    """Print a line for each lake; fill those that the folder does not have."""
+    """Print a line for each lake; create the lakes that are not in the folder yet."""
     for name in names:
         lake, flag_key = folder / name, LAKES[name].flag_key
         if not lake.exists():
@@ -82,18 +84,18 @@ def _time_plain_query(lake: Path) -> float:
 
 
 def fill(lake: Path, units: int, days: int, *, closes: bool) -> None:
-    """Write a lake with so many units; with `closes`, all their windows are closed at the end."""
+    """Write a lake with `units` units; with `closes`, all their windows are closed at the end."""
     open_lake(open_storage(str(lake)), lambda: "lake")
-    writer = open_writer(lake)
+    writer = Lab(contracts=(CONTRACT,)).writer(open_storage(str(lake)))
     offsets = dict.fromkeys(TOPICS.values(), 0)
-    for first in range(0, units, A_PART):
-        numbers = np.arange(first, min(first + A_PART, units))
+    for first in range(0, units, _UNITS_PER_CHECKPOINT):
+        numbers = np.arange(first, min(first + _UNITS_PER_CHECKPOINT, units))
         exposed = START + numbers * (days * DAY // units)
         before = dict(offsets)
         events = open_events(numbers, exposed, offsets)
-        unsaved = freeze(events, before, offsets, int(exposed[-1]))
-        is_last = first + A_PART >= units
-        writer.commit(unsaved, "everything" if closes and is_last else "due")
+        buffer = as_buffer(events, before, offsets, int(exposed[-1]))
+        is_last = first + _UNITS_PER_CHECKPOINT >= units
+        writer.commit(buffer, "everything" if closes and is_last else "due")
 
 
 LAKES: Final[Mapping[str, Lake]] = {

@@ -14,7 +14,7 @@ from uuid import UUID
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from benchmarks.stream import EXAMPLE, SHAPES, Stream
+from benchmarks.stream import EXAMPLE, PLAIN, Stream
 from benchmarks.testbed import ROOT, Testbed, Usage, start_testbed
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 
@@ -59,9 +59,9 @@ def publish_source(testbed: Testbed, topic: str, count: int) -> None:
 
 
 def measure(testbed: Testbed, count: int) -> list[tuple[int, Usage]]:
-    """Return the records and the usage of each program, for a backlog of about so many records."""
+    """Return the records and the usage of each program, for a backlog of about `count` records."""
     name = f"relay-{count}"
-    stream = Stream(SHAPES["plain"], count, EXAMPLE)
+    stream = Stream(PLAIN, count, EXAMPLE)
     settings = testbed.prepare(name, stream)
     topic = f"{name}-tracking"
     publish_source(testbed, topic, count)

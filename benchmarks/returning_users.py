@@ -12,8 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from benchmarks.chat import FLAG
-from benchmarks.open_events import START, TOPICS, Numbers, event_table
-from benchmarks.open_units import freeze
+from benchmarks.open_events import START, TOPICS, Numbers, as_buffer, event_table
 from contracts.columns import EVENT
 from contracts.durations import DAY
 from contracts.flags import load_contract
@@ -49,7 +48,7 @@ def fill_with_users(lake: Path, users: int) -> None:
             part = slice(first, first + _CALLS_PER_CHECKPOINT)
             before = dict(offsets)
             events = _events(callers[part], times[part], offsets, rng)
-            unsaved = freeze(events, before, offsets, int(times[part][-1]), CONTRACT)
+            unsaved = as_buffer(events, before, offsets, int(times[part][-1]), CONTRACT)
             closes = part.stop >= len(callers)
             writer.commit(unsaved, "due" if closes else "nothing")
 

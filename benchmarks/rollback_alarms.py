@@ -1,6 +1,6 @@
 """Simulates how often healthy experiments raise a rollback signal, and how soon harm is reported.
 
-`python -m benchmarks.rollback_alarms` prints the tables in benchmarks/README.md; takes 15 minutes.
+`python -m benchmarks.rollback_alarms` prints the tables in benchmarks/README.md.
 """
 
 import argparse
@@ -31,9 +31,9 @@ _SILENCE: Final = 600_000_000 // STEP  # steps
 _UNITS: Final = 1_000  # in a window and variation, on average over the day
 _MINIMUM: Final = 200
 _SHARES: Final = {"canary": (0.95, 0.05, 0), "test": (0.5, 0.5, 0), "rolled back": (0, 0, 1)}
-"""What control, the candidate and the fallback get."""
+"""The traffic shares of control, the candidate and the fallback."""
 _RISES: Final = ((0.1, 1_000), (0.2, 1_000), (0.3, 1_000), (0.3, 200), (0.3, 20))
-"""The share of affected units after harm has begun, and units a window."""
+"""The share of affected units after harm has begun, and the units per window."""
 [_SEGMENT_HARM] = detectors_of(
     contract_with("harm: {attribute: plan, segments: [enterprise], metric: resolved, worseBy: 0.05, minimumUnits: 200}")
 )
@@ -42,7 +42,7 @@ _RISES: Final = ((0.1, 1_000), (0.2, 1_000), (0.3, 1_000), (0.3, 200), (0.3, 20)
 def _traffic(rng: np.random.Generator, days: float) -> Values:
     """Return the traffic of each variation and step: at noon ten times as much as at midnight, 1 on average.
 
-    The candidate begins with 5 %, then gets half. Once a week it is rolled back for some hours, and started again.
+    The candidate begins with 5%, then gets half. Once a week it is rolled back for some hours, and started again.
     """
     steps = np.arange(int(days * DAY // STEP))
     phase = np.where(steps < rng.integers(len(steps) // 7 + 1), "canary", "test").astype(object)
@@ -89,7 +89,7 @@ def _rate(true: float, allowed: float) -> Callable[[np.random.Generator, float],
 
 
 def _mean(rng: np.random.Generator, days: float) -> bool:
-    """Simulate rules that allow a mean from 0.75 to 1.1, when it is 0.9 and 1 % of the units have half of the sum."""
+    """Simulate rules that allow a mean from 0.75 to 1.1, when it is 0.9 and 1% of the units have half of the sum."""
     traffic = _traffic(rng, days).reshape(3, -1, SLOW_STEP // STEP).sum(axis=-1)
     found = _mean_spans(rng, rng.poisson(_UNITS * STEP / _WINDOW * traffic))
     return any(
@@ -99,7 +99,7 @@ def _mean(rng: np.random.Generator, days: float) -> bool:
 
 
 def _mean_spans(rng: np.random.Generator, units: Steps, factor: Values | float = 1.0) -> SpanMeans:
-    """Return the means of units, every five minutes, when all costs are so many times as high."""
+    """Return the means of units, every five minutes, when all costs are multiplied by `factor`."""
     rare = rng.binomial(units, 0.01)
     sums = [factor * rng.gamma(4 * count + 1e-9, mean / 4) for count, mean in ((units - rare, 0.45), (rare, 45))]
     squares = [factor * total * mean * 1.25 for total, mean in zip(sums, (0.45, 45), strict=True)]
@@ -134,13 +134,13 @@ def _segment(rng: np.random.Generator, days: float) -> bool:
 
 
 RULES: Final[dict[str, Callable[[np.random.Generator, float], bool]]] = {
-    "fallbacks, or latency above the bound of its p95: 4 %, where 5 % are allowed": _rate(0.04, 0.05),
-    "failures: 0.8 %, where 1 % is allowed": _rate(0.008, 0.01),
-    "mean cost: 0.9, where 0.75 to 1.1 are allowed, and 1 % of the units have half of the cost": _mean,
+    "fallbacks, or latency above the bound of its p95: 4%, where 5% are allowed": _rate(0.04, 0.05),
+    "failures: 0.8%, where 1% is allowed": _rate(0.008, 0.01),
+    "mean cost: 0.9, where 0.75 to 1.1 are allowed, and 1% of the units have half of the cost": _mean,
     "telemetry missing for 10 minutes": _silent,
     "a segment, worse by 5 points": _segment,
 }
-"""The simulation of each rule; returns whether the rule fires in an experiment of so many days."""
+"""The simulation of each rule; returns whether the rule fires in an experiment of a given length in days."""
 
 
 def alarms(experiments: int, days: float, seed: int = 1) -> npt.NDArray[np.bool_]:
@@ -150,9 +150,9 @@ def alarms(experiments: int, days: float, seed: int = 1) -> npt.NDArray[np.bool_
 
 
 def minutes_to_signal(after: float, units: int, *, runs: int = 1_000, seed: int = 1) -> Values:
-    """Return how many minutes after its first event harm is beyond chance.
+    """Return the minutes from the first harmful event until the harm is statistically significant.
 
-    The share of affected units rises from 3 % to `after`, where 5 % are allowed; a window has `units` units.
+    The share of affected units rises from 3% to `after`, where 5% are allowed; a window has `units` units.
     """
     rng = np.random.default_rng(seed)
     before, steps = (hours * HOUR // STEP for hours in (5, 8))
@@ -162,7 +162,7 @@ def minutes_to_signal(after: float, units: int, *, runs: int = 1_000, seed: int 
 
 
 def minutes_to_dear(units: int, *, runs: int = 1_000, seed: int = 1) -> Values:
-    """Return how many minutes after each call begins to cost twice as much that is beyond chance, as above."""
+    """Return the minutes until a doubled cost per call is statistically significant."""
     rng = np.random.default_rng(seed)
     before, steps = (hours * HOUR // SLOW_STEP for hours in (5, 13))
     counts = rng.poisson(units * SLOW_STEP / _WINDOW, (runs, steps))
@@ -185,7 +185,7 @@ def _main() -> None:
     print(f"| {options.experiments:,} healthy experiments of {options.days:g} days | with a false alarm |\n|---|---:|")
     for name, share in zip([*RULES, "**any rule**"], [*found.mean(axis=0), found.any(axis=1).mean()], strict=True):
         print(f"| {name} | {share:.1%} |")
-    print("\n| harm | units a window | median | 95 % within |\n|---|---:|---:|---:|")
+    print("\n| harm | units per window | median | 95% within |\n|---|---:|---:|---:|")
     harms = [
         *((f"the share rises to {after:.0%}", of, minutes_to_signal(after, of)) for after, of in _RISES),
         *(("each call costs twice as much", of, minutes_to_dear(of)) for of in (1_000, 500)),

@@ -22,7 +22,7 @@ from typing import Final, Literal
 import matplotlib as mpl
 
 from benchmarks.batch import different_facts
-from benchmarks.stream import SHAPES, Stream
+from benchmarks.stream import PLAIN, Stream
 from benchmarks.testbed import ROOT, Run, Testbed, child_of, resident_bytes, start_testbed
 from benchmarks.watched import readings
 from operations.demo.traffic import SyntheticMessage
@@ -89,7 +89,7 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=10, help="how long publishing takes")
     parser.add_argument("--picture", type=Path, default=ROOT / "build" / "soak.png", help="where the plots go")
     options = parser.parse_args()
-    stream = Stream(SHAPES["plain"], int(options.units / OPEN_HOURS * options.hours * 2.2), hours=options.hours)
+    stream = Stream(PLAIN, int(options.units / OPEN_HOURS * options.hours * 2.2), hours=options.hours)
     with start_testbed() as testbed:
         samples, wrong = _soak(testbed, stream, options.hours, options.minutes * 60)
     title = f"{options.units:,} open units, {options.hours:g} h in {options.minutes:g} min, {stream.count:,} events"

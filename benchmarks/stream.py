@@ -1,8 +1,8 @@
 """Generates the events that workers read in the benchmarks, the same in every run.
 
-All exposures of a unit name one variation. First exposures are evenly spread, so at the end 60 % of the units are in
-windows of 24 h that have not closed. Records are at most 30 s out of order, and 0.5 % are duplicates. 2 % of the
-exposures ran a fallback, and 1 % of the outcomes name the other variation. Numbers are multiples of 1/64, so sums do
+All exposures of a unit name one variation. First exposures are evenly spread, so at the end 60% of the units are in
+windows of 24 h that have not closed. Records are at most 30 s out of order, and 0.5% are duplicates. 2% of the
+exposures ran a fallback, and 1% of the outcomes name the other variation. Numbers are multiples of 1/64, so sums do
 not depend on the order.
 """
 
@@ -24,11 +24,11 @@ _FLAG: Final = Path(__file__).parents[1] / "examples" / "support_answer_model_ro
 EXAMPLE: Final = {_FLAG.name: _FLAG.read_text(encoding="utf-8")}
 
 START: Final = 1_780_790_400_000  # ms, 2026-06-07
-MINUTE: Final = 60_000  # ms, and so are the next four
+MINUTE: Final = 60_000  # ms, like the next two constants
 HOUR: Final = 60 * MINUTE
 OUT_OF_ORDER: Final = MINUTE // 2  # half of what the worker allows
 AT_A_TIME: Final = 50_000
-TEXTS: Final = 997  # different ones
+TEXTS: Final = 997  # distinct attribute values
 
 AGGREGATES: Final = ("last", "any", "max", "sum", "mean", "first", "min", "all", "count")
 YES_OR_NO: Final = frozenset({"last", "any", "all", "first"})
@@ -39,7 +39,6 @@ VARIATIONS: Final = ("control", "candidate")
 class Shape:
     """The parameters of a stream; numbers of events are means for a unit and flag."""
 
-    description: str
     flags: int = 1
     metrics: int = 4
     exposures: int = 1
@@ -55,25 +54,7 @@ class Shape:
     """The windows of the flags, in turns."""
 
 
-_MANY: Final = {"exposures": 10, "outcomes": 35, "guardrails": 5}
-_FLAGS: Final = {"flags": 10, "window_hours": (24, 1, 6, 12)}
-SHAPES: Final[Mapping[str, Shape]] = {
-    "plain": Shape("one flag, 4 metrics, 2.2 events a unit"),
-    "flags": Shape("ten flags, windows of 1 to 24 h, each unit in all of them", **_FLAGS),
-    "metrics": Shape("40 metrics in each outcome", metrics=40),
-    "bytes": Shape("2 KB a value, event IDs", text=1_750, ids=True),
-    "events": Shape("50 events a unit: 10 exposures, 35 outcomes, 5 guardrails", **_MANY),
-    "skew": Shape("half of all events belong to one unit", skew=0.5),
-    "all": Shape(
-        "all of this, and a fifth of the events of one unit",
-        metrics=40,
-        text=1_200,
-        skew=0.2,
-        ids=True,
-        **_MANY,
-        **_FLAGS,
-    ),
-}
+PLAIN: Final = Shape()
 
 
 class Stream:
@@ -82,7 +63,7 @@ class Stream:
     def __init__(
         self, shape: Shape, events: int, flags: Mapping[str, str] | None = None, hours: float = 25 / 0.6
     ) -> None:
-        """Make about so many events within so many hours. `flags` are flag files in place of those of the shape."""
+        """Generate about `events` events within `hours` hours. `flags` replaces the shape's own flag files."""
         self.shape, self.end = shape, START + int(hours * HOUR)
         self.flags = flags or {f"flag_{number}.yaml": _flag_file(shape, number) for number in range(shape.flags)}
         self.units = max(int(events / shape.flags / (shape.exposures + shape.outcomes + shape.guardrails)), 2)
@@ -149,7 +130,7 @@ class Stream:
 
 
 def unit_name(number: int) -> str:
-    """Return the ID of a unit: neighbours differ in all digits, as real ones do."""
+    """Return the ID of a unit: neighbours differ in all digits, as real IDs do."""
     return f"unit_{number * 2_654_435_761 % 2**32:08x}"
 
 

@@ -1,4 +1,4 @@
-"""Runs the worker with instruments: CPU time by stage and thread, blocked event loops, and the time of checkpoints.
+"""Runs the worker and records how long its event loops are blocked, and how long its checkpoints take.
 
 python -m benchmarks.watched READINGS ARGUMENTS..., with arguments and environment of `evidence worker`. Appends the
 readings to the file, one JSON object a line. If a loop is blocked for more than 0.2 s, the stacks go to stderr.
@@ -12,14 +12,10 @@ import sys
 import threading
 import time
 from asyncio.base_events import BaseEventLoop
-from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import wraps
 from pathlib import Path
-from pkgutil import resolve_name
 from typing import Any, Final
-
-from mode.threads import WorkerThread
 
 from cli.main import command as evidence
 
@@ -27,19 +23,10 @@ MOMENT_S: Final = 0.001
 """Interval of the moments for which it is measured how long a callback that becomes due has to wait."""
 LIMIT_S: Final = 0.2
 BLOCKED: Final = "the event loop is blocked"
-STAGES: Final = {
-    "decode": ("pipeline.partition:BatchDecoder", "decode"),
-    "placement": ("pipeline.partition", "unit_hashes"),
-    "segments, and reading of what is merged": ("pipeline.write.staging", "write_segment"),
-    "close": ("pipeline.write.staging", "close"),
-    "tables: Parquet": ("sinks.formats.table_writer", "stage_table"),
-    "residue": ("pipeline.write.staging", "write_residue"),
-}
-"""The functions whose CPU time is measured, without that of stages inside them."""
 
 
 def readings(file: Path, what: str) -> Iterator[dict[str, Any]]:
-    """Yield the readings of a kind: `checkpoint`, `loop`, `threads` or `stages`; skip a line still being written."""
+    """Yield the readings of a kind: `checkpoint` or `loop`. Skips a line that is still being written."""
     for line in file.read_text(encoding="utf-8").splitlines(keepends=True) if file.exists() else ():
         if line.endswith("\n") and (reading := json.loads(line)).pop("what") == what:
             yield reading
@@ -51,7 +38,7 @@ class LoopMonitor:
     Meanwhile nothing else in the loop runs, not even heartbeats and fetches.
 
     It wraps `select` of the loop's selector: the loop is blocked from the time when `select` should have returned to
-    the next call. A timer would need the GIL for each tick: 100 ticks a second take 4 % more CPU time of a worker.
+    the next call. A timer would need the GIL for each tick: 100 ticks a second take 4% more CPU time of a worker.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -110,8 +97,6 @@ class _Instruments:
         self._file = file.open("a", encoding="utf-8")
         self._lock = threading.Lock()
         self._loops: dict[str, LoopMonitor] = {}
-        self._threads, self._stages = Counter[str](), Counter[str]()  # CPU seconds
-        self._inside = threading.local()  # CPU seconds of stages inside the current one
 
     def write(self, what: str, **reading: object) -> None:
         """Write a reading."""
@@ -144,28 +129,10 @@ class _Instruments:
                     print(f"{BLOCKED}, that of the {name}, for {late:.1f} s", file=sys.stderr, flush=True)
                     faulthandler.dump_traceback()
 
-    def watch_threads(self) -> None:
-        """Record the CPU time of each Python thread when it ends."""
-        for kind in (threading.Thread, WorkerThread):  # the second one runs the consumer and overrides `run`
-            run = kind.run
-
-            def timed(thread: threading.Thread, run: Any = run) -> None:
-                try:
-                    run(thread)
-                finally:
-                    name = "consumer" if isinstance(thread, WorkerThread) else thread.name.partition("_")[0]
-                    with self._lock:
-                        self._threads[name] += time.thread_time()
-
-            kind.run = timed
-
-    def watch_stages(self) -> None:
-        """Measure the CPU time of the stages, and write a reading for each checkpoint."""
+    def watch_checkpoints(self) -> None:
+        """Write a reading for each checkpoint."""
         from pipeline.write.checkpoint import CheckpointWriter  # noqa: PLC0415 - only a worker needs it
 
-        for stage, (where, name) in STAGES.items():
-            owner = resolve_name(where)
-            setattr(owner, name, self._timed(stage, getattr(owner, name)))
         checkpoint = CheckpointWriter.checkpoint
 
         @wraps(checkpoint)
@@ -178,38 +145,18 @@ class _Instruments:
 
         setattr(CheckpointWriter, "checkpoint", timed)  # noqa: B010
 
-    def _timed(self, stage: str, work: Callable[..., Any]) -> Callable[..., Any]:
-        @wraps(work)
-        def timed(*arguments: Any, **options: Any) -> Any:
-            outer, self._inside.seconds = getattr(self._inside, "seconds", 0.0), 0.0
-            began = time.thread_time()
-            try:
-                return work(*arguments, **options)
-            finally:
-                taken = time.thread_time() - began
-                with self._lock:
-                    self._stages[stage] += taken - self._inside.seconds
-                self._inside.seconds = outer + taken
-
-        return timed
-
     def finish(self) -> None:
-        """Write the readings of loops, threads and stages."""
+        """Write the readings of the event loops."""
         for name, monitor in self._loops.items():
             self.write("loop", loop=name, longest=monitor.wait(1.0), p999=monitor.wait(0.999))
-        whole, own = time.process_time(), time.thread_time()
-        libraries = whole - own - sum(self._threads.values())
-        self.write("threads", seconds={"worker": own, **self._threads, "libraries": libraries})
-        self.write("stages", seconds=self._stages)
 
 
 def main() -> None:
     """Run the worker."""
     file, *arguments = sys.argv[1:]
     instruments = _Instruments(Path(file))
-    instruments.watch_threads()
     instruments.watch_loops()
-    instruments.watch_stages()
+    instruments.watch_checkpoints()
     sys.argv = ["evidence", "worker", *arguments]
     try:
         evidence()

@@ -47,9 +47,9 @@ class Topics:
                 raise KafkaException(error)
 
     def watermark(self, latest: dict[Place, datetime]) -> datetime | None:
-        """Return the least time of the partitions not at their end, else the latest of all; None if one is unknown.
+        """Return the event time of the slowest unfinished partition; None if such a partition has no time yet.
 
-        `latest` has the latest event time of each partition.
+        `latest` has the latest event time of each partition. When all have ended, the highest time is returned.
         """
         if len(latest.keys() | self._ended) < self._places or not latest:
             return None

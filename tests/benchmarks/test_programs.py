@@ -10,7 +10,7 @@ import pytest
 import benchmarks
 from benchmarks.soak import MEASURES, Measure, judge, plot
 from benchmarks.testbed import child_of, cpu_seconds, resident_bytes
-from benchmarks.watched import STAGES, readings
+from benchmarks.watched import readings
 
 MODULES = [
     module.name
@@ -22,11 +22,6 @@ MODULES = [
 @pytest.mark.parametrize("name", MODULES)
 def test_every_module_can_be_imported(name: str) -> None:
     assert importlib.import_module(name).__doc__
-
-
-@pytest.mark.parametrize(("where", "name"), STAGES.values(), ids=STAGES)
-def test_every_timed_stage_exists(where: str, name: str) -> None:
-    assert callable(getattr(pkgutil.resolve_name(where), name))
 
 
 def test_reading_measurements_skips_a_truncated_line(tmp_path: Path) -> None:

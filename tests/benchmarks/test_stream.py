@@ -2,13 +2,12 @@
 
 import sys
 from dataclasses import replace
-from pathlib import Path
 
 import numpy as np
 import pytest
 
 from benchmarks import batch
-from benchmarks.stream import SHAPES, Stream
+from benchmarks.stream import PLAIN, Shape, Stream
 from contracts.columns import KINDS
 from contracts.flags import load_contract
 from sinks.storage import LocalStorage
@@ -17,11 +16,22 @@ from tests.support.pipeline.lab import Lab
 pytestmark = pytest.mark.slow
 
 EVENTS = 3_000
+HEAVY = Shape(
+    flags=10,
+    metrics=40,
+    exposures=10,
+    outcomes=35,
+    guardrails=5,
+    text=1_200,
+    skew=0.2,
+    ids=True,
+    window_hours=(24, 1, 6, 12),
+)
 
 
-@pytest.mark.parametrize("name", ["plain", "all"])
-def test_the_worker_and_the_batch_have_equal_facts(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    stream = Stream(replace(SHAPES[name], text=min(SHAPES[name].text, 40)), EVENTS)
+@pytest.mark.parametrize("shape", [PLAIN, replace(HEAVY, text=40)], ids=["plain", "heavy"])
+def test_the_worker_and_the_batch_have_equal_facts(shape, tmp_path, monkeypatch):
+    stream = Stream(shape, EVENTS)
     lab = Lab(contracts=tuple(load_contract(text, "f.yaml") for text in stream.flags.values()))
     for message in stream.messages(0):
         lab.publish(f"{message.kind}s", message.value)
@@ -44,7 +54,7 @@ def test_the_worker_and_the_batch_have_equal_facts(name: str, tmp_path: Path, mo
 
 
 def test_a_traffic_shape_sets_the_hot_unit_share_and_message_size() -> None:
-    stream = Stream(SHAPES["all"], EVENTS)
+    stream = Stream(HEAVY, EVENTS)
     messages = list(stream.messages(0))
     assert len(messages) == stream.count
     keys = [message.key for message in messages]

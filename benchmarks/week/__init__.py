@@ -1,1 +1,0 @@
-"""Plays a week of several flags with planted harm: each must be one page, and there must be no other."""
