@@ -91,7 +91,7 @@ _PLACEHOLDERS: Final = frozenset({"", "?", "n/a", "none", "nobody", "tbd", "todo
 
 _REQUIRED_FIELDS: Final = (
     ("unit", "flag.assignment.unit", "add it, such as conversation_id"),
-    ("rollback-target", "flag.rollback.defaultVariation", "name the variation that everyone gets after a rollback"),
+    ("rollback-target", "flag.rollback.defaultVariation", "name the variation that a rollback switches to"),
     ("primary-metric", "experiment.primaryMetric", "name the metric that the candidate should improve"),
     ("guardrail-metrics", "experiment.guardrailMetrics", "list the metrics that must not get worse"),
     ("minimum-units", "experiment.minimumUnits", "add the sample size per variation: see evidence plan"),

@@ -109,7 +109,7 @@ class Assignment(_Block):
 class RollbackDefault(_Block):
     """The target of a rollback."""
 
-    default_variation: VariationName = Field(description="Variation that every unit gets after a rollback.")
+    default_variation: VariationName = Field(description="Variation that replaces a harmful variation in a rollback.")
 
 
 def _variations_tag(variations: object) -> str:
