@@ -25,22 +25,22 @@ flag:
   rollback:
     defaultVariation: fallback
 
-# The experiment on it: what is measured, for how long, and what stops it. A flag file without this block is valid:
+# The experiment: what is measured, for how long, and when to roll back. A flag file without this block is valid:
 # its events are joined with the default metric window and no metrics.
 experiment:
   key: support_answer_model_route_2026_06
   owner: support_ai
   decisionDate: 2026-06-29
   cleanup: remove the losing route from the gateway, archive the flag
-  states:                       # the exposure ladder, each state from its time on
+  states:                       # the stages of the release, with their start times
     - {state: internal, from: 2026-05-25T00:00:00Z}
     - {state: canary, from: 2026-06-01T00:00:00Z}
     - {state: ab, from: 2026-06-05T00:00:00Z}
     - {state: decision, from: 2026-06-29T00:00:00Z}
     - {state: cleanup, from: 2026-07-13T00:00:00Z}
   allocation: {control: 0.5, candidate: 0.5}
-  minimumUnits: 2000            # a variation, before a readout may name a winner
-  attributes: [locale, plan]    # kept from exposures, for segments
+  minimumUnits: 2000            # per variation, before a readout may name a winner
+  attributes: [locale, plan]    # the attributes of exposures that define segments
   metrics:
     resolved:
       {event: support_conversation_outcome, field: resolvedWithoutEscalation, kind: proportion, aggregate: last, window: 24h, goal: increase}
