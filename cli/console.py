@@ -108,8 +108,8 @@ def exit_on_error() -> Iterator[None]:
     except EvidenceError as error:
         _fail(error, ExitCode.WRONG)
     except BrokenPipeError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes it once more at exit
-        sys.exit(ExitCode.FINE)  # the reader has seen enough, as in `evidence query … | head`
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes stdout once more at exit
+        sys.exit(ExitCode.FINE)  # the next program has closed the pipe, as in `evidence query … | head`
     except Exception as error:
         if space_error := as_disk_full_error(error):
             _fail(space_error, ExitCode.UNREACHABLE)

@@ -49,7 +49,7 @@ class RuleFinding:
 
     rule: str
     severity: Severity
-    file: str  # or topic
+    file: str  # the name of the file or topic that violates the rule
     line: int
     field: str
     message: str
@@ -168,7 +168,7 @@ def _files_at(paths: Sequence[Path]) -> tuple[Texts, Texts]:
 
 
 def _configured_files(settings: Settings) -> tuple[Texts, Texts]:
-    """Return the configured flag files and source files. One of the two kinds may not exist yet."""
+    """Return the configured flag files and source files. It is enough if files of either kind exist."""
     sources = read_flag_texts([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
     if sources and not settings.flags.exists():
         return {}, sources
@@ -208,7 +208,7 @@ def check_files(files: Mapping[str, str | ContractError], today: date) -> tuple[
             contract, file_findings = _check_file(text, file, today)
             findings += file_findings
             if contract is not None:
-                ContractBook([*contracts, contract])  # each flag and experiment has one file
+                ContractBook([*contracts, contract])  # raises an error if two files define the same flag or experiment
                 contracts.append(contract)
         except ContractError as error:
             findings.append(_finding_from_error(error))

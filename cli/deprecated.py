@@ -32,7 +32,10 @@ class DeprecatedOption:
     """Whether the option is an error, because ignoring it would change the command's effect."""
     takes_value: bool = True
     values: Mapping[str, str | None] = field(default_factory=dict)
-    """The accepted values, if restricted. A value maps to the current parameter that it enables, or to None."""
+    """The values that the option accepts; empty if it accepts any value.
+
+    Each value maps to the name of the command's parameter that it turns on, or to None if it has no effect.
+    """
 
 
 _NO_BREAKER_ADVICE: Final = "refused records do not stop a partition; `evidence dlq ls` counts them"

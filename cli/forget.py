@@ -33,7 +33,7 @@ class ForgetResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of the command, as --json prints it."""
 
     units: int
-    """The number of requested units that had rows."""
+    """How many of the units to forget had rows in the lake."""
     dry_run: bool
     removed: Mapping[str, int]
     """The number of removed rows by the fate of their record. The key `facts` counts the removed facts."""
@@ -42,12 +42,12 @@ class ForgetResult(msgspec.Struct, frozen=True, kw_only=True):
     copies: Sequence[ExternalCopy]
     """Places outside the lake that may have copies."""
     trouble: str
-    """Why the lake may still receive rows of the units; usually empty."""
+    """Why the lake may still receive rows of the forgotten units; usually empty."""
     replaced: Mapping[str, int]
     """How often a pseudonym has replaced an ID in other units' rows, by column."""
     not_found: Sequence[str]
     remaining: Sequence[str]
-    """Where IDs may still be in the lake, and what to do."""
+    """Messages that say where the lake may still contain a forgotten ID, and how to remove it."""
     notes: Sequence[str]
 
 

@@ -33,7 +33,7 @@ def gate(  # noqa: PLR0913 - the options of the command
     flag: Annotated[str, typer.Argument(help="The key of the flag, or the path of its flag file.")],
     files: Annotated[
         list[str],
-        typer.Argument(metavar="FILE...", help="Tables, or logs of Inspect. VARIATION=FILE names a file's variation."),
+        typer.Argument(metavar="FILE...", help="Tables or Inspect AI logs. VARIATION=FILE names a file's variation."),
     ],
     *,
     case: Annotated[
@@ -125,7 +125,8 @@ def _parse_pairs(option: str, form: str, texts: Iterable[str], names: Collection
 def _record(lake: str, contract: Contract, results: Iterable[GateResult]) -> None:
     storage = open_storage(lake)
     open_lake(storage, lambda: uuid4().hex)
-    if not stored_contracts(storage, (), contract.flag_key):  # so that the flag has a readout without a worker
+    # A readout needs the flag file in the lake, so store the file if no worker has done that yet.
+    if not stored_contracts(storage, (), contract.flag_key):
         ContractStore(storage).save(contract)
     for result in results:
         record_result(storage, result)

@@ -60,7 +60,7 @@ _GROUPS: Final = {
         "status": CommandEntry("cli.status", "status", "Show consumer lag, blockers and open signals."),
         "signals": CommandEntry("cli.signals.cli", "signals", "List rollback signals, or explain one."),
         "signals ack": CommandEntry(
-            "cli.signals.cli", "acknowledge", "Acknowledge a severe issue that holds a release."
+            "cli.signals.cli", "acknowledge", "Acknowledge a severe issue that blocks a release."
         ),
         "respond": CommandEntry("cli.respond", "respond", "Follow rollback signals: roll back, verify and notify."),
         "dlq": CommandEntry("cli.dlq.cli", "dlq_app", "List, show and replay dead letters."),
@@ -141,7 +141,9 @@ class _LazyCommandGroup(TyperGroup):
         super().format_help(ctx, formatter)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - see `load_command`
-        for words in (2, 1):  # `signals` takes an ID, so it cannot be the group of `signals ack`
+        # Try two-word names first. `ack` cannot be an ordinary subcommand, because `signals` would read it as a signal
+        # ID.
+        for words in (2, 1):
             name = " ".join(args[:words])
             if name in COMMANDS or name in deprecated.COMMANDS:
                 command = load_command(name)

@@ -40,7 +40,7 @@ def relay(  # noqa: PLR0913 - the options of the command
     ] = None,
     topic: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME", help="With --try: only this topic. Lists its paths if it has no source file."),
+        typer.Option(metavar="NAME", help="With --try: only this topic. Without a source file, lists its fields."),
     ] = None,
     retry: Annotated[bool, typer.Option("--retry", help="Relay the records of dead letters again, then exit.")] = False,
     since: Annotated[

@@ -29,7 +29,7 @@ class ReadoutInputs:
 
     at: int
     state: Hashable
-    """Its flag file, signals, rollbacks and gate results, and the lake's deletions and gaps."""
+    """Changes with the flag's file, signals, rollbacks or gate results, or the lake's deletions or gaps."""
     records: Mapping[Hashable, int]
     """Approximate record counts; see `_count_records`."""
 
@@ -43,7 +43,10 @@ class ReadoutInputs:
 
 
 class ReadoutInputsReader:
-    """Reads the inputs for a long-running process, and evicts the lake's deleted files from that process's cache."""
+    """Reads the `ReadoutInputs` of flags for a long-running process.
+
+    It also evicts files from the process's cache once the lake has deleted them.
+    """
 
     def __init__(self, lake: str) -> None:
         self._lake = lake
@@ -82,7 +85,10 @@ class ReadoutInputsReader:
 
 
 def _count_records(manifests: Sequence[Manifest]) -> defaultdict[str | None, Counter[Hashable]]:
-    """Count by flag the offsets that each contract version spans in each topic. The key None has the totals by fate."""
+    """Estimate each flag's number of records from the offset ranges in which its contract versions were used.
+
+    The key None has the record counts of the whole lake, by fate.
+    """
     counts = defaultdict[str | None, Counter[Hashable]](Counter)
     for manifest in manifests:
         for fate, count in manifest.totals.items():

@@ -52,7 +52,7 @@ class LocalWorker:
     decode_bytes: int = 0
     """How many bytes of records may wait to be decoded."""
     mono: int = 0
-    """The monotonic time in µs, by which topics become idle. It stands still unless the caller advances it."""
+    """The monotonic clock (µs) that is used to detect idle topics. Only the caller advances it."""
 
     def __post_init__(self) -> None:
         storage = self.storage

@@ -228,7 +228,7 @@ def _count_refused(lake: str, since: int) -> list[tuple[str, str, int]]:
 
 
 def _rule_progress(storage: Storage, contracts: Iterable[Contract]) -> list[RuleProgress]:
-    """Return the recorded progress, with the rules of these flags that no worker has evaluated yet."""
+    """Return how far each flag's rollback rules have been evaluated, including rules that were never evaluated."""
     progress = {(recorded.flag, recorded.rules): recorded for recorded in read_progress(storage)}
     for contract in contracts:
         for rules in kinds_of_rules(contract):
@@ -294,7 +294,7 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
         waiting = sum(sum(partition.lag.values()) for partition in stuck)
         oldest = max(now - (partition.committed_at or now) for partition in stuck)
         numbers = ", ".join(str(partition.number) for partition in stuck)
-        text = f"Partition {numbers}: {waiting:,} records wait, and the last checkpoint was {duration(oldest)} ago."
+        text = f"Partition {numbers}: {_records_wait(waiting)}, and the last checkpoint was {duration(oldest)} ago."
         yield PipelineBlocker(text, "on the worker: curl http://127.0.0.1:6066/readyz")
     for error in wrong_files:
         text = f"{error}. Workers use the last valid version of this file; if it was never valid, its flag is unknown."
@@ -320,7 +320,7 @@ def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Pipe
         if not source.is_behind(now) and not source.trouble:
             continue
         lag = f"{duration(now - source.through)} behind" if source.through else "behind"
-        text = f"The relay is {lag} in {source.topic}: {source.waiting:,} records wait, so windows cannot close."
+        text = f"The relay is {lag} in {source.topic}: {_records_wait(source.waiting)}, so windows cannot close."
         cause, _, fix = safe_text(source.trouble).partition("; ")
         if cause:
             yield PipelineBlocker(f"{text} It is paused: {cause}.", fix)
@@ -328,3 +328,7 @@ def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Pipe
             yield PipelineBlocker(
                 text, "evidence relay, if no relay is running; to stop relaying permanently: evidence relay --retire"
             )
+
+
+def _records_wait(count: int) -> str:
+    return "1 record waits" if count == 1 else f"{count:,} records wait"

@@ -215,7 +215,8 @@ def _build_filter(
 def _read_matching(settings: Settings, reader: TopicReader, letter_filter: DeadLetterFilter) -> Iterator[DeadLetter]:
     former = [*former_topics(settings)]
     starts = None
-    if letter_filter.since is not None:  # letters are sent when a record is refused
+    # A dead letter is published when its record is refused, so --since can be looked up by Kafka timestamp.
+    if letter_filter.since is not None:
         starts = offsets_since(
             settings, {topic + DLQ_SUFFIX for topic in (*settings.topics, *former)}, letter_filter.since
         )

@@ -20,7 +20,8 @@ from operations.dead_letters.session import OldValues
 SHOWN_CHARACTERS: Final = 4_000
 """The limit for showing a value, key or header. `--json` prints them in full."""
 
-_MAX_GROUPS: Final = 1_000  # records can contain any number of names; further groups are counted together
+# Refused records can have arbitrary flag keys and variations. Groups beyond this limit are counted together.
+_MAX_GROUPS: Final = 1_000
 _MAX_VALUES: Final = 10  # the number of old values shown per field
 _OTHERS: Final = "(others)"
 _IDS: Final = {"unitId": "unit ID", "eventId": "event ID"}
@@ -186,7 +187,10 @@ def old_values_json(old_values: OldValues) -> list[dict[str, Any]]:
 
 
 def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str]:
-    """Return a warning for each field in which `--set` would give different values or missing IDs the same value."""
+    """Return a warning for each field in which `--set` would make distinct records look alike.
+
+    That happens if it overwrites several different values, or gives one ID to several records that had no ID.
+    """
     warnings = []
     for name, counts in old_values.items():
         if not fields[name]:

@@ -39,7 +39,7 @@ def query(
 
 
 def run_query(settings: Settings, sql: str, form: OutputFormat = "text", width: int | None = None) -> Iterator[str]:
-    """Run the statement and yield its result in pieces, each to be printed with a line end.
+    """Run the SQL statement and yield its formatted result in chunks. The caller adds a newline to each chunk.
 
     `width` is the terminal's width, or None for a file or a pipe. Raises EvidenceError for a statement that
     would write into the lake, and for errors of DuckDB.

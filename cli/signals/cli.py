@@ -64,7 +64,7 @@ def acknowledge(
     signal: Annotated[str, typer.Argument(metavar="ID", help="The signal's ID, or its first digits.")],
     why: Annotated[str, typer.Option(metavar="TEXT", help="Why the release may continue. Readouts show it.")],
 ) -> None:
-    """Acknowledge a severe issue, so that it no longer holds the release.
+    """Acknowledge a severe issue, so that it no longer blocks the release.
 
     The lake keeps the reason, the time and your user name. Do not put personal data into the reason.
     """

@@ -159,7 +159,7 @@ def _chart(rule: Json, signal: Json) -> Text:
     """Draw the rule's values for the signal's variation. Bars beyond the threshold are red; arrows mark signals."""
     scope = signal["variation"], signal["segment"]
     curves = [curve["points"] for curve in rule["curves"] if (curve["variation"], curve["segment"]) == scope]
-    if not curves:  # the flag file has changed since
+    if not curves:  # the flag file has changed since the signal was raised
         return Text()
     points = curves[0]
     edges = [column * len(points) // _WIDTH for column in range(_WIDTH + 1)]

@@ -29,9 +29,9 @@ class CallState:
     """Whether the reported route's model takes precedence over the model in the answer."""
     fallback_used: bool = False
     readers: list[ReplyReader] = field(default_factory=list)
-    """The readers of all model calls, including helper calls."""
+    """The response reader of each model call, including helper calls such as a classifier (see `Run.used`)."""
     steps: list[ReplyReader] = field(default_factory=list)
-    """The readers of the calls that are not helper calls."""
+    """The response readers of the model calls that were passed to `Run.answered`."""
     answer_reader: ReplyReader | None = None
     is_cached: bool = False
     stated_settings: dict[str, str] = field(default_factory=dict)
@@ -46,7 +46,10 @@ class CallState:
         return None if self.answer_reader is None else self.answer_reader.reply
 
     def report(self, route: Route) -> None:
-        """Record the route that the service reports. It replaces an earlier stream that failed or was cancelled."""
+        """Record the route that the service reports.
+
+        An earlier failed or cancelled stream no longer counts as the answer.
+        """
         self.reported = route
         self.names_model = True
         if self.failed or self.cancelled:
@@ -65,7 +68,10 @@ class CallState:
         return reader
 
     def add_answer(self, response: object, stated: Route, promised: Route) -> ReplyReader:
-        """Return the reader that a response belongs to: chunks and the final message of a stream count once."""
+        """Record a response, and return its `ReplyReader`.
+
+        A stream's chunks and its final message share one reader, so that they count as one model call.
+        """
         previous = self.reported or promised
         self.names_model = False
         self.reported = Route(
@@ -91,7 +97,7 @@ class CallState:
 
     @property
     def cancelled(self) -> bool:
-        """Whether the task was cancelled before the answer was complete, or the reader left before any output.
+        """Whether the task was cancelled before the answer was complete, or its stream was abandoned before any output.
 
         asyncio cancels a task in the same way for a deadline and for a user who left, so neither counts as failed.
         """
@@ -109,7 +115,7 @@ class CallState:
 
     @property
     def awaits_stream(self) -> bool:
-        """Whether the block has returned an unread stream, as a web handler does."""
+        """Whether the `with` block has left a stream to be read later, as a streaming web handler does."""
         answer = self.answer
         if self.raised is not None or answer is None or not answer.is_passed_on:
             return False

@@ -22,7 +22,9 @@ from evidence_client.recent import ExpiringCache
 from evidence_client.run import Run
 
 EXPOSURE: Final = "ai_model_route_exposure"
-CALL: Final = "ai_model_call"  # a separate event name, so that metrics on a service's own outcomes do not count it
+# The outcome with a run's latency, tokens and cost. It has its own event name, so that metrics which count a service's
+# other outcomes do not include it.
+CALL: Final = "ai_model_call"
 GUARDRAIL: Final = "ai_guardrail"
 NO_METRICS: Final[Metrics] = MappingProxyType({})
 
@@ -194,7 +196,9 @@ class Evidence:
         if trace_id is not None:
             if failed or cancelled:
                 self._failed_traces.put(trace_id, True)  # noqa: FBT003  # the cache is used as a set
-            may_repeat |= bool(self._failed_traces.get(trace_id))  # without its retry, a request would count as failed
+            # Always publish the retry of a failed attempt. If it were skipped as a repetition, the request would count
+            # as failed.
+            may_repeat |= bool(self._failed_traces.get(trace_id))
         if not may_repeat and not self._recent_exposures.put_new(key, True):  # noqa: FBT003  # used as a set
             self.skip("repeated", "")
         elif not self._publisher.publish(message):

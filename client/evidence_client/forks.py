@@ -1,4 +1,7 @@
-"""Makes objects safe across forks. A child process has no other threads, so locks that they held stay locked."""
+"""Makes objects safe across forks.
+
+A child process inherits only the thread that forked. Any lock that another thread held stays locked in the child.
+"""
 
 import os
 from typing import Protocol
@@ -29,7 +32,7 @@ def renew_in_children(forked: ResetsAfterFork) -> None:
 
 
 def await_before_forks(starting: DelaysFork) -> None:
-    """Make every fork of this process wait for the object's start."""
+    """Make every fork of this process wait until the object has finished starting up."""
     _awaited_before_fork.add(starting)
 
 

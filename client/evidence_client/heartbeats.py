@@ -31,7 +31,10 @@ class HeartbeatSchedule:
         self._exposed_at[flag] = now
 
     def take_due(self, route: str, now: float) -> list[str]:
-        """Return the unit IDs of the heartbeats that are due, after this route has answered without an assignment."""
+        """Return the unit IDs of the heartbeats to send now.
+
+        Call it when `route` has answered a request for which no flag assigned a variation.
+        """
         silent = [flag for flag, at in self._exposed_at.copy().items() if INTERVAL_S <= now - at < DURATION_S]
         if not silent:
             return []

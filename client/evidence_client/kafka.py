@@ -28,7 +28,8 @@ TOPICS: Final[Mapping[Kind, str]] = {"exposure": "exposures", "outcome": "outcom
 
 LOG_S: Final = 10.0  # the minimum interval between librdkafka's log lines; it logs constantly while brokers are down
 WAIT_INTERVAL_S: Final = 0.01  # the interval for checking whether the queue is empty
-START_S: Final = 2.0  # how long after the first event a fork waits for brokers that do not answer
+# A fork waits for the first acknowledgement from a broker, but only until this long after the first event.
+START_S: Final = 2.0
 END_S: Final = 1.0  # how long closing may take beyond its timeout
 
 BROKERS: Final = ("bootstrap.servers", "metadata.broker.list")
@@ -43,7 +44,9 @@ DEFAULTS: Final[Mapping[str, Any]] = {
 FIXED: Final[Mapping[str, Any]] = {
     "enable.idempotence": True,
     "partitioner": "murmur2_random",
-    "max.in.flight": 1,  # with more, librdkafka (2.16) counts a batch as acknowledged that a new leader has refused
+    # With more requests in flight, librdkafka 2.16 can report a batch as delivered although a new partition leader
+    # refused it.
+    "max.in.flight": 1,
     "queue.buffering.max.messages": 2_147_483_647,  # `DeliveryLedger` enforces the queue's limits
     "queue.buffering.max.kbytes": 2_147_483_647,
 }
@@ -64,7 +67,10 @@ REFUSED: Final[Mapping[str, tuple[str, ...]]] = {
     "on_delivery": ("every acknowledgement is counted; use counts() and on_loss",),
     "logger": ("the client logs as evidence_client; leave it out",),
 }
-"""Properties that would break keys, order or counts. Each has the reason, followed by the allowed values."""
+"""The librdkafka properties that users may not change, since partitioning, ordering or delivery counts need them.
+
+Each tuple has the explanation for the error message, followed by the values that are allowed.
+"""
 
 
 POLL_S: Final = 0.01  # how long the sender waits for acknowledgements before it checks for new events
@@ -159,7 +165,7 @@ class KafkaPublisher(Publisher):
     def close(self, timeout: float = 10.0) -> int:
         """Flush, drop the events that are left as `unsent`, and return their number; a second call returns the same.
 
-        They may still have been written. Takes at most a second longer than the timeout.
+        A dropped event may still have reached Kafka. Closing takes at most a second longer than the timeout.
         """
         with self._lock:
             is_first_close = not self._closed
@@ -199,7 +205,10 @@ class KafkaPublisher(Publisher):
         self._first_at = None
 
     def _wake(self) -> None:
-        """Make the thread report what was lost or skipped; after `close`, report it here."""
+        """Wake the sender thread to report lost and skipped events.
+
+        After `close`, report them in the calling thread.
+        """
         if self._closed:
             self._ledger.report()
             return
@@ -220,7 +229,8 @@ class KafkaPublisher(Publisher):
             log.exception("the thread that sends events does not start")
         else:
             self._thread = thread
-            if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:  # its children skip atexit
+            # Child processes of `multiprocessing` do not run atexit handlers, so they need a finalizer.
+            if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
                 multiprocessing.Finalize(None, self.close, (self._exit_timeout,), exitpriority=0)
 
     def _drop_queued(self) -> None:
@@ -251,7 +261,7 @@ class SenderLoop:
         self._ledger = ledger
         self._make_producer = make_producer
         self._producer: Producer | None = None
-        self._in_flight = 0  # events that the producer has not reported yet
+        self._in_flight = 0  # the number of produced events that have no delivery report yet
 
     def run(self) -> None:
         """Send queued events until STOP; then drop the events that are not acknowledged."""
@@ -281,7 +291,7 @@ class SenderLoop:
         if self._producer is not None:
             try:
                 self._producer.poll(poll_s if self._in_flight else 0)
-            except KafkaException as failure:  # raised once, by any poll
+            except KafkaException as failure:  # a fatal producer error, which any call of `poll` may raise
                 self._replace_producer(failure.args[0])
         self._ledger.report()
         return True
@@ -331,7 +341,7 @@ class SenderLoop:
             self._ledger.fail(size, reason, f"{record.topic()}: {error.str()}")
 
     def _purge(self) -> None:
-        """Drop the producer's events, and wait for their reports."""
+        """Drop the events in the producer's queue, and wait for their delivery reports."""
         if self._producer is not None:
             self._producer.purge()
             with suppress(KafkaException):  # `poll` raises a fatal error again, even if `produce` has raised it
@@ -382,7 +392,8 @@ def _validate_configuration(configuration: Mapping[str, Any]) -> dict[str, Any]:
     silent = logging.getLogger("evidence_client.check")
     silent.disabled = True
     try:
-        Producer(without_brokers, logger=silent)  # creating it is the check; it connects to no broker and gets no token
+        # Creating a producer validates the configuration. This producer neither connects nor fetches a token.
+        Producer(without_brokers, logger=silent)
     except KafkaException as error:
         raise ValueError(f"librdkafka refuses the configuration: {' '.join(error.args[0].str().split())}") from None
     except (TypeError, ValueError) as error:

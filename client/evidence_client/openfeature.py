@@ -149,7 +149,10 @@ class EvidenceProvider:
 
 
 def _with_context(resolve: Callable[P, R]) -> Callable[P, R]:
-    """Wrap a provider's method to store its evaluation context. The SDK gives the hook only an earlier context."""
+    """Wrap a provider's method to store the evaluation context that it receives.
+
+    `EvidenceHook` needs this, because the SDK passes it a context without the additions of other hooks.
+    """
 
     @functools.wraps(resolve)
     def call(*args: P.args, **kwargs: P.kwargs) -> R:

@@ -81,7 +81,10 @@ def _list_price(usage: Usage, bill: BillingDetails) -> float | None:
 
 
 def _extract(api: Api, bill: BillingDetails, provider: Any) -> object:  # noqa: ANN401
-    """Let genai-prices read the usage. Providers that imitate one of OpenAI's APIs may count in their own way."""
+    """Parse the token usage with genai-prices.
+
+    A provider with an OpenAI-compatible API may count tokens differently, so its own parser is preferred.
+    """
     provider_id, flavor = _EXTRACTORS[api]
     if provider_id == "openai" and any(extractor.api_flavor == flavor for extractor in provider.extractors or ()):
         provider_id = provider.id
@@ -91,7 +94,7 @@ def _extract(api: Api, bill: BillingDetails, provider: Any) -> object:  # noqa: 
 
 @lru_cache(maxsize=1024)
 def _find_model(name: str, *, is_bedrock: bool) -> tuple[str, Any, Any] | None:
-    """Return the name under which a model is listed, with its provider and its entry."""
+    """Look a model up in the price list. Return its listed name, its provider, and its price data."""
     library = load_list_prices()
     for provider_id, spelling in _spellings(name, is_bedrock=is_bedrock):
         with suppress(LookupError):

@@ -33,7 +33,7 @@ SkipReason = Literal[
     "no_assignment",  # no flag assigned a variation
     "not_executed",  # the run reported neither a response nor a route
     "outside_run",  # a response or route was reported outside of the run's block
-    "overlapping",  # a run was entered while it was open, so it is unknown which call ran what
+    "overlapping",  # two `with` blocks used one run at the same time, so their routes cannot be told apart
     "hedged",  # a hedged call was cancelled before any answer
     "odd_value",  # a value was left out of an outcome, which was still published
 ]
@@ -111,17 +111,24 @@ class DeliveryLedger:
             self._note(reason, why)
 
     def drop(self, reason: DropReason, why: str) -> bool:
-        """Count an event that is dropped without being queued. Return True if nothing else awaits reporting."""
+        """Count an event that is dropped without being queued.
+
+        Return True if it is the first loss or skip since the last call of `report`.
+        """
         with self._lock:
             self._recorded += 1
             self._dropped[reason] += 1
             return self._note(reason, why)
 
     def skip(self, reason: SkipReason, why: str) -> bool:
-        """Count a call that should not publish an event. Return True if it is the first item of the next report."""
+        """Count a call that should not publish an event.
+
+        Return True if it must be logged, and is the first loss or skip since the last call of `report`.
+        """
         with self._lock:
             self._skipped[reason] += 1
-            return reason not in ("repeated", "hedged") and self._note(reason, why)  # these are normal, and frequent
+            # Repeated exposures and hedged calls are normal and frequent, so they are not logged.
+            return reason not in ("repeated", "hedged") and self._note(reason, why)
 
     def counts(self) -> Counts:
         """Return all counts at this instant."""

@@ -1,4 +1,6 @@
-"""Reads one response or stream into a `ModelReply`. Only a recognised protocol can show that a call failed or was cut.
+"""Reads a model's response or stream into a `ModelReply`.
+
+A stream that was cut off without an error is detected only if `protocols/` has a module for its API.
 
 Uses private fields: `_hidden_params` of LiteLLM, and `_content` of requests and httpx.
 """
@@ -17,7 +19,7 @@ _FIRST_ERROR_STATUS: Final = 400
 
 
 class ReplyReader:
-    """Keeps the protocol and the stream of one reply."""
+    """Reads one response or stream into a `ModelReply`, and remembers which API protocol it uses."""
 
     def __init__(self) -> None:
         self.reply = ModelReply()
@@ -118,7 +120,8 @@ class ReplyReader:
 
         if reply.usage.output_tokens is None:
             chat.read_usage(get(hidden, "usage"), reply)
-        if reply.stated_cost is None and not reply.is_streamed:  # a stream's cost is set too early to be right
+        # LiteLLM sets a stream's cost before the stream has ended, so that cost is ignored.
+        if reply.stated_cost is None and not reply.is_streamed:
             reply.stated_cost = get(hidden, "response_cost") or None  # 0 stands for an unknown price
 
     def _read_snapshot(self, snapshot: object) -> None:

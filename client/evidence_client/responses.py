@@ -41,7 +41,7 @@ class BillingDetails:
 
     api: Api | None = None
     report: Json = field(default_factory=dict)
-    """The usage as that API reports it."""
+    """The token usage, in the format of the model API that reported it."""
     counts: dict[str, int] = field(default_factory=dict)
     """Billed quantities that `report` lacks, such as web searches, under the names that genai-prices uses."""
     options: dict[str, str] = field(default_factory=dict)
@@ -70,16 +70,16 @@ class ModelReply:
     """The cost that the response reports."""
     ending: Ending | None = None
     expects_end: bool = False
-    """Whether its protocol marks the end of a stream, so that a stream without that mark was cut."""
+    """Whether the API ends each stream with a finish reason. If so, a stream that lacks it was cut off."""
     is_streamed: bool = False
     is_observed: bool = False
     """Whether the client sees the stream's chunks. Only then can it tell that the stream had no output."""
     is_passed_on: bool = False
-    """Whether the service holds the wrapper through which the client observes the stream."""
+    """Whether the service was given an `ObservedStream` in place of the original stream, and still has it."""
     is_complete: bool = False
     has_output: bool = False
     calls_tool: bool = False
-    """Whether it asks for a tool, so that the user's answer is still to come."""
+    """Whether the model asks for a tool call, which means that the final answer is still to come."""
     earlier_models: list[str | None] = field(default_factory=list)
     """If a framework's result covers several model calls: the models of all calls but the last."""
     was_interrupted: bool = False
@@ -102,5 +102,6 @@ class ModelReply:
         self.calls_tool |= is_tool_call
         ending = "finished" if is_tool_call else _ENDINGS.get(name.lower())
         self.failed |= ending == "failed"
-        if self.ending in (None, "finished"):  # a refusal is followed by a normal stop
+        # After a model refuses to answer, the API also reports a normal stop, which must not overwrite the refusal.
+        if self.ending in (None, "finished"):
             self.ending = ending or self.ending

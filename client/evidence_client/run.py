@@ -268,9 +268,10 @@ class Run:
 
 
 def _would_measure(trace: TracebackType | None) -> bool:
-    """Return whether the interrupted code uses `answered`, which a failing model call never reaches.
+    """Return whether the code that raised an exception contains a call of `Run.answered`.
 
-    If so, the failure is published with its latency. A service that only uses `executed` gets no `ai_model_call`.
+    A model call that fails never reaches `answered`, so only the code shows whether the service measures its calls. If
+    it does, the failure is published with its latency. A service that only uses `executed` gets no `ai_model_call`.
     """
     return any("answered" in frame.f_code.co_names for frame, _ in traceback.walk_tb(trace))
 

@@ -41,7 +41,8 @@ class Experiments:
             variation = "control"
         is_randomised = any(group["rule_id"] == experiment.rule_id for group in groups)
         has_lost_parameters = not experiment.value and any(group["return_value"] for group in groups)
-        is_disabled = has_lost_parameters and variation != "control"  # its users run the defaults of the code
+        # Users of a disabled group get no parameters, so the service runs its default route for them.
+        is_disabled = has_lost_parameters and variation != "control"
         if is_disabled or not is_randomised:
             self.assignments.decided_nothing(flag, unit_id)
             return None

@@ -70,7 +70,7 @@ class ObservedStream:
     def __del__(self) -> None:
         if self._reply.is_observed:
             self._end()
-        else:  # the service may be reading the original instead
+        else:  # the service may be reading the original stream instead of this wrapper
             self._reply.is_passed_on = False
 
     def _wrap_close(self, close: Callable[[], object]) -> Callable[[], object]:
@@ -82,7 +82,7 @@ class ObservedStream:
         return end_and_close
 
     def _wrap_drain(self: Any, finish: Callable[..., Any]) -> Callable[..., Any]:
-        """Wrap an SDK's method that reads the rest of the stream, so that the rest passes through here."""
+        """Wrap an SDK method that consumes the rest of the stream, so that the remaining chunks are observed too."""
 
         def drain(*args: object, **kwargs: object) -> object:
             for _ in self:

@@ -118,7 +118,7 @@ class _PartitionAuditor:
             return
         if manifest is None:
             return
-        if not manifest.topics:  # not in use
+        if not manifest.topics:  # the current generation does not use this partition
             self.files[manifest.partition] = manifest.seq, set()
             return
         report.count("manifests", "manifests")
@@ -184,7 +184,7 @@ class _PartitionAuditor:
         self.progress(self.offsets_read, self.offsets_to_read)
 
     def _load_contracts(self, manifest: Manifest, report: AuditReport) -> dict[str, Contract]:
-        """Return the contracts in use by version, as far as they are readable."""
+        """Return the manifest's contracts by version, leaving out any contract that cannot be read."""
         contracts = {}
         for version in manifest.contracts:
             name = f"contracts/{version}.yaml"
@@ -204,7 +204,8 @@ def _named_fields(storage: Storage) -> set[str]:
     """Return the fields that a condition in any version of any flag file names."""
     fields: set[str] = set()
     for name in storage.list("contracts"):
-        with suppress(ContractError, FileNotFoundError, UnicodeError):  # reported where the version is in use
+        # An unreadable contract is reported by the audit of each partition that uses it.
+        with suppress(ContractError, FileNotFoundError, UnicodeError):
             text = storage.read(name).decode()
             if "where" in text:
                 fields |= load_contract(text, name).named_fields

@@ -60,9 +60,9 @@ class _EarlierRows:
 
 
 def audit_earlier_generations(storage: Storage, report: AuditReport, scratch: Path | None) -> pa.Table | None:
-    """Run the checks, and return the units whose rows in the current generation may depend on earlier generations.
+    """Audit the earlier generations. Return the units whose current rows may depend on records of those generations.
 
-    Returns None if files cannot be read; the audits of their partitions name them.
+    Returns None if a file cannot be read. The audit of the file's partition reports that.
     """
     units = [_UNITS.empty_table()]
     if not storage.list("generations"):

@@ -20,7 +20,7 @@ _NEVER: Final = 2**62
 
 
 class FlagClose(NamedTuple):
-    """One close of a partition, with the time limits that it had for one flag."""
+    """A checkpoint that closed metric windows in a partition, with the event-time limits that applied to one flag."""
 
     checkpoint: int
     cutoff: int
@@ -28,7 +28,7 @@ class FlagClose(NamedTuple):
     max_cutoff: int
     """The greatest `cutoff` of this close and all earlier closes."""
     everything: bool
-    """Whether all other windows close too, and all events are decided."""
+    """Whether this close ignores `cutoff`: it closes all metric windows, and gives every open event its fate."""
     next_full_close: int
     """The index of the next close that closes all windows, which may be this close."""
     longest_window: int
@@ -36,9 +36,15 @@ class FlagClose(NamedTuple):
     earliness: int
     """How long before the start of a window an outcome or guardrail may happen and still join it."""
     strict_through: int
-    """Only windows that end after this time accept early events. Closes up to then allowed no earliness."""
+    """`earliness` applies only to metric windows that end after this time.
+
+    Earlier windows were closed without that tolerance.
+    """
     late_through: int
-    """A new outcome or guardrail up to this time is late. For a new exposure, the limit is `earliness` later."""
+    """A newly read outcome or guardrail is late if its event time is at or before this time.
+
+    For an exposure, the limit is this time plus `earliness`.
+    """
     decided_through: int
     """Every event up to this time has its fate after this close."""
 
@@ -135,7 +141,9 @@ def join(
             unit.arrive(arrivals[arrival], closes[arrival])
             number = arrival
     if closes:
-        unit.close(closes[-1])  # decides the events without a window; their rows do not name a close
+        # Mark the events outside all windows as unjoined. Doing that once at the end is enough, because unjoined rows
+        # do not record which close wrote them.
+        unit.close(closes[-1])
     return unit.rows, [*unit.waiting, *arrivals.get(len(closes), ())]
 
 
@@ -172,7 +180,7 @@ class UnitJoin:
                 self.next_end = min(self.next_end, self._end_of(event))
 
     def close(self, close: FlagClose) -> None:
-        """Decide the windows that have ended, and the events that no window can take any more."""
+        """Turn ended metric windows into facts, and mark events that can no longer join a window as unjoined."""
         self.waiting.sort(key=_sort_key)
         self._open_windows()
         events_by_window: dict[AuditedWindow, list[AuditedEvent]] = {}

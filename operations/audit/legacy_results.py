@@ -1,4 +1,7 @@
-"""Accepts results that earlier releases computed differently: if the lake has such a result, the audit expects it."""
+"""Keeps the audit from reporting rows as wrong only because an earlier version of the pipeline wrote them.
+
+If a stored value is what that version computed, the audit's expected value is changed to match it.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
@@ -50,7 +53,10 @@ def allow_order(
 
 
 def allow_numbers(unit_rows: Mapping[str, Any]) -> None:
-    """Accept a missing attribute for a numeric text such as "1.10": before 0.4.0, only its number was stored."""
+    """Accept that a field with a numeric string, such as "1.10", is missing from an event's stored attributes.
+
+    Versions before 0.4.0 stored such a field only as a number.
+    """
     spelled = {
         (event.topic, event.offset): event
         for event in unit_rows["records"]

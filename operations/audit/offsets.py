@@ -82,12 +82,15 @@ class ReroutedRecords:
         self._truncated_topics: set[str] = set()  # topics whose earliest records were not read
 
     def find(self, records: Sequence[Record]) -> None:
-        """Look for copies among records."""
+        """Remember which of these records are copies that a worker made of misplaced records."""
         if origins := [(origin,) for origin in _origins(records)]:
             self._rows.add("copied", origins)
 
     def expect(self, manifest: Manifest, rows: ScratchTables) -> None:
-        """Expect copies of the records that a partition has rerouted; `rows` are its tables."""
+        """Remember a partition's misplaced records, each of which must have a copy.
+
+        `rows` has the partition's tables.
+        """
         self._ends |= {(topic.name, manifest.partition): topic.next_offset for topic in manifest.topics.values()}
         rerouted = rows.query(
             f"SELECT concat_ws('/', topic, {manifest.partition}, \"offset\") FROM refused JOIN starts USING (topic) "  # noqa: S608 - a number
@@ -102,7 +105,7 @@ class ReroutedRecords:
         self._rows.define()
         report.count("copies", "compared", self._rows.query("SELECT count(*) FROM rerouted")[0][0])
         missing = {origin for (origin,) in self._rows.query("FROM rerouted ANTI JOIN copied USING (origin)")}
-        if missing:  # a copy may be newer than what its partition had read
+        if missing:  # a copy may have arrived after its partition's last checkpoint, so read the newer records too
             spans = {
                 (topic, partition): OffsetSpan(first, reader.spans(topic)[partition].end)
                 for (topic, partition), first in self._ends.items()
@@ -115,7 +118,7 @@ class ReroutedRecords:
 
 
 def _origins(records: Sequence[Record]) -> Iterator[str]:
-    """Yield the origins of rerouted copies."""
+    """For each copy of a misplaced record, yield the position of the original record."""
     for record in records:
         for name, value in record.headers:
             if name == ORIGIN_HEADER and value is not None:

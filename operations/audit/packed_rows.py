@@ -20,7 +20,8 @@ class PackedRows:
 
     def append(self, row: TableRow) -> None:
         self._columns = self._columns or tuple(row)
-        self._rows.append(bytes(memoryview(_encode([*row.values()]))))  # a copy has no spare capacity
+        # The encoder allocates more memory than it needs, so store a copy of the exact size.
+        self._rows.append(bytes(memoryview(_encode([*row.values()]))))
 
     def __len__(self) -> int:
         return len(self._rows)

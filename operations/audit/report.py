@@ -20,7 +20,7 @@ CHECKS: Final = {
         "Every file in the tables is listed in a manifest.",
         "move the file elsewhere, because queries read it",
     ),
-    "account": ("Every offset that was read has one fate, or waits for it in a segment.", _DEFECT),
+    "account": ("Every offset that was read has exactly one fate, or is an open event in a segment.", _DEFECT),
     "totals": ("The tables have as many rows as the manifest counts.", _DEFECT),
     "input": ("The topics hold the records that were read, and no others.", _DEFECT),
     "refused": ("The refused records are those that break the contract, each with its reason.", _DEFECT),
@@ -34,7 +34,7 @@ CHECKS: Final = {
 }
 """What each check proves, and what to do if it fails, in the order in which they are printed."""
 
-UNIT_CHECKS: Final = ("facts", "events", "unjoined", "open")  # the checks that need all units joined
+UNIT_CHECKS: Final = ("facts", "events", "unjoined", "open")  # the checks that repeat the join for every unit
 TOPIC_CHECKS: Final = ("input", "refused", *UNIT_CHECKS, "unit events", "dead letters", "copies")
 """The checks that need the topics."""
 

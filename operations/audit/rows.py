@@ -66,7 +66,10 @@ _decoded_cells: Final = attrgetter(*_DECODED)
 
 
 def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int, contract: Contract) -> TableRow:
-    """Return the row of the table events for an event of the window that `opener` opened; `contract` is the event's."""
+    """Return an event's row in the table `events`.
+
+    `opener` is the exposure that opened the metric window, and `contract` is the version that applies to `event`.
+    """
     return {
         **_event_columns(event),
         "attributes": _kept_attributes(event, contract),
@@ -172,13 +175,16 @@ def _drifts(exposure: AuditedEvent, contract: Contract) -> bool:
 
 
 def _is_other_unit(exposure: AuditedEvent, contract: Contract) -> bool:
-    """Return whether the exposure was assigned by another kind of unit; `userId` and `user_id` are `user`."""
+    """Return whether the exposure's assignment unit differs from the flag file's.
+
+    `userId`, `user_id` and `user` count as equal.
+    """
     named = {exposure.assignment_unit, contract.assignment_unit} - {None}
     return len({str(unit).removesuffix("_id").removesuffix("Id").lower() for unit in named}) > 1
 
 
 def _is_excluded(segments: Sequence[str], contract: Contract) -> bool:
-    """Return whether the unit is in an excluded segment, or names segments without the eligible one."""
+    """Return whether the unit is in an excluded segment, or has a list of segments that lacks the eligible segment."""
     if any(name in contract.exclusions for name in segments):
         return True
     return bool(segments) and contract.eligible_segment is not None and contract.eligible_segment not in segments

@@ -189,9 +189,10 @@ class RecordReader:
 
 
 def _merge_contracts(contracts: Iterable[Contract]) -> ContractBook:
-    """Return the contracts as one book.
+    """Return a `ContractBook` with one contract per flag.
 
-    A flag whose file was changed back and forth has several contracts. The last contract gets all their variations.
+    If a flag file was changed and then changed back, several of its versions can apply at the same offset. The last
+    version is then used, with the variations of all these versions.
     """
     flags: dict[str, Contract] = {}
     for contract in contracts:

@@ -30,7 +30,7 @@ _KEYS: Final[Mapping[str, Callable[[TableRow], tuple[Any, ...]]]] = {
 """The tables that are compared, each with the function that returns a row's unique key."""
 
 _QUERIES: Final = {
-    # Leaves out the records that the worker refused, because that may depend on its settings.
+    # Leaves out refused records, because a refusal may depend on worker settings that the audit does not know.
     "records": 'FROM records ANTI JOIN refused USING (topic, "offset")',
     "segments": 'SELECT topic, "offset", flag_key, unit_id, contract_version FROM segments',
     "removed_units": "FROM removed_units",
@@ -121,7 +121,9 @@ def compare_units(
             joined, still_open = join(
                 history.arrivals(unit_rows.pop("records"), stored_versions), closes, history.contracts, partition
             )
-            if has_grown:  # the worker may have dropped a closed window before the metric windows got longer
+            # The metric windows were made longer. By then the worker may have discarded its record of a closed window,
+            # and so have given an unjoined event another reason than the audit does.
+            if has_grown:
                 joined.unjoined, unit_rows["unjoined"] = map(
                     _as_outside_window, (joined.unjoined, unit_rows["unjoined"])
                 )
@@ -202,7 +204,7 @@ def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
         actual = row[name]
         if name in {"trace_id", "settings"} and actual is None:  # earlier versions ignored the field
             continue
-        if row.get("checksum", 0) is None and actual in (None, {}):  # formats 1 and 2 have fewer columns
+        if row.get("checksum", 0) is None and actual in (None, {}):  # lake formats 1 and 2 have fewer columns
             continue
         if name == "metrics" and actual.keys() == expected.keys():
             is_right = all(

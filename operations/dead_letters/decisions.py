@@ -45,10 +45,10 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "send": "valid now",
     "sent": "sent by an earlier replay",
     "joined": "in a fact already",
-    "late": "missed its fact, but readouts count it without a replay",
+    "late": "arrived after its window closed, but readouts count it without a replay",
     "removed": "forgotten, or deleted by retention",
     "superseded": "never committed before the topics changed; the next generation reads it again",
-    "unjoined": "in the lake already; it counts once an exposure of its unit covers it",
+    "unjoined": "in the lake already; it counts once it falls into a metric window of its unit",
     "undecided": "not decided by the lake yet; run this again after the next checkpoint",
     "truncated": "only part of its value was kept; its service has to publish it again",
     "clock": "has the time of a wrong clock; correct it",
@@ -108,7 +108,10 @@ class ReplayJudge:
             self._suppression.follow(manifest)
 
     def decide(self, letters: Sequence[DeadLetter], sent: AbstractSet[str], now: int) -> list[ReplayDecision]:
-        """Return the decision on each letter; `sent` has the origins that earlier replays sent, `now` is in µs."""
+        """Return a decision for each dead letter.
+
+        `sent` has the positions of the records that were already replayed, and `now` is in µs.
+        """
         events = self._decode(letters, now)
         decisions = []
         for number, (letter, fate) in enumerate(zip(letters, self._fates(letters), strict=True)):
@@ -135,7 +138,7 @@ class ReplayJudge:
         if event.is_deleted:
             return ReplayDecision("removed")
 
-        # A timestamp that was too far in the future is still wrong after the clock has reached it.
+        # A record that was refused for a future timestamp needs --shift, even if that time has passed by now.
         was_ahead = letter.reason == "future_timestamp" and self._correction.shift is None
         if was_ahead or event.time - now > self._max_future:
             return ReplayDecision("clock", _suggest_shift(event.time - letter.timestamp_us))

@@ -71,7 +71,7 @@ def former_topics(settings: Settings) -> dict[str, Kind]:
 
 
 def letter_kinds(settings: Settings) -> dict[str, Kind]:
-    """Return the kind of event of every topic that letters may name."""
+    """Map each current or former input topic to its kind of event."""
     return former_topics(settings) | dict(zip(settings.topics, KINDS, strict=True))
 
 
@@ -98,7 +98,7 @@ def read_letters(  # noqa: PLR0913 - what to read, and from where
         if not available and source in sources:
             raise TopicsUnfit(f"the topic {topic} does not exist; run: evidence topics create")
         for partition, (first, end) in available.items():
-            # The letters of a partition are in the partition with the same number.
+            # A record from partition N has its dead letter in partition N of the dead-letter topic.
             is_named = any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins)
             if is_named or former or not chosen.origins:
                 start = first if starts is None else max(first, starts.get((topic, partition), end))

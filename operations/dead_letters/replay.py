@@ -35,7 +35,7 @@ EndOffsets = Mapping[str, Mapping[int, int]]
 _MAX_BATCH_LETTERS: Final = 10_000  # each batch takes one query of the lake
 _MAX_BATCH_BYTES: Final = 64 << 20
 _ACK_TIMEOUT_S: Final = 30.0  # for the brokers to acknowledge a batch
-_MAX_GROUPS: Final = 100  # problems quote names from records, so the number of distinct problems is unbounded
+_MAX_GROUPS: Final = 100  # limits the summary: error messages quote records, so they can all differ
 _MAX_PROBLEM_LENGTH: Final = 200  # characters
 
 _BEGUN: Final = ".begun.json"
@@ -120,7 +120,7 @@ class ReplayLedger:
         self._write(_BEGUN, _LedgerFile([*letters], offsets, self._replay_id, at=at, changed=dict(changed or {})))
 
     def finish(self, letters: Iterable[str]) -> None:
-        """Record which letters of the batch have arrived."""
+        """Record the dead letters of the current batch whose records have reached Kafka."""
         self._write(_DONE, _LedgerFile(sorted(letters)))
 
     def dismiss(self, letters: Iterable[str], at: int, *, undo: bool = False) -> None:

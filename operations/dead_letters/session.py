@@ -38,7 +38,10 @@ class ReplaySession:
         letters: Callable[[], Iterable[DeadLetter]],
         correction: RecordCorrection,
     ) -> None:
-        """`letters` reads the chosen letters; `correction` has the flag files in force."""
+        """`letters` reads the selected dead letters.
+
+        `correction` has the changes to make, and the current flag files.
+        """
         self._settings = settings
         self._reader = reader
         self._letters = letters

@@ -158,7 +158,10 @@ def contract_for(example: str, today: date) -> str:
 
 
 def _split_traffic(home: Path, now_us: int, traffic: PlantedTraffic) -> list[_Part]:
-    """Divide the traffic at the ramp, where the flag file is edited, and before the records that must be late."""
+    """Divide the traffic into three parts, each for one worker process.
+
+    The second part begins when the flag file raises the candidate's share. The third part includes the late records.
+    """
     at_start = _flag_file(home, now_us, TEST.share)
     ramped = _flag_file(home, now_us, RAMP.share)
     ramp = RAMP.start(now_us)
@@ -253,7 +256,7 @@ def _run_worker(settings: Settings, group: str, log: Path, options: Sequence[str
         "FLAGS": str(settings.flags),
         "GROUP": group,
         "WEB_PORT": "0",
-        "SESSION_TIMEOUT": "3s",  # the embedded broker makes a new group wait for half of it
+        "SESSION_TIMEOUT": "3s",  # the embedded broker delays a new consumer group by half of this timeout
     }
     environment = {name: value for name, value in os.environ.items() if not name.startswith(PREFIX)}
     command = [sys.executable, "-P", "-m", "evidence_pipeline", "worker", "--stop-at-end", *options]

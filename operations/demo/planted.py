@@ -25,7 +25,7 @@ from operations.demo.traffic import ANY_PARTITION, WORSE, EventFactory, Syntheti
 ARTICLE_UNIT: Final = "conv_98271"
 
 _SECOND: Final = 1_000_000
-_SECOND_PART: Final = 6 * HOUR  # the last hours arrive with the second part
+_SECOND_PART: Final = 6 * HOUR  # the traffic is published in two parts; the second part covers these last hours
 _MAX_DURATION: Final = 5 * HOUR  # the maximum time from a conversation's start to its outcome
 _JITTER: Final = 30 * _SECOND
 
@@ -96,7 +96,7 @@ class _Script:
         self.rng = rng
         self.bodies = EventFactory(rng, contract, WORSE)
         self.now = now_us
-        self.begin = CANARY.start(now_us)  # only employees come earlier
+        self.begin = CANARY.start(now_us)  # before the canary, only employees are exposed
         self.second_part = now_us - _SECOND_PART
         self.end = now_us - 2 * MINUTE
         self.partitions = partitions
@@ -106,7 +106,10 @@ class _Script:
         self._units = {ARTICLE_UNIT}
 
     def new_unit(self, *, any_unit: bool = False) -> str:
-        """Return an unused unit ID. Unless `any_unit` is set, the candidate's model does not time out for it."""
+        """Return an unused unit ID.
+
+        Unless `any_unit` is set, choose a unit for which the candidate's model never times out.
+        """
         while True:
             unit = f"conv_{self.rng.randrange(100_000, 1_000_000)}"
             if unit not in self._units and (any_unit or not self.bodies.fallback(unit, "candidate")):
@@ -220,7 +223,7 @@ class _Script:
 
 
 def _article(script: _Script) -> None:
-    # The conversation of the documentation. Its outcome has no time of its own, so the record's time counts.
+    # The example conversation in the manual. Its outcome has no timestamp, so the Kafka record's time is used.
     at = (script.end - 40 * HOUR) // _SECOND * _SECOND
     script.send("exposure", ARTICLE_UNIT, script.bodies.exposure(ARTICLE_UNIT, "candidate", at), at)
     values = {"resolvedWithoutEscalation": True, "humanCorrection": False, "latencyMs": 1840, "estimatedCost": 0.014}
@@ -314,7 +317,7 @@ def _wrong_partition(script: _Script) -> None:
         wrong = crc32_partition(unit.encode(), script.partitions)
         if wrong != murmur2_partition([unit], script.partitions)[0]:
             break
-    # The conversation is recent, so that its window is still open after the first part.
+    # Use a recent conversation, so that its metric window is still open when the rerouted outcome is read.
     start = script.time_between(script.second_part - 20 * HOUR, script.second_part - _MAX_DURATION)
     script.send_outcome(
         script.expose(_Conversation(unit, script.draw_variation(start), start)), "rerouted", partition=wrong
@@ -350,9 +353,9 @@ STORIES: Final[Sequence[tuple[float, Callable[[_Script], None]]]] = (
     (0.0003, _tombstone),
     # The clock of a host is a year ahead.
     (0.0004, _future_timestamp),
-    # The service that publishes outcomes evaluates the flag again, and differently.
+    # The service that publishes outcomes evaluates the flag again, and gets a different variation.
     (0.002, _variation_mismatch),
-    # One host already has the next prompt.
+    # One host runs a newer prompt version than the flag file names.
     (0.003, lambda script: script.finish(script.start_conversation("route_drift", promptVersion="support_v4"))),
     # A unit is exposed to both variations within a day.
     (0.0022, _crossover),
@@ -371,7 +374,7 @@ STORIES: Final[Sequence[tuple[float, Callable[[_Script], None]]]] = (
     (0.002, _no_exposure),
     # A customer answers the next day, after the metric window.
     (0.0015, _outside_window),
-    # A client places keys by CRC32.
+    # A producer partitions by CRC32 instead of murmur2, so its record is in the wrong partition.
     (0.003, _wrong_partition),
 )
 """Each story with its frequency, as a share of all events."""

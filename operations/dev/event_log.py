@@ -73,7 +73,9 @@ class EventLog:
             expected = dict.fromkeys(metric.event for metric in metrics)
             return f"{subject}, read by no metric." + (f" Metrics read {join_names(expected)}." if expected else "")
 
-        fields = self._fields[subject]  # includes the fields of earlier events, since a failed request has no cost
+        # A field counts as present if any such event has had it. A single event may lack it: a failed request, for
+        # example, has no cost.
+        fields = self._fields[subject]
         fields.update(dict(event["values"] or ()))
         served = [metric.name for metric in readers if metric.field in fields]
         lacking = [

@@ -139,7 +139,7 @@ class DevSession:
     def _play(self, sample: SampleRelease, settings: Settings) -> None:
         messages = sample.play(Clock().now, self.stop, self.show)
         topics: dict[str, str] = dict(zip(KINDS, settings.topics, strict=True))
-        # A daemon, because its last messages would wait for a broker that Ctrl-C has already stopped.
+        # Use a daemon thread. After Ctrl-C has stopped the broker, unsent messages would otherwise block the exit.
         threading.Thread(target=publish, args=(settings.librdkafka(), topics, messages), daemon=True).start()
 
     def _start_command(self, arguments: Sequence[str], variables: dict[str, str]) -> None:

@@ -20,9 +20,12 @@ MAX_AHEAD: Final = MINUTE  # nothing is sent before it happens, and synchronised
 MAX_BEHIND: Final = 2 * MINUTE  # services publish exposures within seconds
 ZONE_TOLERANCE: Final = 2 * MINUTE  # the maximum difference between a clock offset and a time zone's offset
 MAX_SKEW_SPREAD: Final = MINUTE // 4
-"""A slow clock's offsets stay this close to their median. Publishing delays vary more."""
+"""Delays of events count as constant if they are this close to their median.
 
-# A constant delay counts as a wrong clock only if this number and this share of the delayed events have it.
+A clock that is behind makes all events seem equally delayed, whereas real publishing delays vary.
+"""
+
+# A clock is reported as behind only if at least this number and this share of the delayed events have the same delay.
 MIN_AGREEING_EVENTS: Final = 20
 MIN_AGREEING_SHARE: Final = 0.8
 
@@ -56,7 +59,7 @@ def _wrong_clocks(
     topic: SampledTopic, exposed: Mapping[tuple[str, str], int], now: int
 ) -> Iterator[tuple[str, FindingDetail]]:
     """Yield a finding ID and a detail for each time zone or wrong clock that explains errors in the event times."""
-    # A record whose own time is in the wrong unit says nothing about clocks.
+    # Skip records whose Kafka timestamp has the wrong time unit, since event times cannot be compared with it.
     events = [event for event in topic.accepted if _time_unit(event.sent) == "microseconds"]
     if not events:
         return
@@ -70,7 +73,8 @@ def _wrong_clocks(
             f"{topic.name}: {share_of(chosen)} events are {problem}", events[chosen.argmax()].position
         )
 
-    # Systems that do not know the flag may export a day's events with one time.
+    # Look for many events with the same timestamp. Events without a flag are exempt, since a daily export may give them
+    # all the same time.
     [(moment, count)] = Counter(event.time for event in events if event.flag).most_common(1) or [(0, 0)]
     sent = [event.sent for event in events if event.time == moment]
     if count >= max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * len(events)) and max(sent) - min(sent) > ZONE_TOLERANCE:
@@ -108,14 +112,15 @@ def _wrong_clocks(
 
 
 def _clock_offsets(events: Sequence[SampledEvent], exposed: Mapping[tuple[str, str], int] | None, now: int) -> Integers:
-    """Return by how much the time of each event is ahead of the true time (µs), as far as that is known.
+    """Estimate how far each event's timestamp is ahead of the true time, in µs.
 
-    Exposures are published at once, but outcomes perhaps hours later on purpose. So for outcomes, `exposed` has the
-    times of the exposures, and an event is behind only if it precedes the exposure of its unit.
+    Exposures are published at once, but outcomes may be published hours later on purpose. So an outcome's timestamp
+    counts as too early only if it precedes the unit's exposure. `exposed` has the times of these exposures.
     """
     time, sent = (np.array([getattr(event, name) for event in events]) for name in ("time", "sent"))
     offset: Integers = time - sent
-    offset[sent > now + MAX_AHEAD] += sent.max() - now  # the newest record shows how far that clock is ahead
+    # A Kafka timestamp in the future is itself from a fast clock. Estimate that clock's error from the newest record.
+    offset[sent > now + MAX_AHEAD] += sent.max() - now
     if exposed is not None:
         follows = time >= [exposed.get((event.flag, event.unit), 0) for event in events]
         offset[follows] = offset[follows].clip(0)

@@ -74,7 +74,8 @@ def run_checks(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) 
     results: list[CheckResult] = []
     if wrong_files:
         details = [FindingDetail(str(error)) for error in wrong_files]
-        results.append(DoctorFinding("invalid_flag_files", f"{len(details)} flag files are not used.", details))
+        seen = "1 flag file is not used." if len(details) == 1 else f"{len(details)} flag files are not used."
+        results.append(DoctorFinding("invalid_flag_files", seen, details))
     for check in _CHECKS:
         results += check(sample)
     for check_flag in _FLAG_CHECKS:

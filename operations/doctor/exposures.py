@@ -51,7 +51,7 @@ def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
 
 
 def _exposures_by_mark(contract: Contract, exposures: pa.Table) -> Mapping[str, pa.Table]:
-    """Return the exposures that have each mark, as if each opened a window of its own."""
+    """Group exposures by the marks, such as `route_drift`, that a fact with only that exposure would get."""
     indices = np.arange(len(exposures))
     start = to_microseconds(exposures["event_time"])
     all_false = np.zeros(len(exposures), np.bool_)

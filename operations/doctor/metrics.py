@@ -26,7 +26,9 @@ from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.variations import are_uneven, shares_by_variation
 
 MIN_TRUE_UNITS: Final = 100  # with this many true values and no false value, a service seems to omit false
-MIN_LACKING_SHARE: Final = 0.05  # a smaller share may lack a value only because the sample cuts off some events
+# An omitted `false` is suspected only if this share of the units lacks the field. A few units may lack it just because
+# some of their events are outside the sample.
+MIN_LACKING_SHARE: Final = 0.05
 MIN_LOG_ODDS: Final = 20.0  # a field has disappeared if the chance of its absence is below e^-20
 _MAX_SHOWN: Final = 3
 
@@ -212,6 +214,6 @@ def _delays(flag: FlagSample) -> Mapping[str, int]:
     for event in (*flag.outcomes, *flag.topics.without_flag["outcome"]):
         if number := bisect_right(exposed[event.unit], (event.time, math.inf)):
             time, sent = exposed[event.unit][number - 1]
-            # A wrong clock distorts either the event times or the record times.
+            # A wrong clock can inflate the delay in event time or in Kafka record time, so use the smaller delay.
             delays[event.position] = int(min(event.time - time, event.sent - sent))
     return delays

@@ -17,7 +17,10 @@ from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail
 from operations.doctor.sample import SampledRefusal, SampledTopic, TopicsSample
 
 MIN_EXPLAINED_SHARE: Final = 0.9
-"""The share of misplaced keys that a partitioner must explain to be named. With two partitions, chance explains 50%."""
+"""A partitioner is reported as the cause if it predicts the partition of this share of the misplaced records.
+
+The share is high because, with two partitions, any partitioner predicts 50% by chance.
+"""
 
 _MAX_SHOWN: Final = 8  # the number of causes or fields that are listed
 _MAX_KEY_LENGTH: Final = 60  # characters of a key

@@ -81,7 +81,7 @@ def _check_segments(detector: SegmentHarmDetector, flag: FlagSample) -> Iterator
 
 
 def _check_silence(detector: MissingTelemetryDetector, observations: EventArrays) -> Iterator[str]:
-    """Yield a problem if too few units have exposures, or outcomes, to notice when they stop."""
+    """Yield a problem if traffic is too low for the rule to notice that exposures or outcomes have stopped."""
     span = detector.rule.for_
     usual_units = math.inf
     for kind in np.unique(observations.label):
@@ -91,7 +91,8 @@ def _check_silence(detector: MissingTelemetryDetector, observations: EventArrays
             usual_units = min(usual_units, units * span / np.ptp(events.time))
 
     if not has_stopped(usual_units):
-        longer = math.ceil(2 * MIN_EXPECTED_HITS / usual_units * span / MINUTE)  # twice as many, as traffic varies
+        # Suggest a duration with twice the required number of units, because traffic varies.
+        longer = math.ceil(2 * MIN_EXPECTED_HITS / usual_units * span / MINUTE)
         yield (
             f"{detector.name} needs {MIN_EXPECTED_HITS} units in {duration(span)}, there are about {usual_units:.0f}; "
             f"with for: {longer}m there would be enough"
@@ -99,8 +100,9 @@ def _check_silence(detector: MissingTelemetryDetector, observations: EventArrays
 
 
 def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays) -> Iterator[str]:
-    """Yield the variations that have too few units, and control if the rule already fires for it."""
-    if not len(observations) or detector.units(observations, 0).delay:  # a sample has few ended metric windows
+    """Yield a problem for each variation with too few units for the rule, and if the rule already fires for control."""
+    # Skip a rule that waits for metric windows to end, because few of them end within the sample.
+    if not len(observations) or detector.units(observations, 0).delay:
         return
 
     rule = detector.rule
@@ -109,7 +111,8 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays
     end = (int(observations.time.max()) // STEP + 1) * STEP
     windows = (end - begin) / rule.window
 
-    # The whole sample is tested as one window. A unit counts once in each of the rule's windows, as in workers.
+    # Test the whole sample as one long sliding window. Workers count a unit once per sliding window, so give the unit a
+    # separate ID in each interval of that length.
     observations = replace(
         observations, unit=hash_rows(observations.unit, observations.time // rule.window) % UNIT_HASH_COUNT
     )
@@ -137,7 +140,7 @@ def _without_outliers(observations: EventArrays) -> EventArrays:
 
 
 def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
-    """Yield the rules whose events all come without a flag; a severe issue must name its variation."""
+    """Yield the rollback rules that cannot see their events, because these events name no flag or variation."""
     unseen = {
         event.name
         for events in flag.topics.without_flag.values()

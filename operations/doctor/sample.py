@@ -78,7 +78,7 @@ class SampledEvent(NamedTuple):
 
 
 class SampledRefusal(NamedTuple):
-    """A record that workers refuse, with the names in it as far as they can be read."""
+    """A record that workers refuse, with its flag key, unit ID, variation and route, if these are readable."""
 
     position: str
     reason: str
@@ -109,9 +109,10 @@ class SampledTopic:
     unit_columns: list[pa.RecordBatch] = field(default_factory=list)
     """`unit_events` as the join reads them."""
     begins: float = -math.inf
-    """Records sent since this time (µs) are in the sample; unbounded if the topic was read from its first record.
+    """The time (µs) from which the sample has all records; -inf if the topic was read from its first record.
 
-    It is the latest time among the first records of a partition, since records may be out of order.
+    Record times may be out of order. So the estimate takes the first 5% of the sampled records of every partition, and
+    uses the latest time among all of them.
     """
 
     @property
@@ -189,7 +190,7 @@ class FlagSample:
 
     @property
     def metrics(self) -> list[Metric]:
-        """The metrics of the flag file without ratios."""
+        """The flag file's metrics, except for ratio metrics."""
         return [metric for metric in self.contract.all_metrics if isinstance(metric, Metric)]
 
     def ids_of(self, metric: Metric) -> set[str]:
@@ -235,13 +236,14 @@ class SampleLimits:
 def take_sample(
     reader: TopicReader, settings: Settings, book: ContractBook, extent: SampleLimits, now: int
 ) -> TopicsSample:
-    """Read the topics of the settings; `now` is the clock's time in µs.
+    """Read a sample of the three input topics; `now` is the current time in µs.
 
-    A topic that is missing or cannot be read is part of the sample.
+    A missing or unreadable topic raises no error. The sample records the problem instead.
     """
     began = time.monotonic()
     topics = [SampledTopic(kind, name) for kind, name in zip(KINDS, settings.topics, strict=True)]
-    # The exposures topic's end is looked up last, so that no sampled outcome has its exposure after that end.
+    # Fetch the end offsets of the exposures topic last. Otherwise the sample could include a new outcome but miss its
+    # exposure.
     spans = {topic.name: _spans_to_read(reader, topic, extent) for topic in reversed(topics)}
     decoder = BatchDecoder(book, settings.max_value_bytes, ANY_FUTURE_US)
     for number, topic in enumerate(topics, 1):
@@ -261,7 +263,7 @@ def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> No
     """Mark the events that the join would treat as duplicates, mismatches or crossovers."""
     if any(topic.events for topic in topics):
         rows = pa.Table.from_batches([batch for topic in topics for batch in topic.columns])
-        # The sample does not keep the bytes of records; the join only compares them.
+        # The sample does not keep the raw record values. The join only compares them, so checksums can replace them.
         joined = preview_join(rows.append_column("value", rows["checksum"].cast(pa.string()).cast(pa.binary())), book)
         results = zip(joined.is_duplicate.tolist(), joined.is_mismatched.tolist(), joined.crosses.tolist(), strict=True)
         for topic in topics:
@@ -329,7 +331,10 @@ def _events(
     odd: Mapping[int, tuple[OddField, ...]],
     rows: pa.RecordBatch,
 ) -> Iterator[SampledEvent]:
-    """Yield the events in the rows. `records` and `odd` are keyed by offset."""
+    """Yield a `SampledEvent` for each row.
+
+    `records` has the Kafka records, and `odd` has each event's ignored or missing fields. Both are keyed by offset.
+    """
     name = "guardrail" if topic.kind == "guardrail" else "event"
     columns = [
         rows["offset"],

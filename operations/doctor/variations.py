@@ -28,7 +28,11 @@ from unit_metrics.population.traffic import ALL_TIME
 SIGNIFICANCE_LEVEL: Final = 1e-6  # for differences between variations
 MIN_UNITS: Final = 100  # a flag needs this many units before its variations are compared
 MIN_DIFFERENCE: Final = 0.05
-"""Smaller differences may come from the edges of the sample. Finding them is the readout's job."""
+"""The smallest difference between the variations' shares that is reported.
+
+A smaller difference may arise only because some of a unit's events are outside the sample. The readout, which has all
+events, finds such differences.
+"""
 
 MIN_UNEXPOSED_SHARE: Final = 0.05
 """Missing exposures are reported if they affect this share of the units with outcomes, and at least ten units.
@@ -37,7 +41,10 @@ A few units may have been exposed before their service began to publish exposure
 """
 
 MIN_RENAMED_UNITS: Final = 5
-"""Differing ID formats are reported if they explain at least this many units without an exposure, and at least half."""
+"""The minimum for reporting that outcomes and exposures write unit IDs differently, as in `1` and `conv_1`.
+
+This many of the units without an exposure, and at least half of them, must match an exposed ID in another format.
+"""
 
 MIN_SILENT_UNITS: Final = 300
 """If none of this many exposed units has an outcome, that is not chance, even if usually only 2% have an outcome."""
@@ -46,7 +53,7 @@ SharesByVariation = Mapping[str, SampleShare]
 
 
 def check_variations(flag: FlagSample) -> Iterator[CheckResult]:
-    """Run the checks of this module; one cause is reported once."""
+    """Run the checks that compare a flag's variations. Skip a check if it would only repeat an earlier finding."""
     exposures = _check_exposures(flag) if flag.outcomes else None
     if exposures is not None:
         yield exposures
@@ -132,7 +139,7 @@ def _check_outcomes(flag: FlagSample) -> CheckResult:
         event for event in flag.first_exposures.values() if event.sent >= topic.begins and event.unit in answered
     ]
     ended = [event for event in exposures if event.time + flag.contract.window_us <= flag.topics.now]
-    # Units that were exposed shortly before the end may have their outcomes after it.
+    # Leave out units that were exposed near the end of the sample, since their outcomes may be still to come.
     settled = max((event.sent for event in topic.events), default=0) - usual_delay(flag)
     shares = shares_by_variation(flag, (event for event in exposures if event.sent <= settled), silent)
     if topic.complete and len(ended) >= MIN_SILENT_UNITS and silent.issuperset(event.unit for event in ended):
@@ -235,7 +242,10 @@ def _has_whole_topic(flag: FlagSample) -> bool:
 
 
 def _test_entry_times(flag: FlagSample) -> defaultdict[str, list[int]]:
-    """Return by variation when units were first exposed in the state ab, to which the allocation applies."""
+    """Return the times of units' first exposures, by variation.
+
+    Only exposures in the state `ab` count, because the allocation applies only to that state.
+    """
     contract = flag.contract
     entry_times = defaultdict[str, list[int]](list)
     for event in flag.first_exposures.values():

@@ -26,8 +26,8 @@ from sinks.exports import export_destinations
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import is_bucket, open_storage
 
-_WORKER_TIMEOUT_S: Final = 60.0  # without a new checkpoint; long enough for a rebalance
-_RELAY_TIMEOUT_S: Final = 15.0  # without progress; a relay commits every two seconds
+_WORKER_TIMEOUT_S: Final = 60.0  # give up after this long without a new checkpoint; a rebalance takes less
+_RELAY_TIMEOUT_S: Final = 15.0  # give up after this long without progress; a relay commits every two seconds
 _POLL_INTERVAL_S: Final = 0.5
 
 
@@ -128,7 +128,7 @@ def copies_outside(
         yield ExternalCopy(f"{content} in {', '.join(names)}", f"{remedy}; {until_then}")
     storage = open_storage(settings.lake)
     if sources := source_topics(settings):
-        remedy = "ask their owners to delete them; until then, a relay into a new lake reads them"
+        remedy = "ask their owners to delete them; until then, a relay would copy them into any new lake"
         yield ExternalCopy(f"records in the source topics {', '.join(sources)}", remedy)
     for place in export_destinations(storage):
         yield ExternalCopy(f"the results in {place}", f"run: evidence export results --to {shlex.quote(place)}")
@@ -142,4 +142,7 @@ def copies_outside(
         yield ExternalCopy("soft-deleted objects", "Google Cloud Storage keeps them for 7 days by default")
     for path in sorted({metric.table.path for metric in metrics if metric.table}):
         yield ExternalCopy(f"the table {path}", "delete the units in the system that writes it")
-    yield ExternalCopy("backups, exports and notebooks", "delete the units there; after a restore, run this again")
+    yield ExternalCopy(
+        "backups, exports and notebooks",
+        "delete the units from these copies; if you restore a backup of the lake, run this again",
+    )

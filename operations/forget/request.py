@@ -52,10 +52,10 @@ class ErasureResult:
     """How often a pseudonym has replaced an ID, by column."""
     not_found: list[str] = field(default_factory=list)
     remaining: list[str] = field(default_factory=list)
-    """Where IDs may still be in the lake, and what to do."""
+    """Messages that say where the lake may still contain a forgotten ID, and how to remove it."""
     notes: list[str] = field(default_factory=list)
     incomplete_reason: str = ""
-    """Why the lake may still receive rows of the units; usually empty."""
+    """Why the lake may still receive rows of the forgotten units; usually empty."""
 
 
 @dataclass
@@ -68,7 +68,7 @@ class ErasureRequest:
     _: KW_ONLY
     keep_facts: bool = False
     has_sources: bool = False
-    """Whether a relay may publish old records later, with new record times."""
+    """Whether a relay is in use. A relay may publish a unit's old events later, with new Kafka timestamps."""
     clock: Callable[[], int]
     new_id: Callable[[], str]
 
@@ -123,7 +123,9 @@ class ErasureRequest:
 
         cutoff = TombstoneCutoff(began, began) if self.has_sources else TombstoneCutoff(record_time=began)
         cutoffs = dict.fromkeys(self._journal.units, cutoff)
-        if not self._result.incomplete_reason:  # otherwise the next run needs the unread records to find their units
+        # A tombstone for an attribute makes workers drop the records that have it. While records are unread, add no
+        # such tombstone: when the command is repeated, it needs these records to find further units to forget.
+        if not self._result.incomplete_reason:
             cutoffs |= {attribute_id(*attribute): cutoff for attribute in self._attributes}
         self._tombstones.add(cutoffs, self.new_id)
 

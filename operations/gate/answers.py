@@ -27,11 +27,11 @@ class EvaluationColumns(NamedTuple):
 
 
 class EvaluationAnswer(NamedTuple):
-    """One repeat of one case."""
+    """The result of running one evaluation case once."""
 
     case: str
     label: str | None
-    """The name or the model of its variation."""
+    """The variation that gave the answer, identified by its name or by its model."""
     scores: Mapping[str, float | None]
     has_error: bool
     details: Mapping[str, int | None]

@@ -21,13 +21,17 @@ _REPEAT: Final = re.compile(
 )
 _QUESTION: Final = re.compile(r"(\w+_)?question|doc_hash")
 _INPUT: Final = re.compile(rf"{_QUESTION.pattern}|input|prompt|vars_\w+|task|subject|category|dataset|suite")
-"""Columns that describe a case. Except for the question, they may differ between variations, as prompts do."""
+"""Matches the names of columns that hold a case's input.
+
+The question must be the same for all variations. Other inputs, such as the prompt, may differ.
+"""
 
 
 def merge_runs(files: Sequence[Sequence[EvaluationAnswer]]) -> AnswersByCase:
-    """Group one variation's rows by case. Rows beyond a run's usual number replace the rows that lack a score.
+    """Group one variation's rows by case. If a case was rerun, its extra rows replace its rows that lack a score.
 
-    If a run has 3 rows per case, a case with 2 scores and an error is complete after one more score.
+    For example, an evaluation has 3 rows per case, and one case has 2 scores and an error. A fourth row with a score
+    then replaces the error.
     """
     repeats = max(map(_usual_repeats, files))
     merged = {}
@@ -72,10 +76,10 @@ def _check_input(title: str, control: _ValuesByCase, candidate: _ValuesByCase) -
 
 
 def _check_repeats(title: str, control: _ValuesByCase, candidate: _ValuesByCase) -> None:
-    """Refuse a column that distinguishes the rows of each case systematically, such as `filter` or `judge`.
+    """Raise an error if a column shows that the rows of a case are different measurements, and not repeats.
 
-    Such a column has the same set of values in all cases, or in both variations. An output, such as the answer, also
-    differs between repeats, but not in such a pattern.
+    For example, each case may have one row with `judge=a` and one with `judge=b`. Such a column has the same set of
+    values in all cases, or in both variations. The model's answer also differs between rows, but has no such pattern.
     """
     for repeated in (control, candidate):
         if repeated and all(len(values) > 1 for values in repeated.values()):

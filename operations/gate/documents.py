@@ -21,7 +21,10 @@ class _Row(NamedTuple):
 
 
 def read_rows(file: DataFile, columns: EvaluationColumns, labels: VariationLabels) -> list[Cells]:
-    """Return the rows of a JSON document or of JSON Lines. Where no row names its case, the keys are the cases."""
+    """Return the rows of a JSON document or of JSON Lines.
+
+    If no row has a case column, each row's key in the enclosing JSON object is used as its case name.
+    """
     document = parse_json("".join(read_pieces(file)))
     if document is None:
         document = [row.fields for row in read_objects(file, refuse)]
@@ -78,7 +81,8 @@ class _RowFinder:
                 if not is_scored or any(_has_column(row.cells, self._case) for row in below):
                     nested += below
 
-        is_table = scored > len(nested) and (isinstance(node, list) or scored > 1)  # one scored object is a summary
+        # If only one member of an object has a score, that member is a summary and not a row.
+        is_table = scored > len(nested) and (isinstance(node, list) or scored > 1)
         return rows if is_table else nested
 
 

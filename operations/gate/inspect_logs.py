@@ -30,7 +30,7 @@ _ENTRY_HEADER: Final = struct.Struct("<26xHH")  # ends with the lengths of two f
 
 
 class _Sample(NamedTuple):
-    """One epoch of one sample, without its transcript."""
+    """One result without its transcript. Inspect calls a case a "sample", and each repeat of it an "epoch"."""
 
     cells: Mapping[str, str | None]
     values: Json
@@ -47,7 +47,7 @@ def is_inspect_log(file: DataFile) -> bool:
 
 
 def read_log(file: DataFile, columns: EvaluationColumns) -> list[EvaluationAnswer]:
-    """Return an answer for each planned sample and epoch. Raises UnreadableTable."""
+    """Return an answer for each planned repeat of each case in an Inspect log. Raises UnreadableTable."""
     try:
         if file.name.endswith(".eval"):
             task, samples = _read_archive(file)
@@ -97,7 +97,10 @@ def _read_sample(task: Json, sample: Json) -> _Sample:
 
 
 def _usage(task: Json, sample: Json, field: str) -> float | None:
-    """Return the tokens or cost of the calls before scoring. Without a transcript, use the evaluated model's totals."""
+    """Return the tokens or the cost of answering a case, without the model calls that scored the answer.
+
+    If the log has no transcript of the calls, use its totals for the evaluated model.
+    """
     events = sample.get("events") or []
     solving = [*takewhile(lambda event: event.get("type") not in {"scorers", "scorer"}, events)]
     calls = [event.get("output", {}).get("usage") for event in solving if event.get("event") == "model"]

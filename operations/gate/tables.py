@@ -66,7 +66,9 @@ def _columns_by_label(
 
     scores: dict[str, dict[str, str]] = defaultdict(dict)
     errors = {}
-    for title in sorted(titles, key=len):  # `control_correct` replaces `control`, which may hold the answer
+    # Longer titles win: if both columns exist, `control_correct` has the score and `control` may have the answer's
+    # text.
+    for title in sorted(titles, key=len):
         for name, source in columns.scores.items():
             label = labels.in_title(title, source)
             if label and (label != title or len(columns.scores) == 1):

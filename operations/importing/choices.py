@@ -110,7 +110,8 @@ class ImportChoices:
                 metric, goal=metric.goal or before.goal, aggregate=metric.aggregate or before.aggregate
             )
 
-        # Naming any metric excludes all unnamed columns, so the assumed metrics must then be named too.
+        # With any --metric option, only the named columns become metrics. So the metrics that were detected
+        # automatically then need a --metric option too.
         named_metrics = metrics.values() if change.metrics or self.metrics else ()
         taken = {*change.ignored, *change.columns.values()}
         remaining_metrics = tuple(metric for metric in named_metrics if metric.column not in taken)
@@ -142,7 +143,10 @@ class ImportQuestion(NamedTuple):
     text: str
     answers: Sequence[ImportAnswer]
     severity: Literal["unused", "open", "unfit"] = "open"
-    """`unused` blocks "Expand", and `open` blocks any recommendation. `unfit` blocks the import."""
+    """What the question blocks while it is unanswered.
+
+    `unused` blocks the recommendation "Expand", `open` blocks any recommendation, and `unfit` blocks the import.
+    """
     takes_several: bool = False
     """Whether the user may give several answers. The question's text then says how."""
 

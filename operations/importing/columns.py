@@ -30,7 +30,7 @@ class NumericColumn(NamedTuple):
 
     reading: ParsedColumn
     goal: Goal | None = None
-    """The goal that its values imply, as `PASS` and `FAIL` do."""
+    """The metric goal that the column's values imply. For example, `PASS` and `FAIL` imply `increase`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +118,10 @@ def frequent_values(sheet: DataSheet, column: SheetColumn, limit: int) -> list[s
 
 
 def _time_question(candidates: Sequence[SheetColumn]) -> Iterator[ImportQuestion]:
-    """Ask which of several time columns to use, unless only the first column has a clear name, such as `timestamp`."""
+    """Ask which of several time columns to use.
+
+    Do not ask if the first candidate is the only column with an unambiguous name, such as `timestamp`.
+    """
     distinct = [*dict.fromkeys(candidates)]
     if len(distinct) > 1 and _columns_matching(distinct, names.CERTAIN_ROLES["time"][:1]) != distinct[:1]:
         answers = [ImportAnswer(ImportChoices({"time": column.title})) for column in distinct]
@@ -238,7 +241,7 @@ def _numeric_columns(
 
 
 def _read_words(sheet: DataSheet, column: SheetColumn) -> NumericColumn | None:
-    """Read a column whose two most frequent words stand for yes and no. Other words are bad cells."""
+    """Read a column whose two most frequent words stand for yes and no. Any other word is an invalid value."""
     if column.sql_type != "VARCHAR":
         return None
     word = f"replace(lower({column.cell}), ' ', '_')"

@@ -70,7 +70,9 @@ class ColumnDifferences:
 
     def in_text(self, column: SheetColumn) -> str | None:
         """Describe how a text column differs between the variations; None if the difference is not significant."""
-        if IDENTIFIER.fullmatch(leaf_name(column.title)):  # IDs may differ just because the file is sorted
+        # For an ID column, compare only how often it is filled. In a file that is sorted by variation, the IDs
+        # themselves differ for no relevant reason.
+        if IDENTIFIER.fullmatch(leaf_name(column.title)):
             return _describe_difference(self._sample, [_presence(column.text)])
 
         values = frequent_values(self._sample, column, MAX_VARIATIONS + 1)
@@ -106,7 +108,10 @@ def _presence(value: str) -> _Measure:
 
 
 def _share(column: SheetColumn, value: str, *, is_category: bool) -> _Measure:
-    """Return the share of one value. Only categories are quoted: other values may be IDs or prompts."""
+    """Return a measure of how often a column has this value.
+
+    Messages quote the value only if it is a category, since other values may be IDs or prompts.
+    """
     per_unit = f"avg(({column.text} IS NOT DISTINCT FROM {literal(value)})::INT)"
     return _Measure(per_unit, (lambda share: f"{share:.1%} {cite(value)}") if is_category else None)
 

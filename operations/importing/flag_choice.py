@@ -35,7 +35,7 @@ class FlagChooser:
     """Earlier imports of files with the same content."""
 
     def file_of(self, flag_key: str) -> Path:
-        """Return where a flag's starter file goes."""
+        """Return the path of a flag's existing file, or else the path at which to generate its file."""
         if flag_key in self.book.flags:
             return Path(self.book.flags[flag_key].file)
         file = self.directory / f"{snake_case(flag_key) or 'flag'}.yaml"
@@ -67,7 +67,8 @@ class FlagChooser:
             tables = interpret_tables(sheets, contract, choices)
         except UnreadableTable:
             return False
-        if not any(table.has_exposures for table in tables):  # outcomes of known units, unless each file is a variation
+        # Tables without a variation column hold either outcomes of already exposed units, or one variation per file.
+        if not any(table.has_exposures for table in tables):
             if not all({"unit", "time"} <= table.layout.roles.keys() for table in tables):
                 return False
             return len(tables) == 1 or (not is_starter(contract) and bool(tables[0].metric_columns))

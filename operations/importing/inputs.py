@@ -1,4 +1,4 @@
-"""Opens the files of an import: tables as sheets, and everything else as events in the spool."""
+"""Opens the files of an import. Each table becomes a `DataSheet`, and events go straight into the `EventSpool`."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
@@ -70,7 +70,8 @@ class ImportInputs:
             return
         for sheet in self._read_sheets([file], ()):
             cells = [f"{column.text} AS text_{column.cell}" for column in sheet.columns]
-            with closing(self._connection.cursor()) as reader:  # the spool writes meanwhile
+            # Read with a separate cursor, because events are inserted through the main connection at the same time.
+            with closing(self._connection.cursor()) as reader:
                 configure(reader)
                 for row in replace(sheet, connection=reader).records(", ".join(["line", *cells])):
                     yield row["line"], {column.title: row[f"text_{column.cell}"] for column in sheet.columns}

@@ -89,7 +89,10 @@ class ImportJob:
     def __init__(
         self, settings: Settings, request: ImportRequest, dialogue: ImportDialogue, *, is_rebuild: bool = False
     ) -> None:
-        """Raise an error now if the destination cannot be used. In a rebuild, starter files are written anew."""
+        """Raise an error now if the destination cannot be used.
+
+        If the job rebuilds a lake, it also rewrites the generated flag files.
+        """
         self._settings = settings
         self._request = request
         self._dialogue = dialogue
@@ -301,7 +304,9 @@ class ImportJob:
                 f"{plan.tables[0].contract.file} defines the control and the metrics; edit it to change them"
             )
         if self._lake:
-            write_import(self._lake.storage, record)  # first, so that no event is ever read without its findings
+            # Record the import before its events, so that no readout sees the events without the import's open
+            # questions.
+            write_import(self._lake.storage, record)
 
         total = spool.count("true")
         refused: list[BadRow] = []

@@ -39,7 +39,7 @@ _NAMES_A_VARIATION: Final = re.compile(
 
 @dataclass(slots=True)
 class ImportPlan:
-    """What an import would write. Nothing may be written if a question is `unfit`."""
+    """What an import would write. An open question with the severity `unfit` blocks the whole import."""
 
     tables: list[TableImport] = field(default_factory=list)
     starters: list[StarterFile] = field(default_factory=list)
@@ -107,7 +107,7 @@ def plan_new_flag(sheets: Sequence[DataSheet], flag_key: str, file: Path, choice
 
 
 def _prioritize(questions: Sequence[ImportQuestion]) -> list[ImportQuestion]:
-    """Return the distinct questions, the most severe first. If the table is unfit, return only that question."""
+    """Return the distinct questions, the most severe first. If a question blocks the import, return it alone."""
     unfit = [question for question in questions if question.severity == "unfit"]
     distinct = {question.text: question for question in unfit[:1] or questions}
     return sorted(distinct.values(), key=lambda question: question.severity == "unused")

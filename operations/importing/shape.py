@@ -104,7 +104,8 @@ class TableShape:
     def _check_aggregated_rows(self) -> Iterator[ImportQuestion]:
         unit = self.layout.roles.get("unit")
         is_unit_declared = self.choices.rows_are_units or "unit" in self.choices.columns
-        if is_unit_declared or (unit and leaf_name(unit.column.title) != "id"):  # totals may be numbered too
+        # A column that is just called `id` does not prove that rows are units, since rows of totals may have IDs too.
+        if is_unit_declared or (unit and leaf_name(unit.column.title) != "id"):
             return
         advice = (
             "so rows look like totals of many units. "
@@ -165,7 +166,7 @@ class TableShape:
                 )
 
     def _is_beyond_chance(self, pure_values: int) -> bool:
-        """Return whether it is unlikely that this many values each have a single variation by chance.
+        """Return whether chance is unlikely to explain that `pure_values` groups of units each have only one variation.
 
         In a 50:50 split, two units share a variation with probability 0.5, and ten pairs all do with probability 0.001.
         In a 99:1 split, two units share a variation with probability 0.98, so the pattern proves nothing.

@@ -121,7 +121,10 @@ class EventSpool:
         return {event for (event,) in self._connection.sql(query).fetchall()}
 
     def files_that_restate(self) -> tuple[str, str] | None:
-        """Return two files that have most of their rows in common, by unit and time, but not all values."""
+        """Return two files that look like conflicting exports of the same data, or None.
+
+        Most rows of such files match by unit and time, but some of the matching rows have different values.
+        """
         query = """
             WITH moments AS (
                 SELECT min(file) AS first, max(file) AS last, count(DISTINCT identity) AS identities,

@@ -24,7 +24,7 @@ from unit_metrics.files.text import cite
 
 _WINDOWS: Final = ("1h", "24h", "7d", "30d", "90d")
 _HEADER: Final = "# Written by `evidence import` ({}), which may write it again until you edit it."
-_MAX_METRIC_QUESTIONS: Final = 3  # with more, the user is first asked which columns are outcomes
+_MAX_METRIC_QUESTIONS: Final = 3  # with more questions than this, first ask which columns are outcomes
 _OPEN_QUESTION_PREFIX: Final = "# Open, and only guessed below: "
 
 
@@ -38,7 +38,7 @@ class FieldProfile:
     varies: bool = False
     """Whether some unit has different values."""
     goal: Goal | None = None
-    """The goal that its values imply, as `PASS` and `FAIL` do."""
+    """The metric goal that the field's values imply. For example, `PASS` and `FAIL` imply `increase`."""
     difference: Callable[[], str | None] | None = None
     """Describes how the field differs between the variations, if it does. None if that cannot be tested."""
 
@@ -89,7 +89,8 @@ class _Metric:
             implied = None
         if not profile.repeats:
             return implied or "mean"
-        return None if implied == "sum" and not profile.varies else implied  # each row may repeat the unit's total
+        # If all rows of a unit have the same value, that may already be the unit's total, so do not assume a sum.
+        return None if implied == "sum" and not profile.varies else implied
 
     @cached_property
     def difference(self) -> str | None:
@@ -108,7 +109,8 @@ class _Metric:
 
 def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices, file: Path) -> StarterFile:
     """Return the contract for a new file, without saving it."""
-    variations = sorted(name for name in profile.variations if not hidden_in_name(name))  # other rows are skipped
+    # A name with invisible characters or stray quotes does not become a variation, so its rows are skipped.
+    variations = sorted(name for name in profile.variations if not hidden_in_name(name))
     if not 1 < len(variations) <= MAX_VARIATIONS:
         for name in profile.variations.keys() - variations if len(variations) <= 1 else ():
             raise SettingsError(f"the variation {cite(name)} {hidden_in_name(name)}")

@@ -51,7 +51,7 @@ class TableImport:
 
     @property
     def has_exposures(self) -> bool:
-        """Whether its rows say what was assigned; otherwise they are outcomes of known units."""
+        """Whether the table gives each row a variation. If not, its rows are outcomes of units exposed elsewhere."""
         return "variation" in self.layout.roles or bool(self.variations)
 
     @property
@@ -171,7 +171,10 @@ class TableImport:
                     lose_cell(BadRow(file, line, reading.explain_misfit(text)))
 
     def _parse_rows(self, is_good: str) -> None:
-        """Create the table `parsed`. A row's ID is a hash of its values, numbered among equal rows of its file."""
+        """Create the table `parsed`.
+
+        A row's ID is a hash of its values, plus a counter that distinguishes identical rows of a file.
+        """
         layout = self.layout
         failed = f"coalesce(NOT regexp_full_match(lower({layout.value('failed')}), '{NO_FAILURE}'), false)"
         columns = [
@@ -202,7 +205,11 @@ class TableImport:
             )""")
 
     def _time_sql(self) -> str:
-        """Return a row's time. A separate outcome with only a date gets the end of that day, after its exposure."""
+        """Return the SQL for a row's event time.
+
+        If a table has only outcomes and no times of day, use the end of each day. An outcome then comes after an
+        exposure of the same day.
+        """
         time = self.layout.value("time", f"make_timestamptz({self._default_time})")
         if self.has_exposures or self._has_times_of_day():
             return time
@@ -215,7 +222,10 @@ class TableImport:
         return bool(self.layout.sheet.select("line", f"WHERE NOT {is_midnight(time.column.cell, time.value)} LIMIT 1"))
 
     def _exposure_entry(self) -> EventEntry:
-        """Return the entry for exposures. They have `modelRoute` and `failed` only if the table has such columns."""
+        """Return the mapping from rows to exposures.
+
+        It sets `modelRoute` and `failed` only if the table has such columns.
+        """
         fields = {f"{ATTRIBUTE_PREFIX}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns)}
         if "model" in self.layout.roles:
             fields["modelRoute"] = "model"
@@ -247,7 +257,10 @@ class TableImport:
         }
 
     def _has_outcome_sql(self, event: str, fields: Mapping[str, str]) -> str:
-        """Return the condition for rows with this outcome. If a metric counts the event itself, 0 means no event."""
+        """Return the SQL condition for the rows that produce this outcome event.
+
+        If a metric counts the event's occurrences, a row with 0 in that metric's column produces no event.
+        """
         for metric in outcome_metrics(self.contract):
             if metric.event == event and metric.field is None and metric.name in fields:
                 return f"{fields[metric.name]} > 0"
@@ -262,7 +275,7 @@ class TableImport:
         return EventEntry.model_construct(kind=kind, set=constants, fields={**paths})
 
     def _events_query(self, entry: EventEntry, condition: str) -> str:
-        """Return a query of the entry's events, with the columns of the spool."""
+        """Return the query that maps rows to the events that `entry` describes, with the columns of `SpooledEvent`."""
         event = str(entry.set["event"])
         flag_key = literal(self.contract.flag_key) if self.has_exposures else "NULL"
         identity = (

@@ -1,4 +1,7 @@
-"""Reads Avro records as leniently as Java does, so that an unmapped field never makes a record unreadable."""
+"""Reads Avro records as leniently as Java does.
+
+An invalid value in a field that the source file does not use must not make the whole record unreadable.
+"""
 
 import io
 import json
@@ -32,7 +35,8 @@ def avro_reader(text: str, imports: Mapping[str, str]) -> Callable[[bytes], obje
 
 
 def _adapt(node: dict[str, Any]) -> dict[str, Any]:
-    node.pop("default", None)  # a writer's defaults are never used, and registries accept invalid ones
+    # Decoding with the writer's schema needs no default values, and a registered schema may have invalid defaults.
+    node.pop("default", None)
     if "logicalType" in node:
         node["logicalType"] = f"{_TYPE_PREFIX}{node['logicalType']}"
     if node.get("type") == "record" and "fields" in node:

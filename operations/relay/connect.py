@@ -30,7 +30,10 @@ def is_row_change(record: Fields) -> bool:
 
 
 def _convert(value: Any, schema: Any) -> object:  # noqa: ANN401 - whatever a record holds
-    """Convert a value by its schema. A value that does not fit is returned unchanged, since it may be unmapped."""
+    """Convert a value by its schema.
+
+    A value that does not fit the schema is returned unchanged, since the source file may not use it at all.
+    """
     with suppress(ArithmeticError, LookupError, TypeError, ValueError):
         match value, schema:
             case str(), {"name": "org.apache.kafka.connect.data.Decimal"}:

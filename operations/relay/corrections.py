@@ -1,6 +1,7 @@
-"""Compares a retry's events with the published events, so that no record counts twice or in two forms.
+"""Compares the events of `evidence relay --retry` with the events published before, so that no record counts twice.
 
-An event keeps the ID under which it was first published: version 0.3.0 numbered IDs by the entries that matched.
+An event keeps the ID under which it was first published. That ID may differ from the ID that it would get today,
+because version 0.3.0 numbered a record's events differently.
 """
 
 import logging
@@ -33,7 +34,7 @@ _NUMBERED: Final = re.compile(r"#\d+$")
 
 
 class RetryCorrections:
-    """The published events, in a temporary database that has no name in the file system."""
+    """Corrects the events that were published before a retry. It keeps them in an anonymous temporary database."""
 
     def __init__(self, now: int) -> None:
         self.uncorrected = 0
@@ -103,7 +104,10 @@ class RetryCorrections:
         self._database.execute(f"INSERT OR {conflict} INTO published VALUES (?, ?, ?, ?, ?, 0)", row)  # noqa: S608 - our own word
 
     def _earlier_forms(self, event: MappedEvent) -> Iterator[tuple[int, str, bytes, int]]:
-        """Yield the published forms of an event: first by its ID, then by the IDs that version 0.3.0 used."""
+        """Yield the already published versions of an event.
+
+        Search by its current ID first, and then by the IDs that relays of version 0.3.0 gave it.
+        """
         event_id = event.fields["eventId"]
         searches = [("id", event_id)]
         if SEQUENCE_MARKER not in event.fields:

@@ -1,6 +1,7 @@
-"""Reads Protobuf messages without generated classes, and shows them as mappings.
+"""Reads Protobuf messages without generated classes, and presents them as mappings.
 
-Only the fields that a path names are converted. A field without presence has its default value, such as `false` or 0.
+Only the fields that the source file reads are converted. If Protobuf does not track whether a field is set, an unset
+field has its default value, such as `false` or 0.
 """
 
 import base64

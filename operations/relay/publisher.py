@@ -41,14 +41,17 @@ class TopicTally:
 
     records: int = 0
     skipped: int = 0
-    """Records that no entry matches."""
+    """The number of records that match no entry of the source file."""
     events: dict[Kind, int] = field(default_factory=lambda: dict.fromkeys(KINDS, 0))
     dead_letters: Counter[str] = field(default_factory=Counter)
     """The number of dead letters, by reason."""
 
 
 class RelayPublisher:
-    """An idempotent producer. Records get the current time, since Kafka would expire old records at once."""
+    """Publishes the relay's events with an idempotent producer.
+
+    Their Kafka timestamp is the current time, because retention could delete a record with an old timestamp at once.
+    """
 
     def __init__(self, settings: Settings, admin: AdminClient, give_up: Callable[[], bool]) -> None:
         """Create the topic of dead letters if it is missing. Waiting for brokers ends once `give_up()` is true."""

@@ -61,7 +61,11 @@ class SourcePartition:
     """Why the partition is paused; empty if it is not paused."""
 
     def advance(self, event_time: datetime, message: Message) -> None:
-        """Move `through` to an event's time. The record's time limits it, since a producer's clock may be ahead."""
+        """Advance the partition's progress to an event's time.
+
+        The progress never passes the record's Kafka timestamp, since the event time may come from a clock that is
+        ahead.
+        """
         self.through = max(self.through, min(to_microseconds(event_time), message.timestamp()[1] * 1000))
 
 
@@ -205,7 +209,10 @@ class Relay:
             log.info("the schema registry answers again")
 
     def _commit(self) -> None:
-        """Wait until brokers have acknowledged all events, then commit the offsets with their progress marks."""
+        """Wait until brokers have acknowledged all events, then commit the offsets.
+
+        Each offset's metadata tells workers up to which event time the partition has been relayed.
+        """
         now = self._clock.now()
         self.publisher.flush()
         offsets = []
@@ -251,7 +258,8 @@ class Relay:
         self._is_assigned = True
         self._commit()
 
-        # Clear the progress mark of each topic whose source file is gone, so that workers stop waiting for it.
+        # If a topic's source file is gone, clear the metadata of its offsets, so that workers stop waiting for the
+        # topic.
         removed = [commit for commit in commits.values() if commit.metadata and commit.topic not in self.sources]
         self._send_offsets([TopicPartition(commit.topic, commit.partition, commit.offset) for commit in removed])
         log.info("relaying %d partitions of %s", len(assigned), ", ".join(sorted(self.sources)))

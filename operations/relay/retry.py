@@ -112,7 +112,7 @@ class RelayRetry:
         for letter in letters.values():
             if letter.topic in self.sources:
                 self.expired_letters[letter.topic] += letter.records
-                self.publisher.requeue_letter(letter)  # its loss still counts
+                self.publisher.requeue_letter(letter)  # keep the dead letter, so that its record still counts as lost
             else:  # another relay may have the topic's source file
                 self.publisher.refuse(msgspec.structs.replace(letter, reason="its topic has no source file here"))
 

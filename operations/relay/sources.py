@@ -15,7 +15,7 @@ from pipeline.flag_directory import read_flag_texts
 from pipeline.runtime.settings import Settings
 
 _NOTHING: Final = MappedRecord([], None)
-_MAX_TOPIC_LENGTH: Final = 180  # within an event ID, which may have 256 characters
+_MAX_TOPIC_LENGTH: Final = 180  # topic names are cut to this length in event IDs, which are limited to 256 characters
 
 
 class RelaySource:
@@ -66,7 +66,10 @@ class RelaySource:
 
 
 def record_id(message: Message) -> str:
-    """Return a record's position and time. With the time, the records of a recreated topic get new IDs."""
+    """Return an ID made of a record's position and timestamp.
+
+    The timestamp keeps IDs unique if a recreated topic reuses offsets.
+    """
     return f"{message.topic()[-_MAX_TOPIC_LENGTH:]}/{message.partition()}/{message.offset()}@{message.timestamp()[1]}"
 
 

@@ -49,7 +49,10 @@ class TriedEvent:
 
 @dataclass(frozen=True, slots=True)
 class TriedRecord:
-    """The result for one record. A record with neither events nor a problem matched no entry."""
+    """The result of mapping one record.
+
+    If it has neither events nor a problem, the record matched no entry of the source file.
+    """
 
     position: str
     events: Sequence[TriedEvent]
@@ -75,7 +78,7 @@ class SourceTrial:
     format: Format = "json"
     records: list[TriedRecord] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    """Entries and paths that match nothing, and values that are left out."""
+    """Warnings about source file entries and field paths that match no record, and about values that are left out."""
     paths: list[FoundPath] = field(default_factory=list)
     """The paths found in the records. Filled only for a topic without a source file."""
 
@@ -190,7 +193,10 @@ def _try_source(topic: str, messages: Sequence[Message], source: RelaySource, ju
 def _match_warnings(
     entry: EventEntry, records: Sequence[Fields], matching: Sequence[Fields], known: Sequence[str]
 ) -> Iterator[str]:
-    """Yield a warning for an entry, or a path, that matches nothing. An unmatched entry is checked on all records."""
+    """Yield a warning if a source file entry matches no record, or if one of its field paths finds no value.
+
+    If the entry matches no record, its paths are looked up in all records.
+    """
     if not matching:
         yield ": matches none of these records"
     wanted = {f".fields.{name}": paths_of(origin) for name, origin in entry.fields.items()}
@@ -205,7 +211,7 @@ def _match_warnings(
 
 
 def _counting_warnings(entry: EventEntry, matching: Sequence[Fields]) -> Iterator[str]:
-    """Yield a warning if an entry would count a row several times, or read only a part of a list."""
+    """Yield a warning if a source file entry would count each update of a database row, or read only part of a list."""
     if entry.kind == "outcome" and entry.changes is None and any(map(is_row_change, matching)):
         yield ": these records are changes of rows; add changes, so that only the last version of a row counts"
     lists = {path[: index.start()] for path in entry.paths for index in re.finditer(r"\.\d+(?=\.|$)", path)}

@@ -26,7 +26,7 @@ from signals.signal import Evidence, Signal
 log = logging.getLogger(__name__)
 
 _RETRY_INTERVAL: Final = 5 * MINUTE
-_PAUSE_S: Final = 2  # between two flags, which leaves most of a service's rate limit to rollbacks
+_PAUSE_S: Final = 2  # the pause between two checks, which leaves most of the flag service's rate limit to rollbacks
 
 
 @dataclass(slots=True)
@@ -40,7 +40,8 @@ class AccessChecks:
     results: dict[str, bool] = field(default_factory=dict)
     """By live flag: whether its last check has passed."""
     _due_at: dict[str, int] = field(default_factory=dict)  # by version of a flag file
-    _notified_at: dict[str, int] = field(default_factory=dict)  # by problem; an expired token concerns all flags
+    # Keyed by problem and not by flag, so that an expired token causes one notification for all flags.
+    _notified_at: dict[str, int] = field(default_factory=dict)
 
     def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
         """Check flags until stopped."""
@@ -99,7 +100,8 @@ def _dry_run_request(contract: Contract, now: int) -> RollbackRequest:
         rule="access check",
         kind="severe_issue",
         variation=next(iter(contract.candidates), None),
-        time=now + DAY,  # after the flag's last change, whatever the service's clock says
+        # A rollback is refused if the flag was changed after the signal. A time in the future avoids that.
+        time=now + DAY,
         severity="severe",
         summary="",
         evidence=Evidence(since=now, until=now, numbers={}),

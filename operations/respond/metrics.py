@@ -59,7 +59,7 @@ class ResponderHealth:
             yield "evidence_responder_failing_readouts", [], self.next_steps.failing
 
     def why_not_live(self) -> list[str]:
-        """Return a reason only if a restart may help. An outage of Kafka is not such a reason."""
+        """Return why the liveness probe should fail. A Kafka outage does not count, since a restart would not help."""
         silence = self._since(self.responder.attempted_at)
         if silence > _STUCK_AFTER:
             return [f"the responder has been stuck for {silence // 1_000_000} s; restart it"]

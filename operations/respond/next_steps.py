@@ -29,7 +29,7 @@ _MAX_CPU_SHARE: Final = 0.1
 """The share of one core that readouts may use."""
 
 _RENOTIFY_AFTER: Final = 6 * HOUR
-"""If the readout returns to a step that was announced before, that step must hold this long to be announced again."""
+"""If a readout returns to an earlier recommendation, it must stay there this long before people are notified again."""
 
 _URGENT: Final = frozenset({"roll_back", "pause", "exclude_segment", "remove_route"})
 _HEADLINES: Final = {
@@ -196,7 +196,7 @@ class NextStepWatcher:
 
 
 def _is_reported_as_incident(readout: Mapping[str, Any]) -> bool:
-    """Return whether the next step only repeats a signal or a rollback, for which the responder notifies."""
+    """Return whether the next step only results from a signal or rollback, which the responder already reports."""
     step = readout["next_step"]
     if step not in {"pause", "roll_back", "resume"}:
         return False
@@ -208,7 +208,7 @@ def _is_reported_as_incident(readout: Mapping[str, Any]) -> bool:
 
 
 def _describe_verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:
-    """Return the sentence for a reason that is the verdict of a metric."""
+    """Describe a metric's verdict in one sentence, as a reason for the next step."""
     variation = reason["variation"]
     metric = reason["metric"]
     sentence = f"{variation} {_VERDICTS.get(reason['rule'], 'has no verdict yet')} on {metric}"

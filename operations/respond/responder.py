@@ -58,7 +58,7 @@ STATUS_TITLES: Final[dict[IncidentStatus, str]] = {
 
 _PAUSE_S: Final = 2
 _MAX_BACKOFF: Final = MINUTE // 2
-_SIGNAL_LOOK_BACK: Final = 100_000  # per partition, read at the start
+_SIGNAL_LOOK_BACK: Final = 100_000  # how many past records of each partition of the signals topic are read at startup
 _QUIET_GAP_FACTOR: Final = 7  # see `_significant_pause`
 _MAX_QUIET: Final = 30 * MINUTE
 
@@ -77,7 +77,7 @@ class ResponsePolicy:
 
 
 class IncidentUpdate(NamedTuple):
-    """Progress on a signal."""
+    """A new status of the response to a rollback signal."""
 
     signal: Signal
     status: IncidentStatus
@@ -99,7 +99,7 @@ class _Incident:
     progress: tuple[RollbackStatus, str] | None = None
     """The newest status of the flag's change, with its detail."""
     recorded: set[tuple[str, RollbackStatus]] = field(default_factory=set)
-    """The signal IDs and statuses that readouts can already see."""
+    """The pairs of signal ID and rollback status that were already recorded for readouts."""
 
 
 class Responder:
@@ -133,13 +133,16 @@ class Responder:
         self._own_changes: dict[str, list[tuple[int, int]]] = {}  # by flag; see `RollbackRequest.own_changes`
         self.book = ContractBook()
         self.attempted_at = 0
-        """When the last step began."""
+        """When the last call of `step` began."""
         self.succeeded_at = 0
         self.failed_at: dict[str, int] = {}
         """By flag: when a rollback last failed."""
 
     def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
-        """Respond until stopped. Only the first step raises KafkaError, since that suggests a wrong setting."""
+        """Respond to signals until stopped.
+
+        A KafkaError is raised only in the first iteration, where it suggests a wrong setting. Later errors are retried.
+        """
         self.step(clock)
         while not stop.wait(_PAUSE_S):
             try:
@@ -288,9 +291,15 @@ class Responder:
         return weigh_traffic(exposures, heartbeats, contract, harmful=harmful, harmless=harmless)
 
     def _verify(self, incident: _Incident, evidence: RollbackEvidence, now: int) -> None:
-        """Report what the evidence shows. A request that began before the change only postpones the verification."""
+        """Report whether the traffic shows that the rollback has worked.
+
+        A harmful exposure whose request began before the flag was changed delays the verification, but does not fail
+        it.
+        """
         if incident.closed_at:
-            if evidence.harmful_began_at > incident.closed_at:  # restarted: a new signal needs a new incident
+            # If the variation is being served again, drop the closed incident, so that a new signal gets a new
+            # response.
+            if evidence.harmful_began_at > incident.closed_at:
                 self._incidents.remove(incident)
             return
 
@@ -385,7 +394,10 @@ def _harmful_variations(incident: _Incident, variations: set[str | None], contra
 
 
 def _is_watched(incident: _Incident, now: int) -> bool:
-    """Return whether to keep an incident. After a rollback, slower rules may still fire on the earlier harm."""
+    """Return whether to keep an incident in memory.
+
+    It is kept for an hour after a rollback, because slower rules may still raise signals about the same harm.
+    """
     if incident.closed_at:
         return bool(incident.change) and now - incident.closed_at < HOUR
     return now - incident.opened_at < DAY

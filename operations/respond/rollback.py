@@ -61,14 +61,17 @@ class RollbackRequest:
         return self.target in self.variations(name, value) and not self.is_harmful(name, value)
 
     def is_harmful(self, name: str | None, value: object) -> bool:
-        """Return whether the signal concerns a flag service's variation. By default, it concerns all candidates."""
+        """Return whether the signal is about this variation of the flag service.
+
+        A signal that names no variation is about all candidates.
+        """
         variations = self.variations(name, value)
         if self.signal.variation is None and self.contract is not None:
             return not variations.isdisjoint(self.contract.candidates)
         return self.signal.variation in variations
 
     def check_disabling(self) -> None:
-        """Raise RollbackRefused if services read a disabled flag as the harmful variation."""
+        """Raise RollbackRefused if the harmful variation has the value false, which a disabled flag also returns."""
         if self.is_harmful(None, value=False):
             raise RollbackRefused(
                 f"a disabled flag is false, which is {self.signal.variation}; change the flag by hand"

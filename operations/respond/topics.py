@@ -23,8 +23,8 @@ from signals.signal import Signal
 
 log = logging.getLogger(__name__)
 
-_LOOK_BACK: Final = 2_000  # records per partition, to learn how frequent exposures usually are
-_MAX_TIMES: Final = 20  # per variation
+_LOOK_BACK: Final = 2_000  # past records to read per partition, to estimate the usual rate of exposures
+_MAX_TIMES: Final = 20  # the number of recent exposure times that are kept per variation
 _MAX_REQUEST: Final = HOUR  # an event time that is older than this suggests a wrong time zone, not a long request
 
 

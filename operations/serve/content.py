@@ -68,7 +68,8 @@ class CatalogReader:
         current.update(read_released(self._contracts).book.flags)
 
         inputs = {}
-        with suppress(DamagedFile, FileNotFoundError):  # each readout says what is wrong, and signals keep their pages
+        # A damaged manifest must not break the pages of signals. The readout pages report the damage.
+        with suppress(DamagedFile, FileNotFoundError):
             inputs = self._inputs.read(current.values(), Clock().now())
         signals = {signal.id: signal for signal in self._signals.all()}
         rollbacks = self._rollbacks.read() if signals else {}

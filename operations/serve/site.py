@@ -123,7 +123,10 @@ class SiteContent:
         return await entry.get(self._threads["details"], self.fresh_s), entry
 
     async def look_up(self, compute: Callable[[], _T]) -> _T:
-        """Compute content without caching it, such as the page of a unit, which may be forgotten at any time."""
+        """Compute a page's content without caching it.
+
+        A unit's page needs this, since `evidence forget` may erase the unit at any time.
+        """
         if self._lookups.locked():
             raise StorageUnavailable("too many units are being looked up; try again in a moment")
         async with self._lookups:

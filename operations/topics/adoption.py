@@ -39,11 +39,11 @@ class AdoptionPlan:
     changes: list[str] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
     events_in_lost_segments: int = 0
-    """An upper bound on the open events that are lost in addition to the gaps."""
+    """The maximum number of open events that are lost because their segment files are missing or damaged."""
     open_events: int = 0
     """The number of open events that move to the next generation."""
     backlog: int = 0
-    """Unread records that were placed under the old partition count."""
+    """The number of unread records that were published before the partition count changed."""
     mirrored: int = 0
     """The number of records in the new topics that are skipped, because the lake has read them before."""
     new_topics: list[str] = field(default_factory=list)
@@ -213,7 +213,10 @@ class TopicAdoption:
         return self.clock()
 
     def _unread_in_old_topic(self, manifests: Sequence[Manifest], kind: Kind) -> Iterator[Gap]:
-        """Yield a gap for each partition that has, or may have, unread records in a topic replaced without a mirror."""
+        """Yield a gap for each partition of a replaced topic that may have unread records.
+
+        This applies if the old topic's records were not mirrored to the new topic.
+        """
         old = manifests[0].topics[kind]
         topic_id = self.reader.topic_id(old.name)
         still_exists = old.name != self.names[kind] and topic_id is not None and old.is_topic(topic_id)
@@ -289,6 +292,6 @@ class TopicAdoption:
         return NextGeneration(starts, skipped, gaps)
 
     def _still_to_skip(self, manifest: Manifest, topic: str, next_offset: int) -> list[Range]:
-        """Return the mirrored offsets that the workers of the last generation have not reached."""
+        """Return the offset ranges that workers must still skip, since they mirror records that the lake has read."""
         by_log = ranges_by_log(read_ranges(self.storage, manifest, "mirrored"))
         return [(first, end) for first, end in by_log.get(manifest.log(topic), ()) if end > next_offset]

@@ -1,4 +1,4 @@
-"""Connects an adoption to the configured cluster and lake."""
+"""Connects `evidence topics adopt` to the configured Kafka cluster and lake."""
 
 from functools import partial
 from uuid import uuid4
@@ -19,7 +19,10 @@ from sinks.storage import open_storage
 
 
 def open_adoption(settings: Settings) -> TopicAdoption:
-    """Return the adoption of the configured topics. Raises WrongLake if their consumer group has another lake."""
+    """Return a `TopicAdoption` for the configured topics.
+
+    Raises WrongLake if their consumer group writes to another lake.
+    """
     storage = open_storage(settings.lake)
     lake_id = read_lake_id(storage)
     manifests = newest_manifests(storage)
@@ -52,7 +55,7 @@ def unfit_dead_letter_topics(settings: Settings) -> list[str]:
 
 
 def fit_dead_letter_topics(settings: Settings) -> None:
-    """Create missing topics, and give each dead-letter topic the partitions of its source."""
+    """Create missing topics, and give each dead-letter topic as many partitions as its input topic has."""
     count = partition_count(topic_offsets(settings))
     topics = create_topics(settings, (), count, replication=-1)
     extend_dead_letter_topics(settings, [topic.topic for topic in topics if topic.problem], count)

@@ -68,7 +68,7 @@ class MirrorSearch:
         self._oldest = MAX_TIME  # the earliest event time or record time in the new topics
         self._expired_before = max(manifest.expired_before for manifest in manifests)
 
-        # Retention deletes an event with the day on which its window began, which may be before its own day.
+        # Retention deletes events by the start date of their metric window, which may be earlier than the event's date.
         self._expired_events = defaultdict[str, int](int)
         for manifest in manifests:
             for flag, horizon in manifest.horizons.items():
@@ -138,7 +138,10 @@ class MirrorSearch:
         return is_expired | self._suppression.are_forgotten(events)
 
     def _lake_rows(self, manifest: Manifest) -> Iterator[tuple[str, pa.Table]]:
-        """Yield the rows of a partition that the new topics may have, each with the name of its scratch table."""
+        """Yield a partition's stored rows whose records may also be in the new topics.
+
+        Each batch comes with the name of the temporary table that it belongs in.
+        """
         for segment in manifest.segments:
             for events in open_segment(segment, self._storage.source(segment)).tables(_SCHEMAS["known"].names):
                 yield "known", events

@@ -61,6 +61,6 @@ def test_a_series_is_flat_if_its_second_half_resembles_its_first(values: list[fl
 
 
 @pytest.mark.parametrize(("peak", "trend"), [(100, "bounded"), (101, "grows")])
-def test_a_sawtooth_is_judged_by_its_peak(peak: float, trend: str) -> None:
+def test_the_growth_of_a_sawtooth_series_is_judged_by_its_peaks(peak: float, trend: str) -> None:
     samples = [{"hour": float(hour), "x": x} for hour, x in enumerate([10, 40, 70, peak, 10])]
     assert judge(samples, Measure("x", "x", since=0, limit=100))[-1] == trend

@@ -30,7 +30,7 @@ HEAVY = Shape(
 
 
 @pytest.mark.parametrize("shape", [PLAIN, replace(HEAVY, text=40)], ids=["plain", "heavy"])
-def test_the_worker_and_the_batch_have_equal_facts(shape, tmp_path, monkeypatch):
+def test_the_worker_and_the_batch_job_compute_the_same_facts(shape, tmp_path, monkeypatch):
     stream = Stream(shape, EVENTS)
     lab = Lab(contracts=tuple(load_contract(text, "f.yaml") for text in stream.flags.values()))
     for message in stream.messages(0):

@@ -36,7 +36,7 @@ def test_loop_delay_is_the_time_left_until_the_blocking_call_ends(loop: asyncio.
     assert monitor.wait(0.5) == pytest.approx(0.0051, abs=0.0011)
 
 
-def test_idle_moments_count_too(loop: asyncio.AbstractEventLoop) -> None:
+def test_loop_delay_quantiles_include_the_time_when_the_loop_is_idle(loop: asyncio.AbstractEventLoop) -> None:
     monitor = LoopMonitor()
     for _ in range(2):
         monitor.start(loop)

@@ -80,6 +80,9 @@ def test_a_partition_is_stuck_if_records_wait_longer_than_a_checkpoint_may_take(
     assert found.state == "stuck"
     [problem] = blockers([], [], {}, [found], [], NOON + 5 * MINUTE + SECOND)
     assert problem.text == "Partition 0: 3 records wait, and the last checkpoint was 5 minutes ago."
+    found = state(manifest, topics(exposures=3, outcomes=1), NOON + HOUR)
+    [problem] = blockers([], [], {}, [found], [], NOON + HOUR)
+    assert problem.text.startswith("Partition 0: 1 record waits, and")
 
 
 def test_a_partition_without_a_checkpoint_is_new() -> None:
@@ -194,7 +197,9 @@ def test_a_problem_comes_first_with_the_command_that_fixes_it(manifest: Manifest
     ]
 
 
-def test_harm_comes_first_and_keeps_the_status_from_being_green(manifest: Manifest, tmp_path: Path) -> None:
+def test_an_open_severe_signal_is_shown_first_and_makes_the_status_unhealthy(
+    manifest: Manifest, tmp_path: Path
+) -> None:
     storage = LocalStorage(tmp_path)
     open_lake(storage, lambda: "lake")
     store = SignalStore(storage)

@@ -315,7 +315,7 @@ async def test_an_abandoned_stream_of_pydantic_ai_has_not_failed(provider, agent
 
 
 @pytest.mark.asyncio
-async def test_an_agent_counts_all_its_requests_and_its_fallback(provider, agent_model, recorder):
+async def test_all_model_calls_of_an_agent_are_measured_including_its_fallback(provider, agent_model, recorder):
     tool_call = {"id": "1", "type": "function", "function": {"name": "track", "arguments": "{}"}}
     provider.answers_with({}, 500)
     provider.answers_with(ending_with("tool_calls", tool_calls=[tool_call])[0])

@@ -134,7 +134,7 @@ def test_an_abandoned_stream_is_cancelled_only_before_its_first_token(service, c
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("service", ["chat"], indirect=True)
-async def test_a_deadline_is_a_cancelled_exposure_unless_the_call_is_hedged(service):
+async def test_a_timeout_records_a_cancelled_exposure_unless_the_call_is_hedged(service):
     async def turn(**options):
         async with service.run(**options) as run:
             run.answered(await asyncio.Event().wait())
@@ -164,7 +164,7 @@ def test_a_stream_that_nobody_reads_is_cancelled():
 
 
 @pytest.mark.parametrize(("helper", "stated", "cost"), [("ours", None, 3), ("unknown", None, None), ("unknown", 5, 6)])
-def test_a_helper_adds_its_cost_and_keeps_the_route(helper, stated, cost):
+def test_a_helper_model_call_adds_its_cost_without_changing_the_route(helper, stated, cost):
     published = MemoryPublisher()
     evidence = Evidence(published, prices=lambda usage: {"gpt-4.1": 1, "ours": Decimal(2)}.get(usage.model))
     with evidence.run(ASSIGNMENT) as run:

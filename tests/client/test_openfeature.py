@@ -116,7 +116,7 @@ def test_variants_of_the_provider_get_the_names_of_the_flag_file(
 
 
 @pytest.mark.parametrize("segments", ["internal", {"internal"}, [3]])
-def test_invalid_segments_are_not_ignored(
+def test_an_exposure_with_invalid_segments_is_dropped(
     client: OpenFeatureClient, assignments: Assignments, evidence: Evidence, segments: object
 ) -> None:
     """Otherwise a unit that the experiment excludes could count."""
@@ -174,7 +174,9 @@ def test_a_hook_that_fails_removes_the_assignment(
     assert [each for each in ("conv_1", "conv_2") if assignments.of(FLAG, each) is None] == [unit]
 
 
-def test_a_flag_that_depends_on_another_keeps_its_unit(evidence: Evidence, assignments: Assignments) -> None:
+def test_a_nested_flag_evaluation_does_not_change_the_unit_of_the_outer_flag(
+    evidence: Evidence, assignments: Assignments
+) -> None:
     def depend(_: InMemoryFlag[Any], context: EvaluationContext) -> FlagResolutionDetails[Any]:
         account = EvaluationContext(str(context.attributes["account"]))
         other = api.get_client().get_string_value("tier", "", account)
@@ -194,7 +196,9 @@ def test_a_flag_that_depends_on_another_keeps_its_unit(evidence: Evidence, assig
     assert found.variation == "candidate"
 
 
-def test_the_hook_works_without_the_provider(inner: InMemoryProvider, assignments: Assignments) -> None:
+def test_the_hook_stores_assignments_without_the_provider_wrapper(
+    inner: InMemoryProvider, assignments: Assignments
+) -> None:
     api.set_provider_and_wait(inner)
     try:
         options = FlagEvaluationOptions(hooks=[EvidenceHook(assignments)])

@@ -155,7 +155,7 @@ def test_windows_wait_for_a_relay_that_is_behind(relayed, monkeypatch):
     deployment.read_to_end()
     assert deployment.facts() == []
     status = read_status(relayed.settings, Clock().now())
-    assert status.problems[0].text.startswith(f"The relay is 10 days behind in {topic}: 1 records wait")
+    assert status.problems[0].text.startswith(f"The relay is 10 days behind in {topic}: 1 record waits")
 
     relayed.relay_to_end()
     expose_now(deployment)

@@ -64,7 +64,8 @@ def read_usage(reported: object, reply: ModelReply) -> None:
 
     total = count(report, "total_tokens")
     if inputs is not None and total is not None and total >= inputs:
-        outputs = max(outputs or 0, total - inputs)  # some count reasoning only in the total; embeddings have no output
+        # Some providers include reasoning tokens only in the total, and embeddings report no output tokens.
+        outputs = max(outputs or 0, total - inputs)
         report.setdefault("completion_tokens", outputs)
 
     details = report.get("prompt_tokens_details")

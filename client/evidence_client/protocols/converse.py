@@ -1,4 +1,4 @@
-"""Amazon Bedrock's Converse API. Its responses name a model only behind a prompt router."""
+"""Amazon Bedrock's Converse API. A response names its model only if a Bedrock prompt router chose the model."""
 
 from typing import Final
 

@@ -27,7 +27,7 @@ def read_response(response: object, reply: ModelReply) -> None:
             reply.bill.is_complete = False
     if _is_blocked(response):
         reply.finish("content_filter")
-    if reply.is_complete:  # earlier counts are partial
+    if reply.is_complete:  # only the last chunk has the final token counts
         _read_usage(_get(response, "usage_metadata"), reply)
 
 

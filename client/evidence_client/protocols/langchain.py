@@ -57,7 +57,7 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
         reply.has_output = bool(content or get(chunk, "tool_call_chunks"))
     if get(chunk, "tool_call_chunks"):
         reply.calls_tool = True
-    elif content:  # an agent's stream goes on to its answer
+    elif content:  # in an agent's stream, text after a tool call is the answer
         reply.calls_tool = False
     _read_metadata(get(chunk, "response_metadata"), reply)
     _read_blocks(content, reply)

@@ -75,7 +75,9 @@ def read_usage(reported: object, reply: ModelReply) -> None:
     steps = [report]
     iterations = report.get("iterations") or []
     if any(iteration.get("type") != "message" for iteration in iterations):
-        steps = iterations  # fallbacks, advisors and compaction have rates of their own, and are not in the totals
+        # Anthropic bills fallback models, advisor models and context compaction at separate rates, and leaves their
+        # tokens out of the totals.
+        steps = iterations
         bill.is_complete = False
     for step in steps:
         if step.get("type") == "fallback_message":

@@ -32,14 +32,16 @@ def read_response(response: object, reply: ModelReply) -> None:
     reply.fell_back |= any(get(attempt, "kind") == "fallback" for attempt in attempts)
 
     if get(last, "state") in ("incomplete", "interrupted"):
-        reply.failed |= get(response, "is_complete") is not False  # the stream was read to its end, so it was cut
+        # If the service read the whole stream and the response is still incomplete, the stream was cut off.
+        reply.failed |= get(response, "is_complete") is not False
         return
     details = get(last, "provider_details")
     if get(details, "refusal") or get(details, "finish_reason") == "refusal":
         reply.ending = "refused"
     reply.is_complete = True
     reply.finish(get(last, "finish_reason"))
-    reply.calls_tool &= last is response  # an agent's result is its answer, also if that came as a tool call
+    # An agent's result is the final answer, even if the model delivered it as a tool call.
+    reply.calls_tool &= last is response
 
     billed = [request for request in (*responses, *attempts) if get(request, "usage") is not None]
     if all(count(get(request, "usage"), "input_tokens") for request in billed):  # 0 if a provider reports nothing

@@ -54,7 +54,10 @@ def find_target(rollback: RollbackRequest, variations: Sequence[Json], service: 
 
 
 def find_harmful(rollback: RollbackRequest, variations: Sequence[Json], service: str) -> list[Json]:
-    """Return the variations to stop serving. If there is only one besides the target, its name does not matter."""
+    """Return the variations to stop serving.
+
+    If the flag has only the rollback target and one other variation, that variation is returned whatever its name is.
+    """
     target = find_target(rollback, variations, service)
     others = [variation for variation in variations if variation is not target]
     harmful = [variation for variation in others if rollback.is_harmful(variation.get("name"), variation.get("value"))]

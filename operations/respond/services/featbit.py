@@ -41,7 +41,10 @@ class FeatBit(HttpService):
 
 
 def _replace(split: list[Json], harmful: set[str], target: str) -> list[Json]:
-    """Give the harmful shares of a split to the target. All ranges stay, so no other user is reassigned."""
+    """Replace the harmful variations in a percentage rollout with the rollback target.
+
+    Users of other variations keep their variation.
+    """
     if {share["id"] for share in split} <= {*harmful, target}:
         return [{"id": target, "rollout": [0, 1], "exptRollout": 1}]
     return [{**share, "id": target} if share["id"] in harmful else share for share in split]

@@ -36,7 +36,11 @@ class FlagdFile:
         self.poll()
 
     def poll(self) -> None:
-        """Note which flags were edited. The file's time alone would make any edit look like a restart of all flags."""
+        """Record when each flag's definition changes.
+
+        A flag that was edited after a signal is not rolled back. With only the file's modification time, an edit to one
+        flag would block the rollback of all flags.
+        """
         with self._lock, suppress(OSError, ValueError, YAMLError, LookupError, TypeError, AttributeError):
             if _modified_at(self._path) != self._read_modified_at:
                 self._read(YAML())

@@ -12,7 +12,11 @@ _FLAGSMITH_FIELDS: Final = {"unicode": "string_value", "int": "integer_value", "
 
 
 class Flagsmith(HttpService):
-    """Disables the feature and its segment overrides. Also replaces harmful values, which SDKs would still return."""
+    """Disables the feature and its segment overrides.
+
+    It also replaces the harmful variation's value, because SDKs return a feature's value even while the feature is
+    disabled.
+    """
 
     default_url = "https://api.flagsmith.com"
     token_prefix = "Api-Key "  # noqa: S105 - no secret
@@ -83,7 +87,7 @@ def _flagsmith_value(rollback: RollbackRequest, feature: Json, states: Sequence[
     has_harmful_variant = any(rollback.is_harmful(name, value["value"]) for name, value in named)
     if rollback.target == "control" and has_harmful_variant and not rollback.variations(None, base["value"]):
         return base, rollback.target
-    raise RollbackRefused(f"no value of the feature in Flagsmith is {rollback.target}; add a variant with this key")
+    raise RollbackRefused(f"no value of the feature in Flagsmith is {rollback.target}; add a variant of that name")
 
 
 def _keeps_other_value(rollback: RollbackRequest, state: Json, target: Json) -> bool:

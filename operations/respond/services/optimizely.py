@@ -27,9 +27,9 @@ class Optimizely(HttpService):
         harmful = {key for key in keys if rollback.is_harmful(key, _SWITCH.get(key, key))}
         if not harmful:
             raise RollbackRefused(
-                f"nothing serves {rollback.signal.variation} in Optimizely; give its variation this key"
+                f"nothing serves {rollback.signal.variation} in Optimizely; use that name as the variation's key"
             )
-        default = ruleset["default_variation_key"]  # it also serves all users outside the test
+        default = ruleset["default_variation_key"]  # all users outside the test get this variation too
         if default in harmful:
             default = self._find_target(rollback, flag, keys)
         rules = _enabled_rules(ruleset, harmful)

@@ -13,7 +13,10 @@ _DEFAULTS: Final = (
 
 
 class Statsig(HttpService):
-    """Disables an experiment's harmful group, which can be undone. Making a decision would end the test for good."""
+    """Disables an experiment's harmful group, which can be undone.
+
+    Statsig's "make decision" action is not used, because it would end the experiment permanently.
+    """
 
     default_url = "https://statsigapi.net"
     token_header = "STATSIG-API-KEY"  # noqa: S105 - no secret
@@ -54,7 +57,9 @@ def _harmful_groups(rollback: RollbackRequest, groups: Sequence[Json]) -> list[s
     others = [name for name in variations if name.lower() != "control" and rollback.target not in variations[name]]
     if len(others) == len(groups) - 1 == 1 and not variations[others[0]]:
         return others
-    raise RollbackRefused(f"no group in Statsig is {rollback.signal.variation}; give its group this name")
+    raise RollbackRefused(
+        f"no group in Statsig is {rollback.signal.variation}; rename the group to match the flag file"
+    )
 
 
 def _variations(rollback: RollbackRequest, group: Json) -> set[str]:

@@ -30,7 +30,7 @@ def file_of(owner: Owner, day: int) -> Contract:
     return load_contract(owner.flag_file(day), "flag.yaml")
 
 
-def test_good_readouts_lead_to_the_default() -> None:
+def test_the_owner_makes_the_candidate_the_default_after_good_readouts() -> None:
     steps = {1: "start_canary", 2: "start_test", 6: "expand", 7: "expand", 8: "make_default"}
     owner = advised(scenario(first_share=0.2), steps, 8)
     assert owner.ending == "default"
@@ -45,12 +45,12 @@ def test_good_readouts_lead_to_the_default() -> None:
     ]
 
 
-def test_without_advice_the_calendar_decides() -> None:
+def test_without_recommendations_the_owner_follows_the_planned_dates() -> None:
     owner = advised(scenario(), {}, 12)
     assert stages(owner) == [(0, "internal", 1), (2, "canary", 0.1), (3, "ab", 0.5), (10, "decision", 0.5)]
 
 
-def test_an_incident_rolls_back_for_one_day() -> None:
+def test_the_owner_stops_candidate_traffic_for_one_day_after_an_incident() -> None:
     assert stages(advised(scenario(incident_day=5), {}, 7))[-2:] == [(5, "ab", 0), (6, "ab", 0.5)]
 
 
@@ -75,7 +75,9 @@ def test_an_outage_that_paused_the_release_is_declared_once_it_is_over() -> None
 @pytest.mark.parametrize(
     ("editing", "in_service", "in_file"), [("on_time", 3, 3), ("early", 3.25, 3), ("late", 3, 4), ("very_late", 3, 5)]
 )
-def test_the_flag_file_is_edited_before_or_after_the_service(editing: str, in_service: float, in_file: int) -> None:
+def test_the_owner_may_edit_the_flag_file_before_or_after_changing_the_flag_service(
+    editing: str, in_service: float, in_file: int
+) -> None:
     owner = advised(scenario(editing=editing), {}, 5)
     assert stages(owner)[-1] == (in_service, "ab", 0.5)
     assert file_of(owner, in_file - 1).state_at(microseconds_of(3)) != "ab"

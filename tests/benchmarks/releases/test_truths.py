@@ -61,7 +61,7 @@ def plan_of_unit() -> pl.Expr:
 
 
 @pytest.mark.slow
-def test_a_seed_repeats_its_events() -> None:
+def test_the_same_seed_gives_the_same_events() -> None:
     assert published(draw_scenario(3)) == published(draw_scenario(3)) != published(draw_scenario(4))
 
 
@@ -102,7 +102,9 @@ def test_a_worse_candidate_loses_twice_the_margin(metric: str, direction: int) -
 @pytest.mark.parametrize(
     ("truth", "is_harmed"), [("harms_segment", pl.col("plan") == "enterprise"), ("turns_bad", pl.col("day") > TURN_DAY)]
 )
-def test_a_partial_harm_hides_behind_a_gain(truth: str, is_harmed: pl.Expr) -> None:
+def test_a_partly_harmful_candidate_is_worse_for_some_units_and_better_for_the_rest(
+    truth: str, is_harmed: pl.Expr
+) -> None:
     assert ratios(scenario(truth=truth), is_harmed)["solved"] < 0.6
     assert ratios(scenario(truth=truth), ~is_harmed)["solved"] > 1.2
 

@@ -143,7 +143,7 @@ def test_the_error_for_an_unknown_view_lists_all_views(lake: Path) -> None:
         values(lake, "FROM factz")
 
 
-def test_an_empty_result_is_reported_in_text_only(lake: Path) -> None:
+def test_an_empty_result_prints_0_rows_as_text_and_nothing_as_json(lake: Path) -> None:
     assert [*run_query(Settings(lake=lake), "FROM facts WHERE false")] == ["0 rows"]
     assert [*run_query(Settings(lake=lake), "FROM facts WHERE false", "json")] == []
 

@@ -79,7 +79,7 @@ def test_no_statement_writes_into_the_lake(settings: Settings, statement: str) -
     assert files(Path(settings.lake)) == before
 
 
-def test_the_refused_statements_write_into_the_lake_without_the_guard(settings: Settings) -> None:
+def test_duckdb_alone_does_not_stop_a_query_from_writing_into_the_lake(settings: Settings) -> None:
     """Shows that the guard is needed. If this fails, DuckDB refuses such statements itself: remove the guard."""
     with duckdb.connect() as connection:
         connection.execute("WITH x AS (COPY (SELECT 1) TO 'lake/new.csv') FROM x")

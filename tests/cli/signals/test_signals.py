@@ -69,7 +69,7 @@ def test_a_backtest_finds_a_harm_and_its_query_confirms_the_numbers(harm: HarmNa
 
 
 @pytest.mark.slow
-def test_a_backtest_finds_silence_that_has_not_ended(tmp_path: Path) -> None:
+def test_a_backtest_finds_an_ongoing_telemetry_outage(tmp_path: Path) -> None:
     lake = written(tmp_path / "lake")
     last = history(lake).until
     SignalStore(LocalStorage(lake)).mark_evaluated(last + 30 * MINUTE)

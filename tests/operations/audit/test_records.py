@@ -57,7 +57,7 @@ def test_an_event_without_a_flag_is_accepted_in_any_partition() -> None:
     assert (len(events), refused, once_refused, len(unit_events)) == (0, {}, {*range(12)}, 12)
 
 
-def test_in_a_wrong_partition_an_original_is_rerouted_and_a_copy_is_misplaced() -> None:
+def test_a_record_in_the_wrong_partition_is_rerouted_unless_it_is_already_a_copy() -> None:
     read = reader((CONTRACT, 0, 99), partitions=12)
     some = [record for place in range(12) for record in records(place, unitId=f"conv_{place}")]
     events, refused, *_ = read.read(some)

@@ -149,7 +149,7 @@ HALF_AS_OFTEN: Final = settings(
 
 @HALF_AS_OFTEN
 @given(seed=st.integers(0, 2**32))
-def test_the_audit_of_any_history_is_clean(seed: int) -> None:
+def test_a_randomly_generated_lake_passes_the_audit(seed: int) -> None:
     lab = Story(random.Random(seed)).run()  # noqa: S311 - a random history
     found = audited(lab)
     assert found.clean, [*found.lines()]
@@ -158,7 +158,7 @@ def test_the_audit_of_any_history_is_clean(seed: int) -> None:
 
 @HALF_AS_OFTEN
 @given(seed=st.integers(0, 2**32), starts=st.tuples(*[st.integers(0, 12)] * len(TOPICS)))
-def test_the_audit_of_the_later_part_of_any_history_is_clean(seed: int, starts: tuple[int, ...]) -> None:
+def test_a_randomly_generated_lake_passes_the_audit_from_any_start_offset(seed: int, starts: tuple[int, ...]) -> None:
     """Records before the first offset that is read cause no false findings."""
     lab = Story(random.Random(seed)).run()  # noqa: S311 - a random history
     found = audit(lab.storage, topics_of(lab, **dict(zip(TOPICS, starts, strict=True))))

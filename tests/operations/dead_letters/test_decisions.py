@@ -79,7 +79,7 @@ def test_a_record_that_an_earlier_replay_sent_is_not_sent_again(busy: Lab) -> No
     assert [each.code for each in decided(busy, again, sent=frozenset({again.origin}))] == ["sent"]
 
 
-def test_records_of_a_partition_without_checkpoint_wait(tmp_path: Path) -> None:
+def test_dead_letters_are_not_replayed_before_their_partition_has_a_checkpoint(tmp_path: Path) -> None:
     lab = lab_on_disk(tmp_path / "lake")
     assert [each.code for each in decided(lab, letter(outcome("u1", 1)))] == ["undecided"]
 

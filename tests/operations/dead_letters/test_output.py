@@ -96,7 +96,7 @@ def test_a_truncated_letter_is_marked() -> None:
 
 
 @pytest.mark.parametrize("details", ["", "{", "[1]", '{"a": 1}', '[{"loc": [], "msg": "m"}]', "[" * 100_000])
-def test_damaged_details_are_left_out(details: str) -> None:
+def test_malformed_error_details_of_a_dead_letter_are_left_out(details: str) -> None:
     assert output.letter_json(letter(details=details))["errors"] == []
 
 

@@ -273,7 +273,7 @@ def test_windows_of_misplaced_messages_are_still_open_after_the_first_part(traff
     assert all(message.partition == ANY_PARTITION for message in traffic.second)
 
 
-def test_the_conversation_of_the_documentation_has_an_outcome_without_time(traffic: PlantedTraffic) -> None:
+def test_the_example_conversation_in_the_manual_has_an_outcome_without_a_timestamp(traffic: PlantedTraffic) -> None:
     exposure, outcome = (m for m in traffic.first if m.key == ARTICLE_UNIT.encode())
     assert (exposure.kind, outcome.kind) == ("exposure", "outcome")
     assert b"timestamp" not in (outcome.value or b"")

@@ -9,7 +9,7 @@ from operations.demo.ramp import STAGES, with_ramp
 NOW: Final = 1_781_000_000_000_000
 
 
-def test_each_state_begins_with_its_stage() -> None:
+def test_the_demo_flag_file_changes_state_at_the_planned_times() -> None:
     contract = load_contract(with_ramp(EXAMPLE.read_text(), NOW, 0.2), "flag.yaml")
     assert [contract.state_at(stage.start(NOW)) for stage in STAGES] == ["internal", "canary", "ab", "ab"]
     assert [contract.state_at(stage.start(NOW) - 1) for stage in STAGES[1:]] == ["internal", "canary", "ab"]

@@ -43,7 +43,7 @@ def test_events_without_a_flag_are_accepted_and_their_clock_is_checked() -> None
     assert found([*TRAFFIC, *map(late(2 * HOUR), tickets)]) == ["local_time_as_utc"]
 
 
-def test_an_unjoined_customer_metric_is_reported_although_another_source_joins() -> None:
+def test_a_metric_whose_events_match_no_exposure_is_reported_even_if_other_events_match() -> None:
     sent = [*TRAFFIC, *without_flag("ticket_reopened"), *without_flag("refund", amount=5)]
     [finding] = examined(topics_of(sent), BY_PLAN).findings
     assert "refund without a flag, and none of them is the plan of an exposure" in finding.seen

@@ -100,3 +100,4 @@ def test_a_broken_flag_file_is_named(tmp_path: Path) -> None:
         diagnose(Settings(flags=tmp_path, lake=tmp_path), None, None, 1.0)
     [finding] = run_checks(examined(topics_of(healthy())).sample, [only.value]).findings
     assert (finding.id, finding.details[0].seen) == ("invalid_flag_files", str(only.value))
+    assert finding.seen == "1 flag file is not used."

@@ -386,7 +386,7 @@ def test_model_names_are_compared_as_workers_do(model: str, expected: list[str])
     assert sorted(found(map(fault, healthy()))) == expected
 
 
-def test_an_unfamiliar_name_is_reported_although_the_variation_lists_its_models() -> None:
+def test_a_model_that_is_not_among_the_listed_models_of_its_variation_is_reported() -> None:
     listed = load_contract(
         CONTRACT.text.replace("support_model_b", "support_model_b\n      models: [o3]"), "route.yaml"
     )

@@ -163,12 +163,12 @@ def test_a_candidate_that_answers_nothing_does_not_pass(gate, score):
     assert gate(save([row | {"correct": score, "error": "timeout"} for row in ROWS]))[0] == 1
 
 
-def test_a_margin_of_five_for_a_share_is_refused(gate):
+def test_a_margin_written_as_5_instead_of_a_fraction_is_refused(gate):
     Path("flag.yaml").write_text(Path(FLAG).read_text().replace("margin: 0.05", "margin: 5"))
     assert "write 0.05" in gate(save(ROWS), flag="flag.yaml")[1]
 
 
-def test_swapped_logs_are_refused(gate):
+def test_a_candidate_log_that_is_passed_as_control_is_refused(gate):
     log = save(inspect_log("openai/gpt-5-mini", "CCCC"))
     assert "swap the files" in gate(f"control={log}", "--score", "correct=match")[1]
 

@@ -47,7 +47,7 @@ def test_importing_a_corrected_file_clears_its_skipped_rows(user):
 
 
 @pytest.mark.slow
-def test_a_rolling_export_adds_its_new_rows(user):
+def test_a_file_that_overlaps_an_earlier_import_adds_only_its_new_rows(user):
     rows = costing(1, count=30)
     user.imports("x.csv", *rows[:20])
     assert user.imports("x.csv", *rows[10:]).known_events == 20

@@ -82,7 +82,7 @@ def test_bad_rows_are_reported_by_line_and_the_others_count(user):
 
 
 @pytest.mark.slow
-def test_skipped_rows_count_against_the_evidence(user):
+def test_skipped_rows_count_as_missing_data_in_the_readout(user):
     rows = tickets(1_000)
     for row in rows[1::2]:
         row["time"] = row["time"] if row["solved"] else "timeout"

@@ -229,7 +229,7 @@ def test_for_a_wide_table_the_first_question_is_which_columns_are_outcomes(user)
     assert len(user.plan(rows, metrics=["exam", "cost"]).questions) == 1
 
 
-def test_no_printed_command_answers_a_second_question(user):
+def test_suggested_commands_answer_only_the_first_open_question(user):
     plan = user.plan(tickets(solved=None, quality=lambda n, x: x - n % 2, duration=lambda _, x: x))
     goals = [
         [metric.goal for metric in choices.metrics] for choices in choices_per_answer(ImportChoices(), plan.questions)
@@ -245,14 +245,14 @@ def test_a_time_column_is_chosen_only_if_it_is_unambiguous(user):
 
 
 @pytest.mark.slow
-def test_a_single_look_decides_a_small_finished_test(user):
+def test_the_single_look_option_gives_a_verdict_for_a_small_finished_experiment(user):
     user.imports("x.csv", *tickets(200, solved=lambda n, _: int(n // 2 * 37 % 100 < (42, 62)[n % 2])))
     assert "--single-look" in summary(user.readout("x"))
     user.imports("x.csv", single_look=True)
     assert user.readout("x").proposal == "expand"
 
 
-def test_conditions_of_the_import_and_of_metrics_read_columns(user):
+def test_the_where_option_and_metric_conditions_both_filter_by_table_columns(user):
     user.settings.flags.mkdir()
     user.save(
         "flags/x.yaml",

@@ -67,7 +67,7 @@ def test_an_outbox_payload_is_read_with_or_without_its_enclosing_row():
         assert [event["cost"] for event in found] == [1, 2]
 
 
-def test_a_tombstone_deletes_the_row_in_its_key_and_other_tables_delete_nothing():
+def test_a_kafka_tombstone_deletes_the_row_with_its_key_and_changes_of_other_tables_are_ignored():
     [deletion] = events(outcomes("unitId: u, eventId: $key.id", more="changes: {}"), None, key=b'{"id": 3}')
     assert (deletion["eventId"], deletion[DELETED_MARKER]) == ("3", True)
     assert events(outcomes("unitId: u, eventId: id", more="changes: {of: {table: a}}"), {"table": "b", "id": 3}) == []

@@ -82,14 +82,14 @@ def test_an_incident_gets_no_second_notification_from_the_readout(release):
     assert release.goes("pause") == ["pause"]
 
 
-def test_an_earlier_step_is_notified_again_after_it_has_held_for_hours(release):
+def test_a_recommendation_that_returns_is_notified_again_once_it_has_lasted_for_hours(release):
     assert release.goes("pause", "continue") == ["pause"]
     release.start()
     release.now += 6 * HOUR
     assert release.goes("continue", "continue") == ["continue"]
 
 
-def test_readouts_need_new_data_and_take_a_tenth_of_a_core(release):
+def test_readouts_are_recomputed_only_for_new_data_and_use_at_most_a_tenth_of_a_core(release):
     release.goes("continue")
     assert release.steps.step(lambda: release.now) == release.pause == MINUTE
     assert release.computed == 1

@@ -220,7 +220,7 @@ def test_the_lake_shows_each_status_of_a_rollback_with_the_time_of_the_change(sc
     assert (changed.status, verified.status, verified.changed_at) == ("changed", "rolled_back", changed.changed_at)
 
 
-def test_requests_that_began_before_a_rollback_neither_fail_nor_restart_it(scene):
+def test_requests_that_began_before_a_rollback_do_not_count_as_continued_or_resumed_traffic(scene):
     began = format_time(scene.now)
     scene.signal()
     assert scene.after(6, "candidate", timestamp=began) == ["changed"]
@@ -230,7 +230,7 @@ def test_requests_that_began_before_a_rollback_neither_fail_nor_restart_it(scene
     assert (scene.after(0.1), len(scene.hook.changes)) == (["rolled_back"], 1)
 
 
-def test_long_requests_that_began_after_a_rollback_fail_it(scene):
+def test_slow_candidate_requests_that_began_after_a_rollback_show_that_it_failed(scene):
     scene.signal()
     statuses = []
     for _ in range(12):
@@ -239,7 +239,7 @@ def test_long_requests_that_began_after_a_rollback_fail_it(scene):
 
 
 @pytest.mark.parametrize("ending", ["failed", "cancelled"])
-def test_unanswered_requests_of_the_target_verify_nothing(scene, ending):
+def test_unanswered_requests_of_the_rollback_target_do_not_verify_the_rollback(scene, ending):
     scene.signal()
     assert scene.after(2, **{ending: True}) == ["changed", "unverified"]
 

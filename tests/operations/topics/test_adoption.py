@@ -79,7 +79,7 @@ def test_adoption_can_be_killed_before_any_write(world: World, tmp_path: Path) -
     assert life > 20
 
 
-def test_a_sealed_lake_fences_its_workers(world: World) -> None:
+def test_workers_can_neither_commit_nor_start_while_topics_are_being_adopted(world: World) -> None:
     running = world.writer(0)
     world.cluster.grow(4)
     checked = []
@@ -180,7 +180,7 @@ def test_readouts_find_units_in_the_partitions_of_all_generations(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_a_late_unit_is_explained_after_its_partition_is_gone(tmp_path: Path) -> None:
+def test_a_unit_with_late_events_can_be_looked_up_after_the_partition_count_shrinks(tmp_path: Path) -> None:
     world = World(tmp_path / "lake", 5)
     world.publish(*(exposure(f"later_{number}", 200) for number in range(40)))
     world.work()
@@ -193,7 +193,7 @@ def test_a_late_unit_is_explained_after_its_partition_is_gone(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_deleted_rows_do_not_return_with_a_mirror(world: World) -> None:
+def test_adopting_mirrored_topics_does_not_restore_deleted_rows(world: World) -> None:
     world.work()
     ErasureRequest(world.lake, ["open_1"], clock=world.clock, new_id=world.new_id).run(lambda: "")
     expire_first_day(world)
@@ -221,7 +221,7 @@ def test_maintenance_reaches_the_files_of_a_partition_that_is_no_longer_used(wor
     world.assert_sound()
 
 
-def test_the_dead_letter_of_a_carried_event_names_its_old_position(world: World) -> None:
+def test_the_dead_letter_of_an_event_from_an_earlier_generation_names_its_original_position(world: World) -> None:
     world.publish(outcome("nobody", 102))
     world.work()
     world.replace_cluster(1, mirror=False, prefix="eu.")
