@@ -25,9 +25,16 @@ class AggregateReduction(NamedTuple):
     sql: str
     """The SQL aggregate of the column `{value}`, in rows that have `event_time` and `checksum`."""
     of_groups: Callable[[_Floats, _Integers, _Integers], _Floats]
-    """Takes the readings, each reading's group, and each group's size. An empty group may get any value."""
+    """Reduces each group of readings to one number.
+
+    It takes the readings, each reading's group, and each group's size. The result for an empty group is undefined.
+    """
     of_ranges: Callable[[_Floats, _Integers, _Integers], _Floats]
-    """Takes readings in order of time, and the starts and stops of ranges. Ranges may overlap, but are never empty."""
+    """Reduces each index range of the readings to one number.
+
+    It takes the readings in order of time, and the start and stop of each range. Ranges may overlap, but are never
+    empty.
+    """
     trend: Literal["rises", "falls"] | None = None
     """The direction in which further events move the result; None if they can move it either way."""
     picks: Literal["first", "last", "max", "min"] | None = None
@@ -81,7 +88,8 @@ def _extreme_of_groups(extreme: np.ufunc, values: _Floats, group: _Integers, siz
 
 
 def _fold_ranges(fold: np.ufunc, values: _Floats, start: _Integers, stop: _Integers) -> _Floats:
-    # `reduceat` also folds the gap from each stop to the next start. In order of start, these gaps never overlap.
+    # `reduceat` also reduces the values between one range's stop and the next range's start, which is wasted work.
+    # Sorting the ranges by start ensures that this extra work visits each value at most once.
     order = np.argsort(start, kind="stable")
     limits = np.column_stack([start[order], stop[order]]).ravel()
     result = np.empty(len(start))

@@ -1,4 +1,4 @@
-"""Finds the changes between two states of the flag files, and their effect on the evidence.
+"""Compares two versions of a set of flag files, and classifies each change by its effect on the evidence.
 
 - `breaking`: events that services publish are refused, or names that queries use are gone.
 - `epoch`: a new epoch begins. Facts from before and after it answer different questions; do not pool them.
@@ -32,7 +32,7 @@ _EFFECT_BY_FIELD: Final[Mapping[Path, ChangeEffect]] = {
     ("experiment", "key"): "breaking",
     ("experiment", "allocation"): "epoch",
 }
-"""The key is the first two steps of a field's path. A change of any other field is additive.
+"""The effect of changing a field, keyed by the first two parts of its path. Other fields' changes are additive.
 
 An epoch depends on what ran, not on what is measured. A changed metric needs no new epoch, because metrics are
 recomputed from stored events for all units.
@@ -87,7 +87,10 @@ def effect_of(path: Path) -> ChangeEffect:
 
 
 def is_shared_change(before: Contract, after: Contract, candidate: str) -> bool:
-    """Return whether control and a candidate changed alike or not at all, so that the same difference is tested."""
+    """Return whether the routes of control and a candidate changed in the same way, or not at all.
+
+    If so, the experiment still tests the same difference between the two variations.
+    """
     names = {after.control or candidate, candidate}
     if not names <= before.variations.keys() & after.variations.keys():
         return False
@@ -156,7 +159,7 @@ def _compare_fields(before: Contract, after: Contract, *, live: bool) -> Iterato
         if (path in old) == (path in new) and old[path] == new[path]:
             continue
         if any((path[:end] in old) != (path[:end] in new) for end in range(3, len(path))):
-            continue  # the named block around it was added or removed
+            continue  # the enclosing block, such as a metric, is reported as added or removed
         if path not in old:
             description = f"added: {_format_value(new_yaml, path)}"
         elif path not in new:
@@ -191,7 +194,10 @@ def _format_value(yaml: YamlFile, path: Path) -> str:
 
 
 def _fields(contract: Contract) -> dict[Path, Any]:
-    """Return the fields of a contract by path: values in a normal form, and True for blocks that are in the file."""
+    """Flatten a contract into a map from field path to normalised value.
+
+    The path of a named block, such as a metric or a variation, maps to True.
+    """
     fields = dict(_walk(contract.flag, ("flag",)))
     if contract.experiment is not None:
         fields |= _walk(contract.experiment, ("experiment",))

@@ -58,7 +58,10 @@ RULES: Final[Mapping[str, Severity]] = {
     "table": "warning",
     "topics": "error",
 }
-"""An error makes the evidence useless or a rollback impossible. A warning may do so. A note fails no check."""
+"""The severity of each check.
+
+An error makes the evidence useless or a rollback impossible, and a warning may do so. A note is only advice.
+"""
 
 UNANSWERED_RULE: Final = "{failed: true, cancelled: true, above: 0.05, window: 15m, minimumUnits: 50}"
 """The recommended rollback rule. It counts cancelled requests, because a client may report a timeout as cancelled."""
@@ -81,7 +84,7 @@ _MIN_WINDOW_BY_UNIT: Final = {"user": _HOUR, "account": _DAY, "organization": _D
 
 _MIN_RULE_WINDOW: Final = _HOUR // 60
 _TELEMETRY_LOOKBACK_FACTOR: Final = 4
-"""A telemetry rule looks back this multiple of its `for`, to learn the usual traffic."""
+"""A rule for missing telemetry measures the usual traffic over this many times its `for` duration."""
 
 _LATENCY: Final = re.compile(r"(?i:latenc|duration|elapsed|response_?time|seconds|ttft)|(?:Ms|_ms)$")
 _COST: Final = re.compile(r"(?i:cost|price|spend|tokens|usd)")
@@ -301,7 +304,7 @@ def _check_rule_limits(contract: Contract, experiment: Experiment) -> Iterator[R
         spans, field = (_TELEMETRY_LOOKBACK_FACTOR, "for") if isinstance(rule, TelemetryRule) else (1, "window")
         max_length = (contract.window_us + _HOUR) // spans // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
         if length > max_length:
-            problem = "looks back further than workers keep events: an hour longer than the longest metric window"
+            problem = "looks back further than workers keep events, which is the longest metric window plus an hour"
             yield "rollback-bounds", path, f"{problem}; set {field} to {format_duration(max_length)} or less"
         for problem in _check_threshold(contract, rule):
             yield "rollback-bounds", path, problem
@@ -329,7 +332,8 @@ def _check_threshold(contract: Contract, rule: RollbackRule) -> Iterator[str]:
 
 def _check_worse_by(contract: Contract, name: str, margin: Margin, example: str) -> Iterator[str]:
     metric = contract.metric(name)
-    may_multiply = margin.is_relative and metric.goal == "decrease"  # 1% of escalations can become 3%
+    # A bad rate can rise by more than 100%, for example from 1% to 3%.
+    may_multiply = margin.is_relative and metric.goal == "decrease"
     if contract.control is None:
         yield "never fires: it compares with control; name the control variation in experiment.control"
     elif len(contract.variations) == 1:
@@ -337,7 +341,7 @@ def _check_worse_by(contract: Contract, name: str, margin: Margin, example: str)
     elif margin.amount < 1 or may_multiply:
         return
     elif is_share(metric):
-        yield f"never fires: shares differ by 1 at most; set a lower worseBy, such as {example}"
+        yield f"never fires: two proportions cannot differ by more than 1; set a lower worseBy, such as {example}"
     elif margin.is_relative and _is_never_negative(metric):
         yield f"never fires: {name} cannot fall by more than 100%; set a lower worseBy, such as 10%"
 
@@ -349,9 +353,9 @@ def _check_margins(contract: Contract) -> Iterator[RuleViolation]:
 
 
 def _check_share(allowed: float, direction: str = "lower") -> Iterator[str]:
-    """Check the share of units that a rule allows to be affected.
+    """Yield a problem if a rollback rule's threshold allows no affected units, or allows all units to be affected.
 
-    `direction` says how to fix a rule that never fires.
+    `direction` tells the user which way to move a threshold that can never be crossed.
     """
     if allowed <= 0:
         yield "fires at the first affected unit, even in healthy traffic; allow a small share"

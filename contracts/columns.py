@@ -26,7 +26,7 @@ EVENT: Final = pa.schema(
         pa.field("topic", _DICTIONARY, nullable=False),
         pa.field("offset", pa.int64(), nullable=False),
         pa.field("record_time", TIMESTAMP, nullable=False),  # Kafka's timestamp, in whole milliseconds
-        # the join
+        # the columns that the join uses
         pa.field("event_time", TIMESTAMP, nullable=False),
         pa.field("flag_key", _DICTIONARY, nullable=False),
         pa.field("unit_id", pa.string(), nullable=False),
@@ -56,9 +56,9 @@ EVENT: Final = pa.schema(
         # exposures: the trace of the request
         pa.field("trace_id", pa.string()),
         pa.field("cancelled", pa.bool_()),
-        # CRC-32 of `value`, signed; with the event time, it is the duplicate key of an event without an ID
+        # The signed CRC-32 of `value`. For events without an ID, the checksum and the event time identify duplicates.
         pa.field("checksum", pa.int32()),
-        # for an event carried over from an earlier generation, where it was read; null for other events
+        # Where the event was read, if it was carried over from an earlier generation; null for other events.
         pa.field("origin_generation", pa.int32()),
         pa.field("origin_partition", pa.int32()),
         pa.field("settings", _DICTIONARY),  # exposures: a JSON object of texts

@@ -66,7 +66,10 @@ def units_needed(kind: str) -> int:
 
 
 def tuned_to(contract: "Contract") -> int:
-    """Return the number of units at which a test's intervals are narrowest, relative to a fixed-horizon test."""
+    """Return the sample size for which the sequential test is tuned.
+
+    At this number of units, its confidence intervals come closest to the intervals of a fixed-horizon test.
+    """
     experiment = contract.experiment
     return 2 * experiment.minimum_units if experiment and experiment.minimum_units else _DEFAULT_TUNED_TO
 

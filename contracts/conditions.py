@@ -71,11 +71,11 @@ class Condition:
 
     @property
     def needs_field(self) -> bool:
-        """Whether the condition assumes that the field exists, so that an event without the field may be broken."""
+        """Whether only events that have the field can meet the condition."""
         return not (self.has_null or self.is_negated)
 
     def matches(self, value: object) -> bool:
-        """Return whether a field with this value counts.
+        """Return whether a field with this value meets the condition.
 
         An object or a list is not null, but equals no listed value.
         """
@@ -91,13 +91,14 @@ class Condition:
         return is_listed != self.is_negated
 
     def holds(self, texts: Mapping[str, str], numbers: Mapping[str, float]) -> bool:
-        """Return whether an event with these attributes and values counts."""
+        """Return whether an event with these text attributes and numeric values meets the condition."""
         return self.matches_stored(texts.get(self.field), numbers.get(self.field))
 
     def matches_stored(self, text: str | None, number: float | None) -> bool:
-        """Return whether a field counts, given its stored attribute (`text`) and its stored value (`number`).
+        """Return whether a field of a stored event meets the condition.
 
-        The number is used, unless the text is the original spelling of that number, such as "1.10".
+        The field may be stored as an attribute (`text`), as a value (`number`), or as both. With both, the number is
+        compared, unless the text is the original spelling of that number, such as "1.10".
         """
         if number is None or (text is not None and as_number(text) == number):
             return self.matches(text)

@@ -127,11 +127,16 @@ def _multiply(factor: float, convert: Converter, value: object) -> object:
         product = float(_to_scalar(value)) * factor
     except (TypeError, ValueError, OverflowError):
         return _WRONG_TYPE
-    return convert(float(f"{product:.15g}")) if math.isfinite(product) else _WRONG_TYPE  # 7 * 0.01 is 0.07
+    # Rounding to 15 digits removes floating-point noise from the product.
+    return convert(float(f"{product:.15g}")) if math.isfinite(product) else _WRONG_TYPE
 
 
 def _to_time(zone: tzinfo | None, value: object) -> datetime | AbsentValue:
-    """Read a time. An unreadable time fails the event, because the record's time could be far from the true time."""
+    """Parse an event's timestamp.
+
+    An unreadable timestamp makes the event invalid. Kafka's record time is not used instead, because it could be far
+    from the time of the event.
+    """
     if isinstance(value, str):
         if value in UNSET_TIMES:
             return AbsentValue("no_value")

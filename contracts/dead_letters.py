@@ -38,7 +38,10 @@ REASONS: Final[tuple[Reason, ...]] = get_args(Reason)
 Stage = Literal["decode", "validate", "placement", "close"]
 
 TIMESTAMP_HEADER: Final = "evidence.timestamp"
-"""The event time of a copied record (RFC 3339) if its value has none. Replay and rerouting set it."""
+"""The header with the event time (RFC 3339) of a replayed or rerouted record.
+
+It applies if the event has no timestamp of its own.
+"""
 
 ORIGIN_HEADER: Final = "evidence.origin"
 """The original position of a rerouted record: `topic/partition/offset`."""
@@ -47,7 +50,7 @@ REPLAY_COUNT_HEADER: Final = "evidence.dlq.replay_count"
 """How often a record was replayed from a dead-letter topic, as a decimal number; 0 if absent."""
 
 REPLAYED_HEADER: Final = "evidence.dlq.replayed"
-"""The position of the record that the replayed dead letter was made from: `topic/partition/offset`."""
+"""The header of a replayed record with the position of the record that was refused: `topic/partition/offset`."""
 
 CHANGED_HEADER: Final = "evidence.changed"
 """What a replay corrected in the record, as JSON: `{"set": {"flagKey": "route"}, "shift": "-3600s"}`."""
@@ -126,7 +129,10 @@ def read_problems(details: str) -> list[ValidationProblem]:
 
 
 def wrong_field(details: str) -> str | None:
-    """Return the top-level field of a refusal's first problem. Keys of maps are omitted, since they may be any text."""
+    """Return the name of the top-level field in the first problem of a refused record.
+
+    For example, a problem in `attributes.plan` gives `attributes`. The map key is omitted, because it may be any text.
+    """
     problems = read_problems(details)
     return str(problems[0]["loc"][0]) if problems and problems[0]["loc"] else None
 
@@ -162,7 +168,7 @@ class DeadLetter:
     value: bytes | None
     original_headers: Headers = ()
     cut: tuple[int, str] | None = None  # size and SHA-256 of the value before it was truncated
-    flag: str | None = None  # as the record names it, valid or not
+    flag: str | None = None  # the flag that the record names, even if no such flag exists
     variation: str | None = None
     generation: int = 1  # the lake's generation when the record was read
 

@@ -61,7 +61,11 @@ class ParsedFlagFile:
     invalid: Collection[FieldPath]
     errors: Sequence[ContractError]  # the most helpful error first
     mistyped: Sequence[ContractError]
-    """Errors for names with invisible characters. They are separate, because stored versions may have such names."""
+    """Errors for names with invisible characters.
+
+    They are kept apart from `errors`, because flag files that a lake has already stored with such names must still
+    load.
+    """
 
     @property
     def all_errors(self) -> Sequence[ContractError]:
@@ -295,7 +299,10 @@ def _check_field(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldPro
 
 
 def _check_conditions(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
-    """Yield an error for each condition on a standard field, because events do not keep these among their values."""
+    """Yield an error for each `where` condition on a standard event field.
+
+    Conditions can only read an event's attributes and custom values.
+    """
     if metric.table is None:
         fields = FIELD_READERS["outcome"].keys() | ({"guardrail"} if metric.guardrail else set())
         for name in sorted(fields & metric.where.keys()):
@@ -306,7 +313,7 @@ def _check_unit_and_time(metric: MetricDefinition, columns: TableColumns, path: 
     """Check that a table has either columns for the unit and the time, or a column for the trace."""
     for name in ("unit", "time"):
         if columns.trace is None and getattr(columns, name) is None:
-            yield (*path, "columns", name), "is missing; add it, or name a trace in place of unit and time"
+            yield (*path, "columns", name), "is missing; add it, or name a trace ID column in columns.trace instead"
         elif columns.trace is not None and getattr(columns, name) is not None:
             yield (*path, "columns", name), "is given by the exposure of the trace; remove it"
     if columns.trace is not None and metric.unit is not None:

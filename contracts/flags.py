@@ -150,9 +150,9 @@ class Table:
     unit: str
     """The column with the ID of the unit, or of a trace."""
     time: str | None
-    """None for a table of traces."""
+    """The column with the event time; None if the rows have a trace ID instead."""
     traces_of: str | None = None
-    """The flag whose exposures give each row's unit and time, if the rows name traces."""
+    """If the rows have trace IDs: the key of the flag whose exposures supply each trace's unit and time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,11 +184,17 @@ class Metric:
     where: tuple[Condition, ...] = ()
     """The conditions that an event must meet to count."""
     after_us: int = 0
-    """Events count from this long after the window's start. With 0, they may be `ALLOWED_EARLINESS` early."""
+    """The delay from the start of the metric window until events count.
+
+    If it is 0, events up to `ALLOWED_EARLINESS` before the start count too.
+    """
     measured_in: str | None = None
     """The unit of measurement, such as `ms`; None if it is unknown."""
     minimum_window_us: int | None = dataclasses.field(default=None, repr=False)  # rollback rules do not depend on it
-    """How long after its entry a readout counts a unit's value so far; None to wait for the end of the window."""
+    """The time from a unit's entry until readouts include the unit, using the events that it has by then.
+
+    None means that readouts wait for the end of the metric window.
+    """
 
     @property
     def window(self) -> MetricWindow:
@@ -302,7 +308,10 @@ class Contract:
 
     @property
     def quoted_fields(self) -> frozenset[str]:
-        """The fields that conditions compare with a text such as "1.10". Outcomes keep their text and their number."""
+        """The fields that a `where` condition compares with a quoted number, such as "1.10".
+
+        Outcomes store these fields both as text and as a number, so that "1.10" can be distinguished from "1.1".
+        """
         parts = (part for metric in self.all_metrics for part in metric.parts if part.reads == "outcome")
         return frozenset(condition.field for part in parts for condition in part.where if condition.quoted_numbers)
 
@@ -329,7 +338,7 @@ class Contract:
 
     @property
     def window(self) -> MetricWindow:
-        """The window that spans all metrics of events."""
+        """The metric window that covers the windows of all metrics, ignoring metrics that read tables."""
         waits = [part.window.minimum for metric in self.all_metrics for part in metric.parts if not part.table]
         return MetricWindow(max(waits, default=self.window_us), self.window_us)
 
@@ -454,7 +463,10 @@ def _build_route(flag: Flag, value: VariationRoute | str | float) -> Route:
 
 
 def _is_served(value: str, serves: VariationRoute | str | float) -> bool:
-    """Return whether a text is the value of a variation. A route in JSON may have fields that the flag file lacks."""
+    """Return whether `value`, as a flag service reported it, equals what a variation serves.
+
+    If the variation serves a route, `value` is JSON and may have extra fields.
+    """
     if isinstance(serves, str):
         return value == serves
     try:
@@ -478,7 +490,10 @@ def is_share(metric: Metric | RatioMetric) -> bool:
 
 
 def margin_problem(metric: Metric | RatioMetric) -> str | None:
-    """Return why a metric's margin is unusable. The flag file stays valid, so that workers keep reading its events."""
+    """Return why a metric's margin is unusable, or None.
+
+    Such a margin does not make the flag file invalid, so workers still accept the flag's events.
+    """
     return metric.margin.problem_for_share(metric.goal) if metric.margin and is_share(metric) else None
 
 

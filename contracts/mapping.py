@@ -1,4 +1,4 @@
-"""Applies the entries of a source file to records, or to rows of a file, and gives events. Pure.
+"""Maps records, or rows of a file, to events according to a source file. Does no I/O.
 
 Only scalar values are copied to events, so a path that leads to a whole object, such as a prompt, publishes nothing.
 Error messages and counts name fields and paths, but never include a value.
@@ -52,7 +52,7 @@ class MappedEvent(NamedTuple):
     given_id: str = ""
     """The event ID before any suffix is added."""
     unreadable: Sequence[tuple["MappedField", Absence]] = ()
-    """Fields that are left out although the record has a value."""
+    """The fields that the event lacks because the record's value could not be converted, each with the reason."""
 
     @property
     def name(self) -> str | None:
@@ -70,7 +70,10 @@ class MappedEvent(NamedTuple):
 
 
 class LostEvent(NamedTuple):
-    """The known properties of an event that a record failed to produce. None means unknown, so it matches any value."""
+    """What is known about an event that was lost because its source record could not be mapped.
+
+    A property that is None is unknown. For example, a loss without a flag may concern any flag.
+    """
 
     kind: Kind | None = None
     name: str | None = None
@@ -83,16 +86,16 @@ class LostEvent(NamedTuple):
 
 
 class MappedRecord(NamedTuple):
-    """The result of mapping a record. It has neither events nor a problem if no entry matches the record."""
+    """The result of mapping a record. It is empty if the source file defines no event for such a record."""
 
     events: list[MappedEvent]
     problem: str | None
-    """Why a matching entry produced no event."""
+    """Why the record produced no event, although it matches an event definition of the source file."""
     lost: tuple[LostEvent, ...] = ()
 
 
 class MappedField(NamedTuple):
-    """A field of an entry."""
+    """One field of an event definition in a source file."""
 
     entry: int
     name: str
@@ -103,7 +106,7 @@ class MappedField(NamedTuple):
 
 
 class SourceMapping:
-    """The entries of one source file, compiled."""
+    """The event definitions of one source file, compiled to functions that map records."""
 
     def __init__(self, entries: Iterable[EventEntry]) -> None:
         self.absent = Counter[tuple[MappedField, Absence]]()
@@ -112,7 +115,7 @@ class SourceMapping:
 
     @property
     def possible_events(self) -> tuple[LostEvent, ...]:
-        """The events that an unread record could have produced."""
+        """All events that this source file can produce. If a record cannot be read, any of them may be lost."""
         return tuple(dict.fromkeys(entry.possible_event for entry in self.entries))
 
     def apply(
@@ -163,14 +166,14 @@ class SourceMapping:
 
 
 class CompiledEntry:
-    """One entry of a source file."""
+    """One item of a source file's `events` list, compiled to functions that build the event from a record."""
 
     def __init__(self, number: int, entry: EventEntry, absent: Counter[tuple[MappedField, Absence]]) -> None:
         changes = entry.changes or Changes.model_validate({})
         self.kind = entry.kind
         self.has_changes = entry.changes is not None
         self.elements = make_expander(entry.lists)
-        """Returns a record once for each element of the lists that the entry's paths name."""
+        """Expands a record into one record per list element, for paths with `*` such as `items.*.price`."""
         self._number = number
         self._absent = absent
         self._required = REQUIRED_FIELDS[entry.kind] + (("eventId",) if self.has_changes else ())
@@ -198,7 +201,8 @@ class CompiledEntry:
             return self._is_wanted(record)
         if self._is_deleted(record) or not self._is_of_table(record):
             return False
-        # A condition on an omitted column may still hold, so it must not delete the row.
+        # Change data capture may omit an unchanged column. Treat a condition on such a column as met, because a row
+        # that fails a condition counts as deleted.
         return all(holds(record) or check.is_omitted(record) for holds, check in self._conditions)
 
     def table_markers(self, record: Fields, topic: str) -> dict[str, int]:
@@ -208,11 +212,15 @@ class CompiledEntry:
         return self.has_changes and self._is_of_table(record)
 
     def build(self, record: Fields, record_id: str, *, is_match: bool) -> tuple[MappedEvent, str | None]:
-        """Return the event, and a problem if it is incomplete. A changed row that does not match becomes a deletion."""
+        """Build the event of a record.
+
+        Also return a problem if the event is incomplete. In change data capture, a row that is deleted or fails the
+        `where` filter (`is_match` is false) gives a deletion event.
+        """
         fields, absences, fault = self._read(record)
         if not is_match:
             if "timestamp" in fields and to_microseconds(fields["timestamp"]) < MIN_TIME:
-                del fields["timestamp"]  # a deletion fills required time columns with 1970
+                del fields["timestamp"]  # the change record of a deleted row has 1970 as a placeholder time
             identity: Fields = {
                 name: fields[name] for name in ("event", "eventId", "unitId", "timestamp") if name in fields
             }
@@ -284,7 +292,8 @@ def mark_unreadable(event: MappedEvent) -> str | None:
             continue
         if why == "wrong_type":
             fault = mapped.describe(why)
-        if why == "wrong_type" or mapped.name not in fields:  # a default stands for the values that `map` lacks
+        # A value that `map` does not list is acceptable if the field has a default.
+        if why == "wrong_type" or mapped.name not in fields:
             names.append(mapped.name)
     for name in names:
         fields[UNREADABLE_PREFIX + name] = True
@@ -292,7 +301,9 @@ def mark_unreadable(event: MappedEvent) -> str | None:
 
 
 def _make_event_id(event: MappedEvent, repeats: dict[object, int]) -> str:
-    """Return an event ID that does not depend on other entries. Only identical events get a number, as in `7#2`.
+    """Return an event ID that stays the same when other event definitions are added to the source file.
+
+    If one record gives several events with the same identity, the repeats are numbered, as in `7#2`.
 
     The join identifies a flag's outcomes and guardrails by their ID alone, so their ID includes the event's name.
     """

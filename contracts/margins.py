@@ -40,11 +40,12 @@ class Margin:
         return self.amount * abs(control) if self.is_relative else self.amount
 
     def problem_for_share(self, goal: str) -> str | None:
-        """Return the problem and its fix if no share can be worse by more than this margin."""
-        if self.amount < 1 or (self.is_relative and goal == "decrease"):  # 1% of escalations can become 3%
+        """Return an error message if this margin is so large that a proportion could never exceed it."""
+        # A bad rate can rise by more than 100%, for example from 1% to 3%.
+        if self.amount < 1 or (self.is_relative and goal == "decrease"):
             return None
         points = 5 if self.is_relative or self.amount >= 100 else self.amount  # noqa: PLR2004 - percent
-        return f"the margin {self} allows any loss of a share; for a {points:g}-point margin, write {points / 100:g}"
+        return f"the margin {self} is too large for a proportion; for a {points:g}-point margin, write {points / 100:g}"
 
     def __str__(self) -> str:
         """Return the margin as it is written in a flag file."""

@@ -17,7 +17,10 @@ _GATEWAYS: Final = f"(?:[^/]+/)*(?:{_VENDOR}:)?"
 
 _REGION: Final = r"(?:[a-z]+(?:-gov)?\.)?"
 _BEDROCK: Final = rf"{_REGION}(?:[a-z]+|ai21)\."
-"""Amazon Bedrock's region and vendor. A dot inside a name follows a digit, as in `gpt-4.1`."""
+"""Matches Amazon Bedrock's prefix of region and vendor, such as `us.anthropic.`.
+
+The vendor pattern allows only letters, or `ai21`, so that `gpt-4.` in `gpt-4.1` is not mistaken for a prefix.
+"""
 
 _YEAR: Final = "20[0-9]{2}"
 _MONTH: Final = "(?:0[1-9]|1[0-2])"
@@ -60,7 +63,10 @@ def parse_model(name: str) -> ModelName:
 
 
 def is_snapshot_of(name: str, alias: str) -> bool:
-    """Return whether a name is a dated version of an alias at the same provider. Only Vertex AI writes `@`."""
+    """Return whether a model name is a dated version of `alias` at the same provider.
+
+    A date after `@` implies that the provider is Vertex AI.
+    """
     dated = parse_model(name)
     undated = parse_model(alias)
     is_same_provider = dated.provider == undated.provider and ("@" in name) == ("@" in alias)
@@ -92,9 +98,10 @@ def model_name_pattern(planned: str) -> str:
 
 
 def _pinned_provider(provider: str) -> str:
-    """Return a pattern for a provider with more gateways in front, or with leading parts missing.
+    """Return a regular expression for the prefixes that match the provider named in a flag file.
 
-    Parts can be missing because each gateway strips its own name.
+    For example, `openrouter/openai/` also matches `proxy/openrouter/openai/`, `openai/` and no prefix. Leading parts
+    can be missing because each gateway strips its own name.
     """
     pattern = "(?:[^/]+/)*"
     if re.fullmatch(r"[^/.]+\.", provider):  # a vendor on Bedrock, in any region

@@ -65,7 +65,10 @@ def lists_in(path: str) -> list[str]:
 
 
 def make_expander(lists: Sequence[str]) -> Callable[[Fields], list[Fields]]:
-    """Return a function that repeats a record for each element of nested lists, with the element at the list's path."""
+    """Return a function that expands a record into one record per element of the given nested lists.
+
+    In each resulting record, a path such as `items.*` leads to a single element.
+    """
     finders = {path: _path_finder(path.removesuffix(".*")) for path in lists}
 
     def expand(record: Fields) -> list[Fields]:

@@ -48,7 +48,7 @@ class TopicOffsets:
     first: Mapping[int, int]
     """By partition: the first offset that still exists."""
     end: Mapping[int, int]
-    """By partition: the next offset of a reader that has read all committed records."""
+    """The end offset of each partition: the position of a consumer that has read all committed records."""
 
 
 def strip_registry_framing(value: bytes) -> bytes | None:

@@ -16,18 +16,19 @@ oldest.
 """
 
 SEQUENCE_MARKER: Final = "evidence.sequence"
-"""Orders the changes of a row that have the same time.
+"""The sequence number that orders changes of a database row with the same timestamp.
 
-A row's ID applies across units, because deletions often name no unit.
+Changes are matched by table and row ID, whatever their unit, because deletions often name no unit.
 """
 
 TABLE_MARKER: Final = "evidence.table"
 """A hash of a row's database and table. Each table has its own IDs. Version 0.4.0 did not write this marker."""
 
 INSERTED_MARKER: Final = "evidence.inserted"
-"""Marks a row's first version.
+"""Marks the change that inserted a database row.
 
-An inserted row is new, so it does not replace a row with the same ID that has another unit and no table marker.
+An inserted row is new. So if an earlier outcome has the same ID, another unit and no `TABLE_MARKER`, that outcome is
+treated as a different row and is not replaced.
 """
 
 DELETED_MARKER: Final = "evidence.deleted"

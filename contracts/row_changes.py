@@ -25,7 +25,7 @@ _PLACEHOLDER_FORMS: Final = (
 _SOURCE_FIELDS: Final = ("name", "db", "schema", "table", "collection")
 _FLATTENED_FIELDS: Final = ("__db", "__schema", "__table", "__source_db", "__source_schema", "__source_table")
 _KEY_FIELDS: Final = ("__dbz__physicalTableIdentifier", "database", "table")
-_HASH_BYTES: Final = 6  # a marker is stored as a float
+_HASH_BYTES: Final = 6  # event values are stored as floats, which hold 48 bits exactly
 
 
 class PlaceholderCheck:
@@ -38,7 +38,11 @@ class PlaceholderCheck:
         ]
 
     def is_omitted(self, record: Fields) -> bool:
-        """Return whether a path leads to or through a placeholder, and no earlier path has a value."""
+        """Return whether the record has Debezium's placeholder instead of the field's value.
+
+        The field's alternative paths are tried in order. The placeholder may also replace an object that contains the
+        field.
+        """
         for *parents, find in self._finders:
             if (value := find(record)) is not None:
                 return value in _PLACEHOLDER_FORMS
@@ -48,7 +52,7 @@ class PlaceholderCheck:
 
 
 class TableIdentity:
-    """Identifies the table of a change, in the same way for all changes of a row."""
+    """Identifies the database table of a change record, consistently for all changes of a row."""
 
     def __init__(self, entry: EventEntry) -> None:
         # A tombstone has only a topic and a key. So if tombstones delete rows, the table of every change must be
@@ -57,7 +61,10 @@ class TableIdentity:
         self._needs_tombstones = self._has_id_in_key and not (entry.changes and entry.changes.deleted_when)
 
     def markers(self, record: Fields, topic: str) -> dict[str, int]:
-        """Return the markers of a change; none if its table is unknown."""
+        """Return the relay markers for a change record: its table's hash, and whether it is an insert.
+
+        The result is empty if the table is unknown.
+        """
         change = _without_schema(record)
         names = [str(name) for name in self._names(change, _without_schema(record.get("$key")), topic) if name]
         if not names:

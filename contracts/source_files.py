@@ -89,7 +89,9 @@ class Conversion(_Block):
         alias="from", description="A path, or a list of paths. The first path that has a value is used."
     )
     map: dict[str, Constant | None] | None = Field(
-        None, description="A lookup table of replacement values. Values that it does not list are unreadable."
+        None,
+        description="A lookup table of replacement values. If a value is not listed, the field gets its default "
+        "from `set`, or else is left out of the event.",
     )
     otherwise: Constant | None = Field(None, description="Replaces the values that `map` lacks.")
     times: float | None = Field(None, description="Multiplies a number, such as 0.01 for cents.")
@@ -113,7 +115,7 @@ class Changes(_Block):
     """The records are changes of a table's rows. Only the last version of each `eventId` counts, if it matches."""
 
     of: dict[RecordPath, WhereValue] = Field(
-        {}, description="Conditions that select the table, if the topic has several."
+        {}, description="Conditions that select one database table, if the topic has changes of several tables."
     )
     deleted_when: dict[RecordPath, WhereValue] = Field({}, alias="deletedWhen", description="Conditions of a deletion.")
     shared_ids: bool = Field(
@@ -167,7 +169,7 @@ class SourceFile(_Block):
 
 
 _BLOCKS: Final[Mapping[int, type[BaseModel]]] = {1: SourceFile, 3: EventEntry, 4: Changes}
-"""The model that contains a field, by the length of the field's path."""
+"""The pydantic model that defines a field, by the field's nesting depth in the source file."""
 
 
 def is_source_file(text: str) -> bool:

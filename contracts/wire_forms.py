@@ -25,7 +25,10 @@ from contracts.times import UNSET_TIMES, epoch_time, format_time
 
 Json = Any  # a parsed JSON value
 Standardizer = Callable[[Json], Json]
-"""Returns the value as the model reads it, None if it is absent, or the same value if its meaning is not clear."""
+"""Converts a JSON value to the form that the pydantic model accepts.
+
+It returns None for an absent value, and returns an ambiguous value unchanged.
+"""
 
 _MAX_REASON_LENGTH: Final = 1024  # characters
 _MAX_INT_AS_TEXT: Final = 10**MAX_NAME_LENGTH
@@ -45,19 +48,22 @@ class OddField(NamedTuple):
 
 
 class OddText(OddField):
-    """An odd field with a value that an event can keep as text, if a flag file names the field."""
+    """An ignored field with its value as text. The event keeps the text if a `where` condition uses the field."""
 
     text: str
 
 
 FieldReader = Callable[[Json, list[OddField]], Json]
-"""Like a `Standardizer`, but it may ignore values, which it appends to the list of odd fields."""
+"""Like a `Standardizer`, but it may ignore an unreadable value. It then appends an `OddField` to the given list."""
 
 NO_FALLBACK: Final = OddField("fallbackUsed", "left out, read as false")
 
 
 def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
-    """Return the event in a JSON text, and its odd fields; raises ValidationError for an invalid event."""
+    """Parse an event from JSON.
+
+    Also return the fields that were ignored or defaulted. Raises ValidationError for an invalid event.
+    """
     try:
         raw = from_json(text)
     except ValueError:
@@ -69,7 +75,9 @@ def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
 
 
 def standardize(kind: Kind, raw: Mapping[str, Json]) -> tuple[dict[str, Json], tuple[OddField, ...]]:
-    """Convert the fields of a JSON object to the form that the event's model reads; also return the odd fields.
+    """Convert the fields of a JSON object to the form that the event's pydantic model accepts.
+
+    Also return the fields that were ignored or defaulted.
 
     A valid event is unchanged. An unreadable value that must not be ignored is also unchanged, so the model refuses it.
     """
@@ -94,9 +102,9 @@ def standardize(kind: Kind, raw: Mapping[str, Json]) -> tuple[dict[str, Json], t
 
 
 def canonical_field(kind: Kind, name: str, value: Json) -> str | None:
-    """Return the contract's field for a name in another spelling, such as `unit_id`.
+    """Return the standard name of an event field, such as `unitId` for `unit_id`; None for a custom field.
 
-    A number in an outcome is always a metric.
+    A numeric field of an outcome is a custom metric, even if its name resembles a standard name.
     """
     if kind == "outcome" and isinstance(value, _NUMBER_TYPES):
         return None
@@ -104,7 +112,7 @@ def canonical_field(kind: Kind, name: str, value: Json) -> str | None:
 
 
 def read_extra_field(kind: Kind, name: str, value: Json, odd: list[OddField]) -> bool | float | None:
-    """Return the value of a custom field if it is a metric; otherwise add the field to `odd`."""
+    """Return the value of a custom field if it is a metric; otherwise record in `odd` that the field is ignored."""
     if kind != "outcome":
         odd.append(_make_odd_field(name, f"not a field of {kind}s", as_text(value)))
         return None
@@ -133,13 +141,16 @@ def unix_time(value: Json) -> int | None:
 
 
 def fields_of_similar_kinds(kind: Kind, names: AbstractSet[str]) -> set[str]:
-    """Return the fields of the other kinds of event that an outcome with these names resembles."""
+    """If an outcome's field names look like an exposure or a guardrail, return the standard fields of that kind."""
     others = [other for other, required in _DISTINCTIVE_FIELDS.items() if kind == "outcome" and required <= names]
     return {name for other in others for name in FIELD_READERS[other]}
 
 
 def is_other_kind(kind: Kind, raw: Mapping[str, Json]) -> bool:
-    """Return whether an outcome is really another kind of event, in the wrong topic: it has no metric of its own."""
+    """Return whether a record in the outcomes topic is really an exposure or a guardrail.
+
+    That is the case if it has the distinctive fields of that kind, and no custom metric.
+    """
     if kind != "outcome":
         return False
 
@@ -214,7 +225,7 @@ def _as_time(value: Json) -> Json:
     return value if time is None else format_time(time, "microseconds")
 
 
-# ── Descriptions, of which parts may be ignored ───────────────────────────────────────────────────────────────────────
+# ── Descriptive fields, whose unreadable values are ignored ───────────────────────────────────────────────────────────
 
 
 def _read_text_map(field: str, value: Json, odd: list[OddField]) -> dict[str, str] | None:
@@ -242,7 +253,7 @@ def _read_segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
 
 
 def _read_cancelled(value: Json, odd: list[OddField]) -> bool | None:
-    """Read a boolean. Other values are ignored, as they were before the contract had this field."""
+    """Read the field `cancelled`. A non-boolean value is ignored instead of refused, for backward compatibility."""
     answer = _as_boolean(value)
     if answer is None or isinstance(answer, bool):
         return answer

@@ -27,7 +27,8 @@ class RepartitionBacklog:
             return
         manifests = newest_manifests(self.storage)
         topics = [topic for manifest in manifests for topic in manifest.topics.values()]
-        # A checkpoint is committed only after the brokers have its copies.
+        # A checkpoint waits until Kafka has stored its rerouted records. So if every manifest is past the end of the
+        # backlog, the whole backlog has been copied.
         if all(topic.next_offset >= topic.backlog_end for topic in topics):
             self._ends = self.topic_offsets()
 

@@ -99,7 +99,7 @@ class FlagsInUse:
         self._problems = problems
 
     def _release_time(self, contract: Contract, releases: Sequence[ContractRelease]) -> int | None:
-        """Return when the file was changed (µs) if all workers should use it now; otherwise None."""
+        """Return a local flag file's change time (µs) if it should replace the lake's version; otherwise None."""
         current = _latest_releases(releases).get(contract.flag_key)
         if current is not None and current.version == contract.version:
             return None
@@ -144,7 +144,7 @@ class ReleasedFlags:
     sources: FlagOrigins = field(default_factory=dict)
 
     def with_files(self, directory: Path) -> FlagFiles:
-        """Return the files of a directory, with the released versions of other flags. Raises SettingsError."""
+        """Return a directory's flag files, plus the lake's versions of all other flags. Raises SettingsError."""
         local_files = read_flag_files(directory, self.sources)
         flags = local_files.contracts.flags
         experiments = local_files.contracts.experiments
@@ -190,7 +190,7 @@ def _book_of(store: ContractStore, latest: Mapping[str, ContractRelease]) -> Con
 
 
 def _sources(store: ContractStore, latest: Mapping[str, ContractRelease]) -> FlagOrigins:
-    """Return where the latest version of each flag comes from."""
+    """Return the file name and experiment key of each flag's latest version."""
     return {flag: (_file_name(release), store.load(release.version).experiment_key) for flag, release in latest.items()}
 
 

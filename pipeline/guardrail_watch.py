@@ -25,11 +25,14 @@ from pipeline.runtime.settings import Settings
 log = logging.getLogger(__name__)
 
 STALL_TIMEOUT: Final = 5_000_000
-"""After this many µs without a fetch, a worker counts as stalled. Even idle topics are reported every two seconds."""
+"""After this many µs without a fetch, a worker counts as stalled.
+
+A healthy worker gets a fetch result every two seconds, even if its topics are idle.
+"""
 
 _INTERVAL: Final = 2_000_000
 _LOOK_BACK: Final = 2_000  # records per partition
-_MAX_AGE: Final = 10 * MINUTE  # older reports wait for the worker, which reads them in order
+_MAX_AGE: Final = 10 * MINUTE  # older guardrail events are left to the worker's normal reading
 
 
 @dataclass(slots=True)

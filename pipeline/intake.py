@@ -63,7 +63,7 @@ class FetchIntake:
             if not is_contiguous:
                 await self.partitions.rewind(owned, topic)
                 return
-            if partition.next_offsets[topic] > previous_offset:  # else it was fetched before a seek
+            if partition.next_offsets[topic] > previous_offset:  # otherwise the part was stale, from before a seek
                 self.metrics.count("evidence_records_total", topic, by=len(part.records))
             del part  # frees its memory before the next one is unpacked
 
@@ -87,7 +87,7 @@ class FetchIntake:
             waiting[oldest].decode()
 
     def include_copy(self, topic: str, partition: int, offset: int) -> None:
-        """Extend the input to include a rerouted copy, which a broker has stored at this offset."""
+        """Make `--stop-at-end` also wait for the copy of a misplaced record, which Kafka has stored at this offset."""
         self._copy_ends[topic, partition] = max(self._copy_ends.get((topic, partition), 0), offset + 1)
 
     async def is_at_end(self, flush: Callable[[], None], progress: Callable[[int, int], None]) -> bool:
@@ -109,7 +109,7 @@ class FetchIntake:
         return True
 
     def _mark_end_of_input(self) -> None:
-        """Mark all topics as at their end, and advance quiet partitions to the latest watermark of any partition."""
+        """Mark all topics as fully read, and advance every partition's watermark to the latest of all watermarks."""
         partitions = self.partitions.owned.values()
         mono = self.clock.mono()
         for owned in partitions:

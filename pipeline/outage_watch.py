@@ -18,7 +18,10 @@ from signals.signal import Signal, SignalScope
 log = logging.getLogger(__name__)
 
 _CHECKPOINT_DELAY: Final = 2_000_000
-"""The time in µs for the evaluator to note the topics' end offsets, and for workers to read up to them."""
+"""The delay before an early checkpoint, in µs.
+
+It gives the rule evaluator time to fetch the topics' end offsets, and gives workers time to read up to these offsets.
+"""
 
 
 @dataclass(slots=True)
@@ -27,7 +30,7 @@ class OutageWatch:
 
     known_signals: Callable[[], Iterable[Signal]]
     on_suspicion: Callable[[int, Collection[str]], None]
-    """Called with the end of the window that should be evaluated soon, and the suspected flags."""
+    """Called with the end of the sliding window to evaluate early, and the flags that may have an outage."""
     sample: ExposureSample = field(default_factory=ExposureSample)
     _window_end: int = 0
     _checkpoint_at: int | None = None

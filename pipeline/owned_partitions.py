@@ -72,7 +72,7 @@ class OwnedPartition:
     base: Manifest
     """The newest manifest."""
     fetches: dict[str, TopicFetches]
-    """By topic."""
+    """The state of fetching, by topic name."""
     closed_at: int
     chores_at: int
     """The earliest time of the next retention or compaction."""
@@ -125,7 +125,7 @@ class OwnedPartitions:
     _assignment_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def set_decoder(self, decoder: BatchDecoder) -> None:
-        """Read all further records with other flag files. Each event names the version that validated it."""
+        """Use a decoder with new flag files for all further records. Decoded events keep their contract version."""
         self.decoder = decoder
         for owned in self.owned.values():
             owned.partition.decoder = decoder
@@ -209,9 +209,10 @@ class OwnedPartitions:
             log.info("partition %d: offsets not committed to Kafka: %s", number, str(error) or type(error).__name__)
 
     async def check_offset(self, owned: OwnedPartition, topic: str, missing: int) -> None:
-        """Raise OffsetsLost if the topic no longer has the partition's next offset, which a fetch found `missing`.
+        """Handle a fetch that failed because the offset `missing` was out of range.
 
-        If the topic does have the offset, a replica lagged behind or a seek came later, so fetch again.
+        Raises OffsetsLost if the topic no longer has the partition's next offset. Otherwise the error came from a
+        lagging replica or an outdated fetch, so fetch again.
         """
         number = owned.partition.number
         next_offset = owned.partition.next_offsets[topic]
@@ -228,7 +229,7 @@ class OwnedPartitions:
         try:
             states = await asyncio.to_thread(topic_offsets, self.settings)
         except KafkaUnavailable:
-            return  # an outage: the consumer waits for its end
+            return  # Kafka is down, and the consumer will reconnect by itself
         for number, owned in self.owned.items():
             check_continuity(owned.base, states, self.lake_id)
             for topic, fetches in owned.fetches.items():  # no fetch updates the end offset while reading is paused
@@ -244,7 +245,7 @@ class OwnedPartitions:
             await asyncio.to_thread(self._tombstones.refresh)
 
     async def _resume_partition(self, number: int, states: Mapping[str, TopicOffsets]) -> None:
-        """Continue the partition from its newest manifest, unless it already does."""
+        """Start reading a partition from its newest manifest, unless this worker's state is already up to date."""
         manifest = await asyncio.to_thread(
             take_over, self.storage, number, version=VERSION, clock=self.clock.now, new_id=self.new_id
         )
@@ -253,7 +254,8 @@ class OwnedPartitions:
             return
         if manifest is None:
             other = await asyncio.to_thread(self._any_manifest)
-            if other is not None:  # the lake may know topics without this partition, or with another ID
+            # Check against another partition's manifest that the topics were not extended or recreated.
+            if other is not None:
                 check_continuity(other, states, self.lake_id)
             manifest = first_manifest(
                 partition=number,

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from contracts.columns import Kind
 
 DECODE_BYTES: Final = 2**20
-"""A worker's `PartitionOptions.decode_bytes`: about 2,000 records, for which the fixed cost no longer matters."""
+"""The bytes that a worker collects before decoding. With about 2,000 records, the overhead per call is negligible."""
 
 _RECORD_BYTES: Final = 200  # the memory overhead of a record, in addition to its content
 
@@ -109,10 +109,10 @@ class PartitionReader:
         )
         self.relay_limit = RelayLimit(self.number, options.out_of_orderness)
         self._saved_watermark = manifest.watermark
-        self._unread: dict[str, int] = {}  # offsets by topic, according to its last fetch
+        self._unread: dict[str, int] = {}  # the consumer lag of each topic, according to its last fetch
         self._undecoded: dict[str, _PendingRecords] = {}  # by topic, the oldest first
         self.unsaved = PartitionBuffer()
-        """What was read since the last freeze; its `rows` and `size` include records that wait to be decoded."""
+        """The buffer for the next checkpoint. Its `rows` and `size` include records that are not decoded yet."""
 
     @property
     def undecoded_since(self) -> int | None:
@@ -120,7 +120,7 @@ class PartitionReader:
         return next((undecoded.since for undecoded in self._undecoded.values()), None)
 
     def age(self, mono: int) -> int:
-        """Return how long the oldest record has waited for a freeze, in µs; 0 if none waits."""
+        """Return how long the oldest buffered record has waited for a checkpoint, in µs; 0 if there is none."""
         return 0 if self.unsaved.since is None else mono - self.unsaved.since
 
     def accept(self, topic: str, fetched: FetchPart, now: int, mono: int) -> bool:
@@ -162,7 +162,7 @@ class PartitionReader:
         return frozen
 
     def mark_end(self, ends: dict[str, int], mono: int) -> None:
-        """Mark a topic as at its end if it was read exactly to its offset in `ends`."""
+        """Tell the watermark that a topic is fully read, if its next offset equals its end offset in `ends`."""
         for topic, end in ends.items():
             if self.next_offsets[topic] == end:
                 self._note_end(topic, mono)
@@ -176,7 +176,7 @@ class PartitionReader:
             self._watermark.mark_at_end(topic, mono)
 
     def _move_offset(self, topic: str, fetched: FetchPart, mono: int) -> None:
-        """Move the next offset past a part, and note the offsets in it that have no record."""
+        """Advance the topic's next offset past the fetched records, and note any skipped offsets that had no record."""
         if self.unsaved.since is None:
             self.unsaved.since = mono
         self.next_offsets[topic] = fetched.next_offset
@@ -238,7 +238,7 @@ class PartitionReader:
         self._watermark.observe(topic, pc.max(events["event_time"]).value)
 
     def _drop_mirrored(self, topic: str, records: Sequence[Record]) -> Sequence[Record]:
-        """Return the records that no earlier generation has read."""
+        """Drop records that were mirrored from the lake's previous topics and already read there. Return the rest."""
         if records[0].offset >= self.suppression.mirrored_until(topic):
             return records
         unread = []
@@ -250,7 +250,7 @@ class PartitionReader:
         return unread
 
     def _drop_deleted(self, topic: str, events: pa.RecordBatch) -> pa.RecordBatch:
-        """Return the events that neither `evidence forget` nor retention has deleted before."""
+        """Drop events that `evidence forget` or retention has already deleted from the lake. Return the rest."""
         rules = {"forget": self.suppression.are_forgotten, "EVIDENCE_KEEP_EVENTS": self.suppression.are_expired}
         for rule, are_deleted in rules.items():
             is_deleted = are_deleted(events)
@@ -262,7 +262,7 @@ class PartitionReader:
     def _reroute_misplaced(
         self, topic: str, events: pa.RecordBatch, records: Sequence[Record], now: int
     ) -> pa.RecordBatch:
-        """Return the events whose unit belongs to this partition, with its hash; reroute or refuse the others."""
+        """Reroute or refuse misplaced events. Return the remaining events, with a column of unit hashes added."""
         hashes = unit_hashes(events["unit_id"])
         events = events.append_column(UNIT_HASH, pa.array(hashes))
         targets = partition_of_hashes(hashes, self._options.partitions)
@@ -316,7 +316,9 @@ class PartitionReader:
         if time <= cutoff.record_time or (names.event_time or MAX_TIME) <= cutoff.event_time:
             self._note_suppressed("forget", topic, [record.offset])
             return
-        if cutoff != NOT_FORGOTTEN and names.event_time is None:  # it may be an old record, published again
+        # The unit was forgotten, and a record without an event time may be a copy of an old record. So do not store its
+        # unit ID.
+        if cutoff != NOT_FORGOTTEN and names.event_time is None:
             names = names._replace(unit=None)
 
         refused = RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names)

@@ -54,7 +54,7 @@ def known_start_problems(
 def truncated_partitions(
     settings: Settings, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]
 ) -> dict[tuple[str, int], int]:
-    """Return the lake's next offset for each topic and partition that now ends before that offset."""
+    """Find the topic partitions that end before the lake's next offset. Return that offset for each of them."""
     suspects = {}
     for manifest in manifests:
         for saved in manifest.topics.values():
@@ -75,7 +75,7 @@ def _check_retention(settings: Settings, contracts: Iterable[Contract]) -> None:
 
 
 def _check_kinds(settings: Settings, manifests: Sequence[Manifest]) -> None:
-    """Raise TopicsUnfit if the settings name the lake's topics for other kinds of event."""
+    """Raise TopicsUnfit if topics were swapped, for example if the lake's outcomes topic is now set for exposures."""
     kinds = dict(zip(settings.topics, KINDS, strict=True))
     for manifest in manifests:
         for kind, saved in manifest.topics.items():

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class RelayLossRecorder:
-    """Keeps the counts up to date. Accesses the lake only when the dead letters have changed."""
+    """Keeps the lake's counts of the relay's dead letters up to date. Accesses the lake only if they have changed."""
 
     def __init__(self, settings: Settings, storage: Storage) -> None:
         self._settings = settings
@@ -33,8 +33,8 @@ class RelayLossRecorder:
         self._warning = ""
 
     def update(self, sources: set[str], *, is_last: bool) -> None:
-        """Count new letters. A failure is logged once, and the next call tries again."""
-        if is_last:  # the lake has all events
+        """Count the relay's new dead letters. A failure is logged once, and the next call tries again."""
+        if is_last:  # the final checkpoint is done, so there is no need to wait for retried events
             self._retried = None
         try:
             self._update(sources)
@@ -45,7 +45,8 @@ class RelayLossRecorder:
 
     def _update(self, sources: set[str]) -> None:
         retried, ends = waiting_offsets(self._settings)
-        # After a retry, wait for one more call before clearing its dead letters, so that its events are in the lake.
+        # After dead letters were retried, keep counting them as lost until the next call. That gives the retried events
+        # time to reach the lake.
         earlier = self._retried
         self._retried = retried
         if earlier is not None and earlier != retried:
@@ -67,7 +68,7 @@ class RelayLossRecorder:
 
 
 def waiting_offsets(settings: Settings) -> tuple[dict[int, int], dict[int, int]]:
-    """Return by partition where the dead letters that wait for a retry begin, and where they end."""
+    """Return the start offsets and end offsets, by partition, of the relay's dead letters that await a retry."""
     name = relay_dead_letter_topic(settings)
     retried = {commit.partition: commit.offset for commit in committed_offsets(settings, retry_group(settings))}
     topic = offsets_of(await_brokers(settings.librdkafka()), [name]).get(name)

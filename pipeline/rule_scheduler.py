@@ -73,7 +73,11 @@ class RuleScheduler:
         self._comparison_rules = BackgroundJob()
         self._offset_reads = BackgroundJob()
         self._has_evaluated = False
-        """The first evaluation reads hours of events, so its cost must not set the pause."""
+        """Whether the rules have been evaluated before.
+
+        The pause between evaluations grows with their CPU time. The first evaluation is exempt, because it reads hours
+        of events.
+        """
         self._responsible_since: dict[str, int] = {}
         """By flag: since when this worker is responsible for its rules, in µs."""
         self._recorded_at = 0
@@ -86,7 +90,10 @@ class RuleScheduler:
         self._is_needed = True
 
     def expedite(self, window_end: int, flags: Collection[str]) -> None:
-        """Evaluate the window that ends at `window_end` (µs) as soon as its events are in the lake, `flags` first."""
+        """Evaluate the sliding window that ends at `window_end` (µs) as soon as its events are in the lake.
+
+        The rules of `flags` are evaluated first.
+        """
         if not self._responsible_since:
             return
         mono = self._clock.mono()
@@ -138,12 +145,12 @@ class RuleScheduler:
 
     def _record_progress(self) -> None:
         if self._evaluator.read_through is not None:
-            # Must be unique, because it is the file's name.
+            # The time must be unique, because it becomes the name of the progress file.
             self._recorded_at = max(self._clock.now(), self._recorded_at + 1)
             write_progress(self._storage, self._progress(), self._recorded_at)
 
     def _awaited_window(self) -> int:
-        """Return the end of the urgent window while its checkpoints are expected, and else 0."""
+        """Return the end of the sliding window that `expedite` asked for; 0 once it is evaluated or has timed out."""
         is_evaluated = (self._evaluator.read_through or 0) >= self._urgent_window
         return 0 if is_evaluated or self._clock.mono() >= self._urgent_until else self._urgent_window
 
@@ -165,7 +172,7 @@ class RuleScheduler:
         self._has_evaluated = True
 
     def _evaluate_comparisons(self) -> None:
-        """Compare with control, unless the worker is reading a backlog that is too old to act on."""
+        """Evaluate the rules that compare with control, unless the worker is reading a backlog too old to act on."""
         until = self._evaluator.read_through
         if until is not None and until > self._clock.now() - DAY:
             self._run_and_log_errors(
@@ -181,7 +188,7 @@ class RuleScheduler:
 
     @staticmethod
     def _run_and_log_errors(work: Callable[[], None]) -> None:
-        """Log errors, and leave the work to a later turn: rules never stop the pipeline."""
+        """Run `work` and log any error, so that a failing rule never stops the pipeline. A later run tries again."""
         try:
             work()
         except (EvidenceError, FileNotFoundError) as error:

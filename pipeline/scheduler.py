@@ -167,7 +167,8 @@ class CheckpointScheduler:
                 await self._checkpoint(owned, closes)
             return
 
-        # A worker that owns all partitions has made all copies of the backlog itself, and has read them.
+        # A worker that owns all partitions need not wait for other workers: it has rerouted all records from before the
+        # change of the partition count itself, and has read the copies.
         owns_all = len(self.partitions.owned) == self.partitions.options.partitions
         if not owns_all and not self.backlog.allows_close(owned.base, owned.partition.next_offsets):
             log.warning("partition %d: not closing windows while other workers reroute records", owned.base.partition)
@@ -178,13 +179,13 @@ class CheckpointScheduler:
             pass
 
     async def _close(self, owned: OwnedPartition) -> None:
-        """Close due windows. Write a full buffer first, or it would stay in memory during this and other closes."""
+        """Close the windows that are due. A full buffer is checkpointed first, to free its memory before the close."""
         if self._is_buffer_full(owned):
             await self._checkpoint(owned, "nothing")
         await self._checkpoint(owned, "due")
 
     async def _checkpoint(self, owned: OwnedPartition, closes: CloseMode) -> None:
-        """Freeze what a partition has read, write it to the lake, and report it."""
+        """Write a partition's buffer to the lake as a checkpoint, then commit its offsets to Kafka."""
         started_at = self.clock.mono()
         unsaved = owned.partition.freeze(started_at)
         owned.unsaved = unsaved
@@ -202,7 +203,7 @@ class CheckpointScheduler:
         await self.partitions.report_offsets(owned, unsaved.next_offsets)
 
     async def _write_checkpoint(self, owned: OwnedPartition, unsaved: PartitionBuffer, closes: CloseMode) -> Manifest:
-        """Write the checkpoint, in as many attempts as the storage needs."""
+        """Write the checkpoint, and retry while the storage is unavailable."""
         while True:
             try:
                 manifest = await self._attempt_checkpoint(owned.base, unsaved, closes)
@@ -227,7 +228,7 @@ class CheckpointScheduler:
             return await loop.run_in_executor(self._cpu_thread, checkpoint)
 
     async def _do_chores(self, owned: OwnedPartition) -> None:
-        """Delete old days or merge small files: one partition at a time, and in at most a tenth of the time."""
+        """Run retention or compaction for one partition. Pauses limit this work to a tenth of the worker's time."""
         started_at = self.clock.mono()
         owned.chores_at = started_at + (self.settings.compact_interval or _CHORE_INTERVAL)
         try:
@@ -241,7 +242,7 @@ class CheckpointScheduler:
             self._chores_at = started_at + (1 + PAUSE_FACTOR) * duration
 
     async def _try_chore(self, owned: OwnedPartition, step: MaintenanceStep, chore: Chore | None) -> bool:
-        """Run one round of a chore that may fail; return whether it committed anything."""
+        """Run one round of retention or compaction, tolerating failures. Return whether it committed anything."""
         with tolerate_failure(self.metrics, step, owned.partition.number):
             try:
                 return await self._do_chore(owned, chore)
@@ -251,7 +252,7 @@ class CheckpointScheduler:
         return False
 
     async def _do_chore(self, owned: OwnedPartition, chore: Chore | None) -> bool:
-        """Run one round of a chore; return whether it committed anything."""
+        """Run one round of retention or compaction. Return whether it committed anything."""
         if chore is None:
             return False
         started_at = self.clock.mono()

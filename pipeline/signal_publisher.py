@@ -30,7 +30,7 @@ from signals.store import SignalStore
 log = logging.getLogger(__name__)
 
 LAKE_TIMEOUT: Final = 3_000_000
-"""How long a severe issue waits to be recorded before it is published, in µs."""
+"""How long to wait for the lake to record a severe issue before publishing its signal anyway, in µs."""
 
 _CHECK_INTERVAL: Final = 20_000_000  # µs between checks of other workers' signals
 _RETRY_INTERVAL: Final = 5_000_000
@@ -38,7 +38,7 @@ _ACK_TIMEOUT_S: Final = 10.0
 _ANY_PARTITION: Final = -1
 
 _MessageKey = tuple[str, int | None]
-"""The ID of a signal, and its end."""
+"""The ID of a rollback signal, and the time at which it ended (None while it is open)."""
 
 
 class _PendingIssue(NamedTuple):
@@ -74,7 +74,7 @@ class SignalPublisher:
         self._reported: dict[SignalScope, int] = {}
         """When a severe issue was last reported, in µs."""
         self._unrecorded: dict[str, _PendingIssue] = {}  # by ID, oldest first
-        self._ended: set[str] = set()  # by this worker
+        self._ended: set[str] = set()  # the IDs of the signals that this worker has ended
         self._queue: dict[_MessageKey, Signal] = {}
         self._delivered: set[_MessageKey] = set()
 
@@ -91,7 +91,8 @@ class SignalPublisher:
         is_urgent = False
         for signal in severe_issues(self._contracts, [events], partition):
             with self._lock:
-                # Once a minute is enough, because detecting a restarted variation takes longer.
+                # Handle repeats of the same severe issue at most once a minute. A repeat needs a new signal only if the
+                # variation was restarted, and detecting a restart takes longer than a minute.
                 if signal.time - self._reported.get(signal.scope, 0) > MINUTE:
                     self._reported[signal.scope] = signal.time
                     self._unrecorded[signal.id] = _PendingIssue(signal, self._clock.mono())
@@ -108,13 +109,14 @@ class SignalPublisher:
             self.publish(signal for signal in issues if self.store.add(signal))
 
     def publish(self, signals: Iterable[Signal]) -> None:
-        """Publish signals, or their ends, in the background."""
+        """Publish new or ended rollback signals in the background."""
         for signal in signals:
             self._on_change(signal)
             if signal.ended is not None:
                 log.info("rollback signal %s of %s, %s has ended", signal.id, signal.flag_key, signal.rule)
                 with self._lock:
-                    # The next sync queues the end, after the signal itself if that is unsent.
+                    # The next sync with the lake queues the message that the signal has ended. If the signal itself is
+                    # still unsent, the sync queues it first.
                     self._ended.add(signal.id)
                 self._needs_sync = True
             elif self._enqueue(signal):
@@ -141,7 +143,11 @@ class SignalPublisher:
             await asyncio.to_thread(self._sync_with_lake, is_check=False)
 
     def _publish_overdue(self, noticed_by: int) -> None:
-        """Publish the issues that the lake has not recorded in time: the first per scope, unless a signal covers it."""
+        """Publish the severe issues that could not be recorded in the lake in time.
+
+        Of several issues with the same `scope`, only the first is published. Issues that an existing signal already
+        covers are skipped.
+        """
         with self._lock:
             first: dict[SignalScope, Signal] = {}
             for signal, noticed_at in self._unrecorded.values():
@@ -162,7 +168,7 @@ class SignalPublisher:
             self._lake_job.due_at = self._clock.mono() + _RETRY_INTERVAL
 
     def _record_issues(self) -> None:
-        self.store.all()  # another worker may have ended the last signal
+        self.store.all()  # reload the signals, because another worker may have ended one
         with self._lock:
             issues = [issue.signal for issue in self._unrecorded.values()]
 
@@ -191,7 +197,8 @@ class SignalPublisher:
         if is_check:
             self._checked_at = self._clock.mono()
             self._abandoned = set(unsent)
-            # For metrics: the worker that raised a signal may have died before a scrape.
+            # Report all signals to this worker's Prometheus metrics, because the worker that raised a signal may have
+            # died before it was scraped.
             for signal in self.store.known():
                 self._on_change(signal)
 

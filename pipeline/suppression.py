@@ -34,7 +34,7 @@ class SuppressionRules:
                 self._expired_before[flag] = max(limit, self._expired_before.get(flag, 0))
 
     def mirrored_until(self, topic: str) -> int:
-        """Return the offset from which on no record of the topic is mirrored."""
+        """Return the offset after the last record that was mirrored to this topic from an earlier generation."""
         ranges = self.mirrored.get(topic)
         return ranges[-1][1] if ranges else 0
 
@@ -44,7 +44,7 @@ class SuppressionRules:
         return index >= 0 and offset < ranges[index][1]
 
     def cutoff(self, identifier: str | None) -> TombstoneCutoff:
-        """Return which records of an ID are forgotten."""
+        """Return the times up to which the records of an ID are forgotten."""
         if identifier is None or self.tombstones is None:
             return NOT_FORGOTTEN
         return self.tombstones.cutoff(identifier)

@@ -1,4 +1,4 @@
-"""When a checkpoint is due because memory runs out, and when it should close windows. Pure.
+"""Decides when full buffers require a checkpoint, and when a checkpoint should close windows. Does no I/O.
 
 Times are monotonic µs unless stated otherwise.
 """

@@ -1,4 +1,4 @@
-"""The history of `evidence import --local` in a lake: which files were read and how, and what was left open."""
+"""The history of `evidence import --local` in a lake: the files, the options, and any unresolved questions."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -15,13 +15,16 @@ class ImportFindings(msgspec.Struct, frozen=True):
     """What keeps an imported test from being decided. Each text is a whole sentence."""
 
     open_questions: Sequence[str] = ()
-    """The figures rest on guessed answers to these questions, so there is no verdict and no recommendation."""
+    """Questions about the data whose answers the import had to guess. They block verdicts and recommendations."""
     unused_columns: Sequence[str] = ()
-    """Columns that differ between the variations but that no metric reads. They block the advice to expand."""
+    """Columns that differ between the variations but that no metric reads.
+
+    They block the recommendation to roll out.
+    """
     commands: Sequence[str] = ()
     """Import commands, one for each possible answer to the first finding."""
     single_look: bool = False
-    """Whether the test gets a final analysis. A later import of more rows is a second look, which rules this out."""
+    """Whether the data is analysed only once, which allows a final analysis. Importing more rows later ends this."""
 
 
 class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,7 +59,7 @@ def write_import(storage: Storage, record: ImportRecord) -> None:
 
 
 def import_findings(storage: Storage, flag_key: str) -> ImportFindings | None:
-    """Return what the imports of a flag left open; None if it was not imported. An imported test gains no units."""
+    """Return the unresolved findings of a flag's imports; None if the flag was not imported."""
     records = [record for record in read_imports(storage) if flag_key in record.flags]
     # Keeps the newest findings for each set of files.
     parts = {frozenset(record.files.values()): record.findings for record in records}.values()

@@ -37,7 +37,7 @@ class RelayLosses(msgspec.Struct, frozen=True):
     letters: Sequence[RelayLetter] = ()
     """Dead letters, grouped by topic, reason, lost event and hour."""
     retried: dict[int, int] = {}
-    """By partition of the dead-letter topic: the first offset that is counted."""
+    """For each partition of the relay's dead-letter topic, the first offset that has not been retried."""
     ends: dict[int, int] = {}
     sources: frozenset[str] = frozenset()
     """All topics that were ever relayed, which `evidence forget` lists."""
@@ -54,7 +54,7 @@ def merge_letters(letters: Iterable[RelayLetter], key: Callable[[RelayLetter], o
 
 
 def read_relay_losses(storage: Storage) -> RelayLosses | None:
-    """Return None if no worker has seen a relay. Raises DamagedFile."""
+    """Return the lake's counts of the relay's dead letters; None if no worker has seen a relay. Raises DamagedFile."""
     try:
         return msgspec.json.decode(storage.read(_FILE), type=RelayLosses)
     except FileNotFoundError:

@@ -44,7 +44,7 @@ class LakeSnapshot:
     missing: Sequence[str]
     """The names of the `files` that do not exist."""
     unaccounted: int
-    """The number of records, of all flags, by which the manifests' totals differ from the rows of their files."""
+    """The difference between the record counts in the manifests and the rows of the listed files, over all flags."""
 
     @property
     def generation(self) -> int:
@@ -93,7 +93,8 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
     existing = _list_existing(storage, files)
     if lost := [segment.name for _, segment in segments if segment.name not in existing]:
         error = missing_error(storage, lost)
-        if flag is not None or isinstance(error, FilesReplaced):  # otherwise only queries of open events fail
+        # A snapshot of all flags tolerates a lost segment, so that only queries of open events fail.
+        if flag is not None or isinstance(error, FilesReplaced):
             raise error
 
     files, missing = _locate(storage, files, manifests, existing)
@@ -112,7 +113,7 @@ def snapshot_of_unit(storage: Storage, unit: str) -> LakeSnapshot:
         (generation, int(murmur2_partition([unit], count)[0])) for generation, count in partition_counts.items()
     }
 
-    # After a move to fewer partitions, a manifest also has the logs and files of partitions that are gone.
+    # After a move to fewer partitions, a manifest also lists the offsets and files of partitions that no longer exist.
     owners = [
         manifest
         for manifest in manifests
@@ -158,7 +159,7 @@ def longest_window_of(contract: Contract) -> int:
 
 
 def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
-    """Return the error for files that were not found: damage if the newest manifests still name one of them."""
+    """Return the error for missing files: DamagedFile if a newest manifest still lists one, or else FilesReplaced."""
     for manifest in newest_manifests(storage):
         named = {*manifest.state_file_names(), *file_list(storage, manifest)["name"].to_pylist()}
         for name in names:
@@ -176,13 +177,13 @@ def _list_files(storage: Storage, manifests: Sequence[Manifest]) -> pa.Table:
 
 
 def _is_since(time: int) -> pc.Expression:
-    """Return the condition for table files of the day of a time in µs, or of later days."""
+    """Return a filter that selects the table files from the day of `time` (µs) onwards."""
     directory = pc.list_element(pc.split_pattern(pc.field("name"), "/"), 2)
     return directory >= f"dt={to_datetime(time).date()}"
 
 
 def _may_have(flag: str | None) -> pc.Expression:
-    """Return the condition for table files that may have rows of a flag, or rows without one."""
+    """Return a filter that selects the table files that may have rows of `flag`. None selects rows without a flag."""
     tags = pc.coalesce(pc.field("flag_tags"), ANY_FLAG)  # older lakes have no tags
     return pc.match_substring(tags, flag_tag(flag)) | (tags == ANY_FLAG)
 
@@ -226,7 +227,11 @@ def _list_existing(storage: Storage, files: Iterable[FileRef]) -> frozenset[str]
 def _locate(
     storage: Storage, files: Iterable[FileRef], manifests: Iterable[Manifest], existing: Collection[str]
 ) -> tuple[list[FileRef], list[str]]:
-    """Return the files, with `staged` where they are not published yet, and the names of those that are missing."""
+    """Find the table files in the storage.
+
+    Return the files, and the names of any missing files. A file that does not have its final name yet is returned with
+    `staged` set.
+    """
     staged = {file.name: str(file.staged) for manifest in manifests for file in manifest.unpublished_files()}
     located = []
     missing = []

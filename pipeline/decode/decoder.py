@@ -48,11 +48,11 @@ _NO_EVENTS: Final = pa.RecordBatch.from_arrays([pa.nulls(0, field.type) for fiel
 
 
 _ParsedEvent = tuple[Struct, tuple[OddField, ...] | None]
-"""An event and its odd fields; None instead of the fields if the event has the standard form."""
+"""An event, and its ignored or defaulted fields. The second item is None if the event has the standard form."""
 
 
 class _ParsedRows(NamedTuple):
-    """One struct per record of a batch, with the refusals and odd fields by row number."""
+    """One parsed struct per record of a batch, with the refusals and the ignored or defaulted fields by row number."""
 
     structs: list[Struct]
     refusals: dict[int, RecordRefusal]
@@ -65,12 +65,12 @@ class DecodedBatch(NamedTuple):
     events: pa.RecordBatch  # of the EVENT schema
     refused: tuple[RecordRefusal, ...]
     odd_fields: Mapping[int, tuple[OddField, ...]] = MappingProxyType({})
-    """The odd fields of each event that has a non-standard form, by offset."""
+    """The fields that were ignored or defaulted in accepted events, keyed by the event's offset."""
     unit_events: pa.RecordBatch = _NO_EVENTS
     """The events that name a unit but no flag. They have the same schema, with an empty flag and variation."""
 
     def count_odd_fields(self) -> Counter[tuple[str, str, str]]:
-        """Count the odd fields by flag key, event and name."""
+        """Count the ignored or defaulted fields by flag key, event name and field name."""
         counts = Counter[tuple[str, str, str]]()
         for events in (self.events, self.unit_events) if any(self.odd_fields.values()) else ():
             flags = events["flag_key"]
@@ -86,7 +86,11 @@ class DecodedBatch(NamedTuple):
 
 
 class BatchDecoder:
-    """Decodes records under one set of contracts, and learns the names in their events. Not thread-safe."""
+    """Decodes batches of records under one set of contracts.
+
+    Not thread-safe. It remembers the field names and values that it has validated, so that similar records are parsed
+    faster.
+    """
 
     def __init__(self, book: ContractBook, max_value_bytes: int, max_future_us: int) -> None:
         """Store the contracts, the longest value that is parsed, and how far ahead of the clock an event may be."""
@@ -169,9 +173,9 @@ class BatchDecoder:
     def _plain_texts(
         self, texts: list[bytes | None], values: pa.BinaryArray, headers: Sequence[Headers]
     ) -> list[bytes | None]:
-        """Return the values without schema IDs, and None for records that must be read alone.
+        """Return each record's value without its schema ID, or None if the record cannot be parsed with the batch.
 
-        Everything else in `open_envelope` is rare enough to be done record by record.
+        Oversized records and records with CloudEvents headers give None, and are later read one by one.
         """
         max_bytes = self._validator.max_value_bytes
         if (pc.max(pc.binary_length(values)).as_py() or 0) > max_bytes:
@@ -219,16 +223,17 @@ class BatchDecoder:
                     rows.odd_fields[row] = odd_fields
 
         has_learned_names = reader.fields is not fields_at_start
-        if has_learned_names:  # the earlier structs have no fields for the new names, so start again
+        if has_learned_names:  # the struct type has changed to fit new names, so parse the whole batch again
             return self._read(kind, records, texts, now_us)
         return rows
 
     def _read_single_record(
         self, kind: Kind, record: Record, now_us: int
     ) -> tuple[Struct | RecordRefusal, tuple[OddField, ...] | None]:
-        """Read a record that is in an envelope or needs full validation, and learn its names and spelling.
+        """Read a record that is in an envelope or needs full validation.
 
-        Return the event or the refusal, and the event's odd fields if its form is not standard.
+        The fast readers are then extended to accept similar records. Returns the event or the refusal, and any fields
+        that were ignored or defaulted.
         """
         try:
             if (parsed := self._read_envelope(kind, record)) is not None:
@@ -242,12 +247,12 @@ class BatchDecoder:
         reader = self._readers[kind]
         reader.learn(verdict.as_sent)
         fields = from_json(verdict.envelope.text)
-        # A spelling with `specversion` would read CloudEvent envelopes as events.
+        # Never add `specversion` to the accepted field names, or CloudEvent envelopes would be parsed as plain events.
         self._spellings[kind].learn(None if SPEC_VERSION in fields else fields)
         return _fill_from_envelope(reader.to_struct(verdict.event), verdict.envelope), verdict.odd
 
     def _read_envelope(self, kind: Kind, record: Record) -> _ParsedEvent | None:
-        """Read an envelope whose event has known names and a known spelling; return None or raise for other records."""
+        """Read a record in an envelope with the fast readers. Return None or raise if it needs full validation."""
         value = record.value
         if value is None or len(value) > self._validator.max_value_bytes:
             return None
@@ -266,7 +271,7 @@ class BatchDecoder:
         return event, odd
 
     def _read_opened(self, kind: Kind, envelope: EnvelopeContent) -> _ParsedEvent | None:
-        """Read the event in an envelope, if it has known names and a known spelling."""
+        """Read the event of an opened envelope with the fast readers. Return None if it needs full validation."""
         try:
             return _fill_from_envelope(self._readers[kind].decode(envelope.text), envelope), None
         except ValueError:
@@ -295,7 +300,8 @@ class BatchDecoder:
                     event_times[row] = copied
         event_times[is_stated] = stated_times[is_stated]
         is_invalid = event_times < MIN_TIME
-        # Usually no event is ahead of the broker's clock or of ours, so there is no need to choose between them.
+        # An event time is checked against the broker's clock if the broker set the record time, and otherwise against
+        # our clock. Usually all events pass against both clocks, so the choice per record can be skipped.
         if (event_times > np.minimum(record_times, now_us) + self._validator.max_future_us).any():
             appended = np.fromiter(map(_TIMESTAMP_TYPE, records), np.int64, count) == LOG_APPEND_TIME
             clocks = np.where(appended & (record_times >= MIN_TIME), record_times, now_us)
@@ -321,7 +327,7 @@ def _stated_times(timestamps: Sequence[str | int | None]) -> npt.NDArray[np.int6
 
 
 def _keep_texts(event: Struct, odd: Sequence[OddField], named: frozenset[str]) -> tuple[OddField, ...]:
-    """Add the texts of the named fields to an event's attributes; return the fields that are still ignored."""
+    """Store ignored text fields as event attributes if they are in `named`. Return the other ignored fields."""
     ignored = []
     for field in odd:
         if field.name in named and isinstance(field, OddText):
@@ -335,7 +341,8 @@ def _fill_from_envelope(event: Struct, envelope: EnvelopeContent) -> Struct:
     """Give the event the ID and time of its envelope, unless it has its own. Return the event."""
     event.event_id = event.event_id or envelope.event_id
     if event.timestamp is None or event.timestamp in UNSET_TIMES:
-        # An envelope's time, unlike an event's, must not be unset or a Unix time. Setting 0 gets the record refused.
+        # Unix times and placeholders for "unset" are accepted in an event, but not in its envelope. Replace them with
+        # the invalid time 0, so that the record is refused later.
         is_allowed = envelope.time is None or (":" in envelope.time and envelope.time not in UNSET_TIMES)
         event.timestamp = envelope.time if is_allowed else 0
     return event

@@ -90,7 +90,7 @@ _MAX_ID_LENGTH: Final = 256  # characters of an event ID
 
 
 class _Envelope(msgspec.Struct, gc=False):
-    """The value in structured mode, or the headers in binary mode. Other attributes are not read."""
+    """The CloudEvent attributes that are read: from the record's value in structured mode, or else from its headers."""
 
     specversion: Any = None
     id: Any = None
@@ -221,20 +221,21 @@ _LIST_BY_KIND: Final[Mapping[Kind, str]] = {"exposure": "variations", "outcome":
 _ROUTE: Final = (*ROUTE_DIMENSIONS.values(),)
 _ASSIGNMENT: Final = ("flagKey", "experimentKey", "variation")
 _EXPOSURE_PROPERTIES: Final = ("assignmentUnit", *_ROUTE, "fallbackUsed", "failed", "cancelled", "reason")
-_BY_USER: Final = {"assignmentUnit": "user"}  # unless a property says otherwise
+_BY_USER: Final = {"assignmentUnit": "user"}  # the default, which a custom property of the FeatBit user overrides
 _MAX_NAME_LENGTH: Final = 200  # characters of an unknown variation that an error message repeats
 
 FIELD_PROPERTIES: Final = (*_EXPOSURE_PROPERTIES, *_ASSIGNMENT)
-"""The custom properties that stand for fields of the contract. All others are attributes."""
+"""The custom properties of a FeatBit user that map to standard event fields. Other properties become attributes."""
 
 INSIGHT_MARK: Final = b'"keyId"'
 """Bytes that every FeatBit insight contains; a quick test before parsing."""
 
 
 def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> EnvelopeContent | None:
-    """Return the event in an insight, or in an array of one insight; otherwise None. Raises InvalidRecord.
+    """Return the event in a FeatBit insight, or None if the value is not an insight.
 
-    The contracts name the variations.
+    Raises InvalidRecord. An array with a single insight is accepted too. `book` is used to map a served value to its
+    variation.
     """
     if INSIGHT_MARK not in value:
         return None

@@ -31,7 +31,8 @@ _NAME_COLUMNS: Final[dict[Kind, tuple[str, ...]]] = {
     "guardrail": ("guardrail", "severity"),
 }
 
-# Written out, because reading an attribute by a fixed name takes a third of the time (0.1 µs an event less).
+# Each kind has its own lambda, because direct attribute access is three times as fast as a lookup by name. That saves
+# 0.1 µs per event.
 _COMBINATION_LOOKUPS: Final[dict[Kind, Callable[[dict[tuple[Any, ...], int], Iterable[Any]], list[int]]]] = {
     "exposure": lambda number, structs: [
         number[
@@ -56,7 +57,10 @@ _MAX_COMBINATIONS: Final = 4096  # cached across batches; only exceeded if a pro
 
 
 class NameCombinations(dict[tuple[Any, ...], int]):
-    """The combinations of names in one kind of event, each with its number. Not thread-safe."""
+    """Numbers the distinct combinations of flag, variation, event name and route in one kind of event.
+
+    Not thread-safe.
+    """
 
     def __init__(self, kind: Kind, book: ContractBook) -> None:
         super().__init__()
@@ -66,13 +70,16 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         self._reset()
 
     def numbers(self, structs: Iterable[Any]) -> npt.NDArray[np.int32]:
-        """Return the number of each struct's combination. Numbers are valid until the next call."""
+        """Return the number of each event's combination of flag, variation, event name and route.
+
+        The numbers are valid until the next call.
+        """
         if len(self) > _MAX_COMBINATIONS:
             self._reset()
         return np.fromiter(_COMBINATION_LOOKUPS[self._kind](self, structs), np.int32)
 
     def column(self, name: str, numbers: npt.NDArray[np.int32]) -> pa.DictionaryArray:
-        """Return a column of names from the numbers of the combinations."""
+        """Build a text column, such as `variation`, from each event's combination number."""
         if not self._arrays:
             for column, codes, dictionary in zip(self.columns, self._codes, self._dictionaries, strict=True):
                 self._arrays[column] = np.array(codes, dtype=np.int32), pa.array(list(dictionary), pa.string())
@@ -82,7 +89,7 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         return pa.DictionaryArray.from_arrays(indices, texts, mask=is_absent)
 
     def __missing__(self, combination: tuple[Any, ...]) -> int:
-        """Give a number to a new combination."""
+        """Assign the next number to a combination of flag, variation, event name and route that is not cached yet."""
         number = self[combination] = len(self)
         self._arrays.clear()
         flag_key, experiment_key, variation, event, *others = combination
@@ -110,13 +117,13 @@ class NameCombinations(dict[tuple[Any, ...], int]):
     def _reset(self) -> None:
         self.clear()
         self.without_contract: list[int] = []
-        """Numbers of combinations that no contract has."""
+        """The numbers of the name combinations whose flag, experiment or variation matches no contract."""
         self.without_flag: list[int] = []
         """Numbers of the combinations that name no flag, experiment or variation."""
         self.named_fields: list[frozenset[str]] = []
-        """For each combination, the fields whose text values are kept as attributes."""
+        """By combination number: the fields that `where` conditions use, whose text values are kept as attributes."""
         self.quoted_fields: list[list[str]] = []
-        """For each combination, the fields whose text values are kept even if they look like numbers."""
+        """By combination number: the fields whose text is kept even if it looks like a number, such as "1.10"."""
         self._codes: list[list[int]] = [[] for _ in self.columns]
         self._dictionaries: list[dict[str, int]] = [{} for _ in self.columns]
         # Caches the codes and dictionaries as arrays, until a new combination appears.
@@ -202,7 +209,7 @@ def checksums_of(values: Sequence[bytes | None]) -> npt.NDArray[np.int32]:
 
 
 def _metric_column(structs: Sequence[Struct], reader: FastReader) -> pa.MapArray:
-    """Return a map of metrics for each row, in the order in which the reader learned their names.
+    """Return a column with a map from metric name to value for each outcome, in the order of `reader.metrics`.
 
     The struct field of an absent metric is NaN, which no event can contain. Metrics without a struct field come last.
     """

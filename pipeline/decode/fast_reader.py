@@ -21,9 +21,11 @@ from contracts.times import format_time
 
 Struct = Any  # a struct made at run time: fields of the model in snake_case, and `metric_0`, `metric_1`, ...
 
-# Values learned per field; beyond this, the field accepts any text, which takes 0.03 µs longer.
+# The maximum number of known values per field. Beyond it, the field accepts any text, which takes 0.03 µs longer.
 _MAX_VALUES: Final = 256
-_MAX_METRICS: Final = 64  # learned in addition to the flag files' metrics; further metrics need the pydantic model
+# The limit on struct fields for metrics that no flag file names. Events with further metrics are parsed by the slower
+# pydantic model.
+_MAX_METRICS: Final = 64
 
 _LEARNED_FIELDS: Final = (
     "event",
@@ -50,7 +52,7 @@ class StructField(NamedTuple):
 
 
 class FastReader:
-    """Reads one kind of event."""
+    """Parses one kind of event from JSON with msgspec, which is faster than the pydantic model."""
 
     decode: Callable[[Any], Struct]
     """Parses a JSON text. Raises an exception of any type if the text needs the pydantic model's validation."""
@@ -76,7 +78,7 @@ class FastReader:
         self._define_structs()
 
     def learn(self, event: Event) -> None:
-        """Learn the new names in the event, unless there are too many."""
+        """Extend the struct type to accept the metric names and field values of a validated event, up to the limits."""
         changed = False
         for name, values in self._values.items():
             value = getattr(event, name)
@@ -92,7 +94,7 @@ class FastReader:
             self._define_structs()
 
     def to_struct(self, event: Event) -> Struct:
-        """Return an event of the model as a struct; metrics that have no field are in `others`."""
+        """Convert a pydantic event to a struct. Metrics without a struct field go into the dictionary `others`."""
         fields = {name: getattr(event, name) for name in type(event).model_fields}
         if event.timestamp is not None:
             fields["timestamp"] = format_time(event.timestamp, "microseconds")
@@ -108,7 +110,7 @@ class FastReader:
             f"Wide{self._model.__name__}",
             [("others", dict[str, float])],
             bases=(struct,),
-            rename={"others": ""},  # the one name that no metric has
+            rename={"others": ""},  # the empty name cannot collide with a metric's name
             kw_only=True,
             gc=False,
         )
@@ -148,7 +150,7 @@ def _to_msgspec_type(hint: Any) -> Any:  # noqa: ANN401 -- types are values here
     arguments = get_args(hint)
     msgspec_type: Any
     if hint == EventTime:
-        msgspec_type = str  # parsed by the column, see contracts.times
+        msgspec_type = str  # `contracts.times` later parses the whole column at once
     elif hint == Number:
         msgspec_type = bool | float
     elif origin is Annotated:

@@ -71,17 +71,17 @@ _DECODE: Final = msgspec.json.Decoder(tuple[_Insight] | _Insight).decode
 
 
 class InsightReader:
-    """Reads the insights of one kind of event by filling in templates."""
+    """Reads FeatBit insights quickly, by copying a validated event (a template) and replacing the fields that vary."""
 
     def __init__(self, reader: FastReader) -> None:
-        """Start without templates; `reader` defines the structs of events."""
+        """Start with an empty cache of template events. `reader` defines the struct type of events."""
         self._reader = reader
         self._templates: dict[Hashable, SpelledEvent] = {}
         self._learned_for = reader.fields
-        self._value_attribute = ""  # the attribute that holds `numericValue`, once the reader has one
+        self._value_attribute = ""  # the name of the struct field for `numericValue`; empty until that field exists
 
     def read(self, value: bytes) -> SpelledEvent | None:
-        """Return the event in a record's value, or None unless the value is an insight with a known template."""
+        """Return the event in a FeatBit insight, or None if no insight of the same shape has been validated yet."""
         if not self._templates or self._learned_for is not self._reader.fields:
             return None
         try:
@@ -92,7 +92,7 @@ class InsightReader:
         return replace(template, **varying_fields), odd
 
     def learn(self, value: bytes, event: SpelledEvent) -> None:
-        """Store a validated event as a template, if the record's value is an ordinary insight."""
+        """Cache the validated event of a FeatBit insight, as a template for later insights of the same shape."""
         if INSIGHT_MARK not in value or len(value) > _MAX_TEMPLATE_BYTES:
             return
         if self._learned_for is not self._reader.fields or len(self._templates) >= _MAX_TEMPLATES:
@@ -107,7 +107,12 @@ class InsightReader:
         self._templates[template_key] = event
 
     def _split(self, value: bytes) -> tuple[Hashable, dict[str, Any]]:
-        """Return an insight's template key, and the fields to fill in. Raises ValueError for other values."""
+        """Split a FeatBit insight into the parts that repeat between records and the parts that vary.
+
+        The repeating parts, such as flag and variation, form the key of a cached template event. The varying parts,
+        such as unit and time, are returned as event fields. Raises ValueError unless the value is an insight with one
+        event.
+        """
         if INSIGHT_MARK not in value:
             raise ValueError("no insight")
         body = _DECODE(value)
@@ -133,7 +138,7 @@ class InsightReader:
             varying_fields["timestamp"] = _to_microseconds(metric.timestamp)
             if metric.numeric_value is not None:
                 if not self._value_attribute:
-                    raise ValueError("a metric that the reader has not learned")
+                    raise ValueError("the event has a new metric name, so it needs full validation")
                 varying_fields[self._value_attribute] = metric.numeric_value
             template_key = properties, metric.event_name, metric.numeric_value is None
         else:

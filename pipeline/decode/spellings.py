@@ -30,7 +30,7 @@ from contracts.wire_forms import (
 from pipeline.decode.fast_reader import FastReader, Struct, StructField, define_struct, is_plain_name
 
 SpelledEvent = tuple[Struct, tuple[OddField, ...]]
-"""An event, and its odd fields."""
+"""An event, and the fields that were ignored or defaulted while reading it."""
 
 _MAX_SPELLINGS: Final = 4  # trying a spelling that does not match takes 1 µs
 _MAX_FIELDS: Final = 100  # converted fields per spelling; each takes 0.1 µs, even if an event lacks it
@@ -53,7 +53,10 @@ class ProducerSpelling:
 
     @classmethod
     def from_event(cls, kind: Kind, sent: Mapping[str, Json]) -> Self | None:
-        """Return the spelling of a valid event; None if it names a field twice, or has a name that needs escapes."""
+        """Return how a valid event's field names and types differ from the standard form.
+
+        Returns None if the event has two names for one field, or a name that needs JSON escapes.
+        """
         readers = FIELD_READERS[kind]
         names: dict[str, str] = {}
         converted_fields: set[str] = set()
@@ -66,7 +69,8 @@ class ProducerSpelling:
                 if not _is_same(readers[standard_name](value, []), value):
                     converted_fields.add(standard_name)
             elif not _is_same(read_extra_field(kind, name, value, []), value) or value is None:
-                # With a non-numeric value, this name means a standard field.
+                # A name such as `unit_id` is a metric if its value is a number, and otherwise a standard field. A
+                # struct cannot express that, so such events always get full validation.
                 if canonical_field(kind, name, None) is not None:
                     return None
                 converted_fields.add(name)
@@ -75,7 +79,10 @@ class ProducerSpelling:
         return cls(names, frozenset(converted_fields))
 
     def merge(self, other: "ProducerSpelling") -> "ProducerSpelling | None":
-        """Return the spelling that includes both; None if they name a field differently, or it would be too large."""
+        """Combine two producers' spellings, so that one parser reads both.
+
+        Returns None if they use different names for the same field, or the result would have too many fields.
+        """
         names = {**self.names, **other.names}
         converted_fields = self.converted_fields | other.converted_fields
         if not self.names.items() <= names.items() or len(converted_fields) > _MAX_FIELDS:
@@ -84,7 +91,7 @@ class ProducerSpelling:
 
 
 class SpellingReader:
-    """Learns the spellings of one kind of event, and reads events in these spellings."""
+    """Quickly reads events with non-standard field names or types, once a similar event has passed full validation."""
 
     def __init__(self, kind: Kind, reader: FastReader) -> None:
         """Start without spellings; `reader` knows the names of metrics, and checks the results."""
@@ -106,7 +113,10 @@ class SpellingReader:
         return None
 
     def learn(self, sent: Mapping[str, Json] | None) -> None:
-        """Learn the spelling of an event that the model has accepted, and the names that the reader has learned."""
+        """Remember the field names and types of a validated event, so that similar events are parsed quickly.
+
+        The parsers are also recompiled if the fast reader's fields have changed.
+        """
         before = [*self._spellings]
         if sent is not None and (spelling := ProducerSpelling.from_event(self._kind, sent)) is not None:
             self._add(spelling)
@@ -141,7 +151,7 @@ def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Call
 
     for standard, known in reader.fields.items():
         name = spelling.names.get(standard, standard)
-        if standard in renamed:  # a metric with this name is left to the model
+        if standard in renamed:  # the producer uses this metric's name for a standard field
             continue
         if standard not in spelling.converted_fields:
             fields[name] = known
@@ -179,7 +189,10 @@ def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Call
 
 
 def _read_timestamp(value: Json, _odd: list[OddField]) -> str | int | None:
-    """Return a time as text, or in µs: to write a number as text and parse it again would take 3 µs."""
+    """Return a text timestamp unchanged, and a Unix time in µs.
+
+    Converting a Unix time to text and parsing it again would take 3 µs.
+    """
     if value is None or isinstance(value, str):
         return value
     if (time := unix_time(value)) is not None:
@@ -217,7 +230,7 @@ def _ignored_field_reader(kind: Kind, name: str) -> FieldReader:
         if last_text is None or value != last_text:
             odd_fields: list[OddField] = []
             if read_extra_field(kind, name, value, odd_fields) is not None:
-                raise ValueError("a metric that the reader has not learned")
+                raise ValueError("the event has a new metric name, so it needs full validation")
             last_text = value if isinstance(value, str) else None
             last_odd = odd_fields
         odd += last_odd

@@ -33,11 +33,11 @@ _MAX_PARSED_BYTES: Final = 1 << 20
 
 
 class ValidRecord(NamedTuple):
-    """A valid event, with the content of its envelope and its odd fields."""
+    """A valid event, with the content of its envelope and the fields that were ignored or defaulted."""
 
     event: Event
     as_sent: Event
-    """The event before a served value in `variation` was replaced by the variation's name."""
+    """The event as it was published. Its `variation` may be the flag's value instead of the variation's name."""
     envelope: EnvelopeContent
     odd: tuple[OddField, ...] = ()
 
@@ -96,7 +96,7 @@ class RecordValidator:
 def resolve_assignment(
     book: ContractBook, flag_key: str | None, experiment_key: str | None, variation: str | None
 ) -> tuple[Contract, str] | None:
-    """Return the contract and variation that an event refers to, or None if it gives none of the three names.
+    """Return the contract and variation of an event, or None if it names no flag, experiment or variation.
 
     An event may give the served value instead of the variation's name, if only one variation serves that value. Raises
     InvalidRecord if no contract matches.
@@ -135,7 +135,11 @@ def copied_time(headers: Headers) -> int | None:
 
 
 def _event_time(event: Event, envelope: EnvelopeContent, record: Record) -> int:
-    """Return the event time in µs. Try the event, its envelope, the header of a copy, and the record, in this order."""
+    """Return the event time in µs.
+
+    Use the first of these that exists: the event's timestamp, the envelope's time, the time header of a replayed or
+    rerouted record, and Kafka's record time.
+    """
     if event.timestamp is not None:
         return event.timestamp
     if envelope.time is not None:
@@ -186,7 +190,8 @@ def extract_fields(record: Record, book: ContractBook = NO_FLAGS) -> Mapping[str
     if value is None or len(value) > _MAX_PARSED_BYTES:
         return {}
     body = _parse_object(value)
-    for kind in KINDS if body.keys().isdisjoint(_IDENTIFYING_FIELDS) else ():  # an envelope of any topic
+    # The record may be an envelope. Its topic is unknown here, so try each kind of event.
+    for kind in KINDS if body.keys().isdisjoint(_IDENTIFYING_FIELDS) else ():
         with suppress(InvalidRecord):
             if envelope := open_envelope(kind, value, record.headers, book):
                 body = _parse_object(envelope.text)

@@ -44,13 +44,13 @@ DEFAULT_CLOSE_MEMORY: Final = 10**9
 """Bytes that a close may take by default."""
 
 _MEMORY_PER_PIECE_RATIO: Final = 24
-"""A piece of a table may take 1/24 of the memory. Processing a piece takes five times its size."""
+"""Rows are processed in pieces of at most 1/24 of the memory limit. Processing a piece takes five times its size."""
 
 _PIECE_BYTES: Final = 16 * 2**20
-"""The maximum size of a piece."""
+"""The maximum size of the rows that a close reads or writes at a time."""
 
 _LARGE_CLOSE_EVENTS: Final = 300_000
-"""With more events than this, a close may need more memory than reading does."""
+"""With more events than this, a close may need more memory than the worker uses for reading from Kafka."""
 
 DEAD_LETTERS: Final = pa.schema(
     [
@@ -91,9 +91,9 @@ class CloseResult:
     """By row ID: decided events that must be removed from segments, because a later close would treat them as open."""
     horizons: Mapping[str, Horizon]
     past_events: Mapping[str, int]
-    """By flag: later closes need no event up to this time."""
+    """For each flag, the event time up to which stored events can be dropped, because no later close needs them."""
     past_windows: Mapping[str, int]
-    """By flag: later closes need no closed window that ended by this time."""
+    """For each flag, a cutoff time: closed windows that ended by then can be dropped from the residue."""
     dead_letters: Iterator[pa.Table]
     """Yields rows of `DEAD_LETTERS` lazily. Iterate only once, and while the source files still exist."""
 
@@ -119,9 +119,11 @@ def close(
     past_events = {}
     past_windows = {}
     for flag, horizon in inputs.horizons.items():
-        # The last window that may take an event starts `allowed_earliness` after it.
+        # An event can join a window that starts up to `allowed_earliness` after the event. So its fate is only certain
+        # once such a window would have closed.
         past = inputs.lateness_cutoff - horizon.longest_window - inputs.allowed_earliness
-        # Closing everything does not advance this time further, because events that arrive later must not be late.
+        # Use this time even when all windows are closed at the end of the input. A later time would make the events of
+        # the worker's next run late.
         decided_through = max(past, horizon.decided_through)
         horizons[flag] = horizon.model_copy(update={"decided_through": decided_through})
         past_events[flag] = END_OF_TIME if inputs.everything else decided_through
@@ -182,7 +184,7 @@ def _write_events_and_facts(
     fact_of_window = np.full(len(windows), -1)
     fact_of_window[closing] = np.arange(len(closing))
 
-    # Each event is read once, for its own row and for what it adds to its fact. So facts come last.
+    # One pass over the events both writes their rows and accumulates their facts. So the facts are written last.
     joined = np.flatnonzero(fates.fate == JOINED)
     for piece, rows in _records_at(inputs, events.row_ids[joined], _JOINED_COLUMNS, piece_bytes):
         event = joined[piece]

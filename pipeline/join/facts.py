@@ -41,7 +41,7 @@ class FactBuilder:
     """Builds the facts of some windows, numbered from 0. Add their events in any order and in any number of pieces."""
 
     def __init__(self, contract: DictionaryColumn, start: Integers, end: Integers, crosses: Booleans) -> None:
-        """Take the windows: their contracts, times in µs, and whether a window of another variation overlaps them."""
+        """Take each metric window's contract, its start and end in µs, and whether it is a crossover."""
         self._contract = contract
         self._start = start
         self._end = end
@@ -56,7 +56,11 @@ class FactBuilder:
         self._counts["wrong_state"] += self._state.where(_is_wrong_state)
 
     def add(self, events: pa.Table, fact: Integers, rank: Integers, is_mismatched: Booleans) -> None:
-        """Add joined events. The arrays give each event's fact, its rank, and whether it names another variation."""
+        """Add joined events to their facts.
+
+        For each event, the arrays give the number of its fact, its position in time order, and whether it names a
+        different variation from its window.
+        """
         kind = DictionaryColumn.encode(events["kind"])
         is_exposure = kind.where("exposure".__eq__)
         is_outcome = kind.where("outcome".__eq__)
@@ -70,7 +74,8 @@ class FactBuilder:
         exposures = events.select(_EXPOSURE_COLUMNS).filter(pa.array(is_exposure))
         self._add_exposures(exposures, fact[is_exposure])
 
-        # An outcome that names another variation may result from that variation. It is counted, but is in no metric.
+        # An outcome that names a different variation from its window may have been caused by that other variation. So
+        # it adds to the fact's outcome count, but not to its metrics.
         is_measured = is_outcome & ~is_mismatched
         outcomes = events.select(OUTCOME_COLUMNS).filter(pa.array(is_measured))
         self._metrics.add(outcomes, fact[is_measured], rank[is_measured])
@@ -139,7 +144,10 @@ def _is_wrong_state(contract: Contract, at: int) -> bool:
 
 
 def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> DictionaryColumn:
-    """Return for each time the latest state change of any experiment up to then."""
+    """Round each time down to the most recent time at which any of these experiments changed its state.
+
+    This leaves few distinct times, so a state is looked up once per change instead of once per window.
+    """
     changes = sorted({0, *(since for contract in contracts for _, since in contract.states)})
     return DictionaryColumn(np.searchsorted(changes, time, "right") - 1, changes)
 
@@ -147,9 +155,9 @@ def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> Dict
 def kept_attributes(
     contract: DictionaryColumn, attributes: pa.ChunkedArray, is_result: Booleans | None = None
 ) -> pa.MapArray:
-    """Return the attributes that the contracts keep.
+    """Filter each row's attributes to the names that its contract lists.
 
-    Outcomes and guardrails, which `is_result` marks, also keep the fields that `where` conditions use.
+    Outcomes and guardrails (the rows where `is_result` is true) also keep the fields that `where` conditions use.
     """
     keys, values, row = map_entries(attributes)
     named = contract.take(row).zip_with(DictionaryColumn.encode(keys))

@@ -26,7 +26,10 @@ UNDECIDED, _DECIDED_BEFORE, JOINED, LATE, _DUPLICATE, _OUTSIDE_WINDOW, NO_EXPOSU
 
 _ASSIGNMENT_COLUMNS: Final = ["flag_key", "unit_id", "variation"]
 _MIN_BLOCK_BYTES: Final = 256
-"""Values are compared in blocks of at least this size. Most values that differ do so in the first block."""
+"""To order simultaneous events, their raw bytes are compared in blocks of at least this size.
+
+Most events already differ in the first block.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +73,8 @@ def decide_fates(inputs: CloseInput, events: JoinEvents, closed: JoinWindows) ->
     # A past event can no longer join: it is late if it is new, and otherwise was decided before. Exclude past exposures
     # before opening windows, or their windows could capture other events.
     is_past = _is_past(inputs, events, closed, is_new, is_exposure)
-    # Include closed windows: an event in a closed window is past, and must not join the next best window instead.
+    # Search the closed windows too. An event that falls into a closed window can no longer join, and must not be
+    # matched with another, open window instead.
     windows = closed.merge(_open_windows(events, np.flatnonzero(is_exposure & ~is_past)))
     window = windows.of_assignment(events.assignment, events.time)
     unmatched = np.flatnonzero((window < 0) & ~is_exposure)
@@ -86,26 +90,34 @@ def decide_fates(inputs: CloseInput, events: JoinEvents, closed: JoinWindows) ->
     longest_window = events.flag.map_to_integers(inputs.longest_window)
     last_end = events.time + inputs.allowed_earliness + longest_window
     expired = np.flatnonzero(~is_past & (window < 0) & (last_end <= inputs.due_through))
-    # Look back only one window length, so that the reason does not depend on how long closed windows are kept.
+    # An unjoined event is `outside_window` if a window of its unit ended shortly before it, and otherwise
+    # `no_exposure`. Look back only one window length, so that the result does not depend on how long closed windows are
+    # kept.
     since = events.time[expired] - longest_window[expired]
     follows_window = windows.any_ended(events.unit[expired], since, events.time[expired])
 
-    # Later lines override earlier lines. `is_past` comes last, because a past event may still lie in a window.
+    # Later assignments override earlier ones. Late and already decided events (`is_past`) come last, because they may
+    # also lie in a window.
     fate = np.full(len(window), UNDECIDED, np.int8)
     fate[joined] = JOINED
     fate[joined[_is_copy(window[joined], events.copy[joined], events.rank[joined])]] = _DUPLICATE
     fate[expired] = np.where(follows_window, _OUTSIDE_WINDOW, NO_EXPOSURE)
     fate[is_past] = np.where(is_new[is_past], LATE, _DECIDED_BEFORE)
     closing = np.flatnonzero(closes)
-    # Facts are read by the row IDs of their openers, which must ascend.
+    # Sort the closing windows by their opening exposure, because these exposures must be read in row order.
     return EventFates(fate, window, is_mismatched, windows, closing[np.argsort(windows.opener[closing])])
 
 
 def _is_past(
     inputs: CloseInput, events: JoinEvents, closed: JoinWindows, is_new: Booleans, is_exposure: Booleans
 ) -> Booleans:
-    """Return which events lie in an already decided time, or are exposures that a closed window excludes."""
-    # A new exposure becomes late earlier than other events, or it could open a window for an already decided outcome.
+    """Return a mask of the events that can no longer join a window.
+
+    These are the events from a time that earlier closes have decided, and the exposures that conflict with a closed
+    window.
+    """
+    # Exposures become late `allowed_earliness` sooner than other events. Otherwise a new exposure could open a window
+    # that should have included an already decided outcome.
     late_through = events.flag.map_to_integers(inputs.late_through) + is_exposure * inputs.allowed_earliness
     is_past: Booleans = events.time <= np.where(
         is_new, late_through, events.flag.map_to_integers(inputs.decided_through)
@@ -113,18 +125,18 @@ def _is_past(
     if len(closed):
         new = np.flatnonzero(is_exposure & is_new)
         old = np.flatnonzero(is_exposure & ~is_new)
-        # A window may open only after all closed windows of its unit. An earlier window might overlap them; their facts
-        # would then lack the mark `crossover`, and might contain its events.
+        # A new exposure is late if a closed window of its unit ends after it. Its window could overlap the closed
+        # window, whose fact is already written and can no longer be marked as a crossover.
         is_past[new] |= closed.any_ended(events.unit[new], after=events.time[new], through=END_OF_TIME)
-        # An old exposure may still be open after another variation's window has closed, so check only its own
-        # variation.
+        # An exposure that an earlier close has seen is only decided if a closed window of its own variation contains
+        # it. It may still be open after another variation's window has closed.
         is_past[old] |= closed.of_assignment(events.assignment[old], events.time[old]) >= 0
     return is_past
 
 
 def _open_windows(events: JoinEvents, exposures: Integers) -> JoinWindows:
     """Return the windows that these exposures open."""
-    # By rank, not by time: of two exposures at the same time, the same one must open the window in every run.
+    # Sort by rank, which breaks ties in time, so that the same exposure opens the window in every run.
     exposures = exposures[np.argsort(events.assignment[exposures] * len(events.rank) + events.rank[exposures])]
     assignment = events.assignment[exposures]
     start = events.time[exposures]
@@ -150,7 +162,7 @@ def _next_best_window(inputs: CloseInput, events: JoinEvents, unmatched: Integer
 
 
 def _is_copy(window: Integers, copy: Integers, rank: Integers) -> Booleans:
-    """Return where an earlier event of the same window has the same `copy`."""
+    """Return a mask of the events that duplicate an earlier event in the same window. Duplicates share `copy`."""
     is_copy = np.zeros(len(window), np.bool_)
     # Compare only within a window, because another close may decide the events of other windows.
     with_copies = np.flatnonzero(copy >= 0)
@@ -202,7 +214,10 @@ def read_events(
 
 
 def _number_units(rows: pa.Table) -> tuple[Integers, Integers]:
-    """Return numbers for unit and assignment of each row; assignments are in the order of units, then of variations."""
+    """Return a unit number and an assignment number for each row.
+
+    An assignment is a pair of unit and variation. Assignments are numbered by unit first, then by variation name.
+    """
     ids = np.concatenate([chunk.indices for chunk in rows["unit_id"].dictionary_encode().chunks])
     flag = DictionaryColumn.encode(rows["flag_key"])
     variation = DictionaryColumn.encode(rows["variation"])
@@ -217,10 +232,10 @@ def _number_units(rows: pa.Table) -> tuple[Integers, Integers]:
 def rank_events(
     time: Integers, unit_and_kind: Integers, sources: Sequence[SegmentReader], row_ids: RowIds, piece_bytes: int
 ) -> tuple[Integers, Integers]:
-    """Return the rank of each event, and a number that duplicates share. Row IDs must ascend.
+    """Return each event's position in time order, and a group number that its duplicates share.
 
-    Values and offsets are read only for events with the same time, unit and kind, about `piece_bytes` at a time. Most
-    events without a duplicate have the number -1.
+    Most events without a duplicate have the group number -1. Row IDs must ascend. Raw values and offsets are read only
+    to order events with the same time, unit and kind, about `piece_bytes` at a time.
     """
     order = np.argsort(time, kind="stable")
     rank = np.empty_like(order)

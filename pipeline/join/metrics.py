@@ -43,7 +43,7 @@ class _Fields:
 
 @dataclass(frozen=True, slots=True)
 class _Readings:
-    """Values of outcomes, each with the cell that it counts in."""
+    """Values of outcomes, each with the number of its cell: the pair of window and metric that it contributes to."""
 
     cell: Integers
     value: Numbers
@@ -59,7 +59,7 @@ class _Reader(NamedTuple):
     where: tuple[Condition, ...] = ()
 
 
-_NO_READER: Final = _Reader(position=0, window_us=-(2**62))  # no outcome is within its window
+_NO_READER: Final = _Reader(position=0, window_us=-(2**62))  # padding; its negative window length matches no outcome
 
 
 class FactMetrics:
@@ -81,7 +81,8 @@ class FactMetrics:
             fields = _with_counter(fields, len(outcomes))
 
         event = self._contract.take(window).zip_with(DictionaryColumn.encode(outcomes["event"]))
-        source = event.take(fields.outcome).zip_with(fields.name)  # contract, event and field decide who reads a value
+        # The contract, event name and field name determine which metrics read a value.
+        source = event.take(fields.outcome).zip_with(fields.name)
         readers_by_source = [self._cells.readers(*combination) for combination in source.values]
         time = to_microseconds(outcomes["event_time"])
         since_start = (time - self._start[window])[fields.outcome]
@@ -89,7 +90,8 @@ class FactMetrics:
         first_number = sum(keys.shape[1] for keys in self._sort_keys)
         self._sort_keys.append(np.stack([rank, outcomes["checksum"].fill_null(0).to_numpy(), time]))
 
-        # Each pass serves one reader of every source, so one pass is enough unless two metrics read the same field.
+        # The first pass handles the first metric that reads each field, the second pass the second metric, and so on.
+        # So one pass is enough unless two metrics read the same field.
         for readers in zip_longest(*readers_by_source, fillvalue=_NO_READER):
             positions = np.array([reader.position for reader in readers], np.int64)
             lengths = np.array([reader.window_us for reader in readers], np.int64)
@@ -113,7 +115,7 @@ class FactMetrics:
         """The metrics of each window by name. A metric without readings is absent."""
         readings = self._take_readings()
 
-        # Units without outcomes leave many cells empty, so only cells with readings get a slot in the result.
+        # Many pairs of window and metric (cells) have no readings. Only the other cells get a position in the result.
         has_readings = np.zeros(self._cells.count, np.bool_)
         has_readings[readings.cell] = True
         filled_cells = np.flatnonzero(has_readings)
@@ -144,7 +146,7 @@ class FactMetrics:
 
 
 class _Cells:
-    """Numbers the cells: window after window, and within a window by the name of the metric.
+    """Assigns a number to each pair of window and metric (a cell), ordered by window and then by metric name.
 
     Sorting by name gives equal facts identical bytes, whatever the order of the metrics in the flag file.
     """
@@ -174,7 +176,7 @@ class _Cells:
         ]
 
     def number(self, window: Integers, position: Integers) -> Integers:
-        """Return the cells of these windows and metric positions."""
+        """Return the cell number for each pair of a window and a metric's index in that window's contract."""
         return self._first_cell[window] + position
 
     def window_of(self, cell: Integers) -> Integers:
@@ -187,10 +189,10 @@ class _Cells:
 
 
 def _number_in_order(rank: Integers, checksum: Integers, time: Integers) -> Integers:
-    """Return the place of each outcome by time and checksum.
+    """Return each outcome's position when sorted by event time, with ties broken by checksum.
 
-    The rank orders simultaneous outcomes by their bytes, so `true` would always come after `false`. Readouts do not
-    have the bytes, and use the checksum too.
+    `rank` breaks ties by the raw bytes, which would bias `first` and `last`: `true` would always sort after `false`.
+    Readouts also break ties by checksum, so they agree with the facts.
     """
     order = np.argsort(rank, kind="stable")
     tied = np.flatnonzero(equals_neighbour(time[order]))
@@ -217,7 +219,10 @@ def _with_counter(fields: _Fields, outcomes: int) -> _Fields:
 
 
 def _reduce(metric: DictionaryColumn, slot: Integers, value: Numbers) -> Numbers:
-    """Return the value of each slot, given its metric, and the slot and value of each reading."""
+    """Aggregate readings into one value per slot, where a slot is one metric of one window.
+
+    `metric` has one item per slot. `slot` and `value` have one item per reading.
+    """
     result = np.zeros(len(metric.codes))
     sizes = np.bincount(slot, minlength=len(result))
     examples = {(example.aggregate, example.kind): example for example in metric.values}

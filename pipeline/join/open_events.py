@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sinks.committing.manifest import Horizon
 
 RowIds: TypeAlias = Integers
-"""Row numbers that start at 0 and continue across several sources."""
+"""Row numbers that start at 0 and run through several segments, as if these were one table."""
 
 END_OF_TIME: Final = 2**62
 """A time after all events, in µs. Adding a window's length to it does not overflow."""
@@ -41,11 +41,11 @@ class CloseInput:
     watermark: int
     allowed_lateness: int
     horizons: Mapping[str, "Horizon"]
-    """The horizon of every flag, by flag key."""
+    """By flag key: the flag's longest metric window, and the time up to which its events are decided."""
     contracts: Mapping[str, "Contract"]
     """Every contract version that the events refer to. No version's window exceeds its flag's `longest_window`."""
     old: Sequence[SegmentReader]
-    """The events that earlier closes left undecided, and some that they decided."""
+    """The segments that an earlier close has read. Besides open events, they may still contain decided events."""
     new: Sequence[SegmentReader]
     """All events since the last close."""
     residue: Sequence[SegmentReader]
@@ -54,12 +54,15 @@ class CloseInput:
     """Whether the input is complete, so that all windows close."""
     allowed_earliness: int = ALLOWED_EARLINESS
     strict_through: int = 0
-    """Only windows that end after this time accept early events; see `Manifest.strict_through`."""
+    """Only windows that end after this time accept events from just before their start.
+
+    See `Manifest.strict_through`.
+    """
     generation: int = 1
 
     @property
     def sources(self) -> Sequence[SegmentReader]:
-        """All sources of events, in the order by which row IDs number them."""
+        """All segments, old and new, in the order by which row IDs number their events."""
         return [*self.old, *self.new]
 
     @property
@@ -82,7 +85,7 @@ class CloseInput:
         return self.horizons[flag].longest_window
 
     def decided_through(self, flag: str) -> int:
-        """Return the time up to which the flag's old events are decided."""
+        """Return the event time up to which earlier closes have decided the flag's events."""
         return self.horizons[flag].decided_through
 
     def late_through(self, flag: str) -> int:
@@ -92,7 +95,7 @@ class CloseInput:
         for an outcome that is already decided.
         """
         passed = (self.closed_through or 0) - self.allowed_lateness
-        # A longer window in a new contract must not make times undecided again.
+        # Never return less than the time that is already decided, even if a new contract has lengthened the window.
         return max(self.decided_through(flag), passed - self.longest_window(flag) - self.allowed_earliness)
 
 
@@ -104,7 +107,7 @@ def count_rows(sources: Sequence[SegmentReader]) -> int:
 
 
 def row_id_spans(sources: Sequence[SegmentReader]) -> list[slice]:
-    """Return the row IDs of each source."""
+    """Return the range of row IDs of each segment."""
     bounds = accumulate((source.rows for source in sources), initial=0)
     return [slice(first, end) for first, end in pairwise(bounds)]
 
@@ -112,9 +115,9 @@ def row_id_spans(sources: Sequence[SegmentReader]) -> list[slice]:
 def scan(
     sources: Sequence[SegmentReader], columns: Sequence[str], through: int = MAX_TIME
 ) -> Iterator[tuple[slice, pa.RecordBatch]]:
-    """Yield some columns of all rows, a batch at a time, each with its row IDs.
+    """Yield the given columns of all rows, a batch at a time, with the batch's row IDs.
 
-    Leaves out sources whose events are all after the time `through`, in µs.
+    Skips segments whose events are all after the time `through`, in µs.
     """
     for source, span in zip(sources, row_id_spans(sources), strict=True):
         if source.since > through:
@@ -159,7 +162,7 @@ def _read_by_id(sources: Sequence[SegmentReader], row_ids: RowIds, columns: Sequ
 
 
 def _read(source: SegmentReader, indices: Integers, columns: Sequence[str]) -> Iterator[tuple[Integers, pa.Table]]:
-    """Yield the indices and rows of a source at these ascending indices. Skips batches without such rows."""
+    """Yield the indices and rows of a segment at these ascending indices. Skips batches without such rows."""
     if not len(indices):
         return
     for read, (first, end) in zip(source.batches, pairwise(source.bounds), strict=True):

@@ -24,13 +24,16 @@ from sinks.formats.parquet import coalesce_tables
 from sinks.formats.segments import RESIDUE, SegmentReader, hash_range_count, hash_ranges
 
 PART_EVENTS: Final = 600_000
-"""The maximum events per part. They take about 130 MB, like reading a backlog; larger parts save little CPU time."""
+"""The maximum number of events that a close processes at once.
+
+They take about 130 MB, which a worker also needs to read a backlog. A higher limit would save little CPU time.
+"""
 
 _EVENT_BYTES: Final = 450
-"""The memory per event of a part, excluding the texts of its IDs."""
+"""The bytes of memory that a close needs per event, excluding the event's ID strings."""
 
 _SELECT_ALL_RATIO: Final = 10
-"""If at least one event in this many is due, taking all events costs less than selecting the due units."""
+"""If at least one event in this many can be decided, processing all units is faster than selecting some."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,14 +97,14 @@ def free_memory(machine: Path = Path("/proc/meminfo"), container: Path = Path("/
 
 
 def _count_id_bytes(sources: Sequence[SegmentReader], is_selected: Booleans) -> int:
-    """Return the total size of the selected events' IDs, which are the only fields whose size in a part varies."""
+    """Return the total bytes of the selected events' IDs. All other fields that a close loads have a fixed size."""
     return sum(ids.nbytes for _, ids in rows_where(sources, is_selected, ["unit_id", "event_id"]))
 
 
 def _assign_parts(
     sources: Sequence[SegmentReader], is_selected: Booleans, count: int
 ) -> npt.NDArray[np.unsignedinteger]:
-    """Return which of `count` parts each row is in; `count` for rows that are not selected."""
+    """Assign each selected row to one of `count` parts, by its unit hash. Unselected rows get the number `count`."""
     part = np.full(len(is_selected), count, np.min_scalar_type(count))
     for row_ids, rows in rows_where(sources, is_selected, ["unit_hash"]):
         part[row_ids] = hash_ranges(rows, count)
@@ -128,13 +131,14 @@ def _select_units(inputs: CloseInput) -> _Selection:
 
 
 def _find_due_events(inputs: CloseInput) -> Booleans:
-    """Return which events are late, expire now, or may close a window. This needs only their flag and time."""
+    """Return a mask of the events that are old enough for this close to decide, judging only by flag and time."""
     shortest_window: dict[str, int] = {}
     for contract in inputs.contracts.values():
         shortest_window[contract.flag_key] = min(
             contract.window_us, shortest_window.get(contract.flag_key, contract.window_us)
         )
-    # No event is due before its flag's shortest window could have ended. Outcomes expire even later than that.
+    # Skip events that are too recent for even the flag's shortest window to have ended. An outcome without a window
+    # waits longer still.
     through = {
         flag: max(
             inputs.late_through(flag) + inputs.allowed_earliness, inputs.due_through - shortest_window.get(flag, 0)

@@ -8,10 +8,10 @@ from collections.abc import Iterable
 from typing import Final
 
 END_TTL: Final = 10_000_000
-"""How long a topic counts as at its end after a fetch response said so, in µs.
+"""How long a topic counts as fully read after a fetch response said so, in µs.
 
-A healthy consumer gets such a response twice a second. After 10 s without one, the topic is paused, unreachable or
-gone, and holds the watermark.
+A healthy consumer gets such a response twice a second. After 10 s without a response, the topic is paused, unreachable
+or gone, and it stops the watermark from advancing.
 """
 
 
@@ -59,8 +59,9 @@ class JointWatermark:
         behind = [
             self._latest[topic] for topic, end_at in self._end_at.items() if end_at is None or now - end_at > END_TTL
         ]
-        # A topic without events would hold the watermark forever if it did not count as at its end. A topic that was
-        # never read may begin with any event time, so the watermark cannot move yet.
+        # Fully read topics are ignored while other topics are behind, or an idle topic would block the watermark
+        # forever. If a topic that is behind has no event yet, its first event may have any time, so the watermark must
+        # wait.
         known = [time for time in behind or self._latest.values() if time is not None]
         if known and None not in behind:
             self.advance_to((min if behind else max)(known) - self._out_of_orderness)

@@ -41,11 +41,11 @@ class GroupedInstants:
             offset: Integers = np.clip(instant - self._first, 0, self._width - 1)
         else:
             offset = np.searchsorted(self._sorted_instants, instant)
-        # Groups without an instant may have higher numbers. They all come after the last instant.
+        # Clamp group numbers above the highest stored group. Their keys still sort after all stored keys.
         return np.minimum(group, self._groups) * self._width + offset
 
     def count_before(self, group: Integers, instant: Integers | int) -> Integers:
-        """Return how many instants of its group, and of all groups with lower numbers, are before each instant."""
+        """For each pair of group and instant, count the stored pairs that sort before it: by group, then by instant."""
         return np.searchsorted(self._keys, self.key(group, instant))
 
 
@@ -55,7 +55,7 @@ class JoinWindows:
 
     unit: Integers
     assignment: Integers
-    """Assignments are numbered in the order of their units, then of their variations' names."""
+    """A number for each window's pair of unit and variation. The numbers ascend by unit, then by variation name."""
     start: Integers
     end: Integers
     opener: Integers
@@ -80,7 +80,7 @@ class JoinWindows:
         return JoinWindows.sorted(*(np.concatenate([getattr(self, name), getattr(others, name)]) for name in names))
 
     def of_assignment(self, assignment: Integers, time: Integers) -> Integers:
-        """Return for each time the assignment's window that contains it, or -1."""
+        """For each assignment (unit and variation) and time, return the index of the window that contains it, or -1."""
         if not len(self):
             return np.full(len(assignment), -1)
         # Windows of one assignment do not overlap, so only the last window that has started can contain the time. The
@@ -89,22 +89,27 @@ class JoinWindows:
         return np.where((latest >= 0) & (self.assignment[latest] == assignment) & (time < self.end[latest]), latest, -1)
 
     def of_unit(self, unit: Integers, time: Integers) -> Integers:
-        """Return for each time the unit's first window (by start, then assignment) that contains it, or -1."""
+        """For each unit and time, return the index of the unit's earliest window that contains the time, or -1.
+
+        Windows with the same start are ordered by variation.
+        """
         windows = self._windows_of_units(unit)
         if not len(windows):
             return np.full(len(unit), -1)
         windows = windows[np.lexsort((self.start[windows], self.unit[windows]))]
         ends = GroupedInstants(self.unit[windows], self.end[windows])
-        # Take the running maximum of the ends. The first window at which it exceeds a time is the first candidate.
+        # Find the unit's first window that ends after each time. The ends are not sorted, so search their running
+        # maximum.
         latest_end = np.maximum.accumulate(ends.key(self.unit[windows], self.end[windows]))
         first = np.append(windows, -1)[np.searchsorted(latest_end, ends.key(unit, time + 1))]
         return np.where((first >= 0) & (self.unit[first] == unit) & (self.start[first] <= time), first, -1)
 
     def upcoming(self, unit: Integers, assignment: Integers, time: Integers, *, within: int, since: int) -> Integers:
-        """Return the window that starts at most `within` after each time, or -1.
+        """For each time, return the index of a window that starts at most `within` later, or -1.
 
-        Prefers a window of the same assignment to the unit's first window. No window of the unit may already contain
-        the time. Only windows that last at least `within` and end after `since` count.
+        A window of the same unit and variation is preferred; otherwise the unit's earliest window is used. Only windows
+        that last at least `within` and end after `since` count. Call this only for times that lie in no window of their
+        unit.
         """
         # Shorter windows are excluded. Such a window could close before a window of another variation opens that could
         # take the same event, and the result would then depend on the order of arrival.
@@ -116,7 +121,7 @@ class JoinWindows:
         return np.append(windows, -1)[np.where(same_variation >= 0, same_variation, earlier.of_unit(unit, time))]
 
     def any_ended(self, unit: Integers, after: Integers, through: Integers | int) -> Booleans:
-        """Return whether a window of the unit ended in each `(after, through]`."""
+        """For each given unit, return whether any of its windows ended in the interval `(after, through]`."""
         windows = self._windows_of_units(unit)
         ends = GroupedInstants(self.unit[windows], self.end[windows])
         return ends.count_before(unit, through + 1) > ends.count_before(unit, after + 1)
@@ -128,7 +133,8 @@ class JoinWindows:
         unit = self.unit[shared_rows]
         start = self.start[shared_rows]
         end = self.end[shared_rows]
-        # Count the windows that start before a window's end, minus those that end by its start. This compares no pairs.
+        # The windows that overlap a window are all that start before its end, minus all that end by its start. Counting
+        # this way avoids comparing every pair of windows.
         overlapping = GroupedInstants(unit, start).count_before(unit, end) - GroupedInstants(unit, end).count_before(
             unit, start + 1
         )

@@ -55,7 +55,10 @@ COMMIT_S: Final = 10.0
 """How long a commit to the group may take. aiokafka retries a commit forever if its topic was deleted."""
 
 END_REPORT_INTERVAL_MS: Final = 2000
-"""How often a topic that stays at its end is reported again. A report costs 100 µs and is valid for 10 s."""
+"""How often the consumer tells the worker that an idle topic is still fully read.
+
+Each message costs 100 µs, and the watermark relies on it for 10 s.
+"""
 
 _DAY_S: Final = 86_400.0
 
@@ -76,7 +79,7 @@ def make_app(
     """
     app = faust.App(
         settings.group,
-        broker_request_timeout=_DAY_S,  # taking partitions over may take long, and Faust would never start it again
+        broker_request_timeout=_DAY_S,  # Faust does not retry a takeover of partitions that times out
         broker_commit_livelock_soft_timeout=_DAY_S,  # Faust commits no offsets, and would warn about that
         stream_buffer_maxsize=STREAM_BUFFER,
         stream_wait_empty=False,
@@ -132,7 +135,7 @@ def make_app(
 
 @dataclass(frozen=True, slots=True)
 class _Report:
-    """The last report of a partition: its next offset, and the time of the response (ms).
+    """The last fetch of a partition that was passed to the worker: its next offset, and the response time (ms).
 
     `state` is aiokafka's state of the partition. Each assignment creates a new state, which starts at the group's
     committed offset.
@@ -153,7 +156,7 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
         return self.app.new_consumer()
 
     async def seek_all(self, offsets: Mapping[TP, int]) -> None:
-        """Seek to `offsets`, and drop what was fetched but not reported yet."""
+        """Seek to `offsets`, and drop fetched records that have not been passed to the worker yet."""
         consumer = self._ensure_consumer()
         for tp, offset in offsets.items():
             if tp in consumer.assignment():
@@ -192,14 +195,16 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
         except NoOffsetForPartitionError:  # aiokafka looked for a committed offset before the seek
             return {}
         fetches = {tp: self._report(consumer, tp, drained.get(tp, ())) for tp in active_partitions}
-        if not self.consumer.flow_active:  # dropped after `_report`: the worker notices the gap before the next fetch
+        # Drop the fetches while Faust is paused. `_report` has already advanced the offsets, so the worker will notice
+        # the missing records and fetch them again.
+        if not self.consumer.flow_active:
             return {}
         return {tp: fetch for tp, fetch in fetches.items() if fetch is not None}
 
     def _report(self, consumer: Any, tp: TP, batches: Sequence[memoryview]) -> PartitionFetch | None:  # noqa: ANN401
-        """Return what is new in the partition, or None.
+        """Return a partition's new batches and offsets for the worker, or None if there is nothing to tell it.
 
-        There is no `await` between the fetch and this call, so the position is the one after `batches`.
+        There is no `await` between the fetch and this call, so the consumer's position is directly after `batches`.
         """
         assignment = consumer._subscription.subscription.assignment  # noqa: SLF001
         if assignment is None or tp not in assignment.tps or tp not in self._reported:

@@ -18,7 +18,7 @@ _LAKE_PREFIX: Final = "evidence-lake="
 
 
 def initial_topic_state(topic: str, state: TopicOffsets, partition: int) -> TopicState:
-    """Return where a partition without a manifest starts in a topic: at its first record."""
+    """Return the initial offsets for a partition that has no manifest yet. Reading starts at the oldest record."""
     first = state.first[partition]
     return TopicState(
         name=topic,
@@ -40,7 +40,7 @@ def partition_count(states: Mapping[str, TopicOffsets]) -> int:
 
 
 def check_continuity(manifest: Manifest, states: Mapping[str, TopicOffsets], lake_id: str) -> None:
-    """Raise WrongLake, TopicsUnfit or OffsetsLost if the topics do not continue the partition of `manifest`."""
+    """Raise WrongLake, TopicsUnfit or OffsetsLost if reading cannot safely resume at the offsets in `manifest`."""
     if manifest.lake_id != lake_id:
         raise WrongLake(
             f"partition {manifest.partition} has a manifest of lake {manifest.lake_id}, but this is lake {lake_id}; "

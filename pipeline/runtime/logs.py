@@ -85,7 +85,7 @@ def _compile_secrets(*secrets: SecretStr | None) -> re.Pattern[str]:
 
 
 class _Formatter(logging.Formatter):
-    """Writes `time LEVEL message`, with the error behind it or its traceback below; or one JSON object in one line."""
+    """Formats a log record as `time LEVEL message` followed by any error or traceback, or as one line of JSON."""
 
     def __init__(self, secret_pattern: re.Pattern[str], *, as_json: bool) -> None:
         super().__init__()

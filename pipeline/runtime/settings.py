@@ -63,7 +63,7 @@ def _validate_topic(value: str) -> str:
 
 def _validate_session(value: int) -> int:
     if value > MAX_SESSION:
-        raise ValueError("too long for a dead worker's partitions to wait; set at most 90s")
+        raise ValueError("too long, because a dead worker's partitions stay unread until it expires; set at most 90s")
     return value
 
 
@@ -297,7 +297,7 @@ class Settings(BaseModel):
         """
         options: dict[str, Any] = {
             "bootstrap.servers": self.bootstrap_servers,
-            "allow.auto.create.topics": "false",  # brokers would give them one partition
+            "allow.auto.create.topics": "false",  # an auto-created topic would have only one partition
             "security.protocol": self.kafka_security_protocol,
             "sasl.mechanisms": self.kafka_sasl_mechanism,
             "sasl.username": self.kafka_sasl_username,
@@ -309,7 +309,7 @@ class Settings(BaseModel):
         }
         if self.kafka_sasl_mechanism == "OAUTHBEARER":
             tokens = self.tokens()
-            tokens.current()  # its error names the cause; the client would wait 10 s and give none
+            tokens.current()  # fail early with the cause; the Kafka client would time out after 10 s without a reason
             options |= {"sasl.username": None, "sasl.password": None, "oauth_cb": tokens.for_librdkafka}
         return {name: value for name, value in options.items() if value is not None}
 
@@ -358,6 +358,6 @@ def _format_error(fault: Any, arguments: dict[str, object]) -> str:  # noqa: ANN
         return problem
     field = str(fault["loc"][0])
     name = PREFIX + field.upper()
-    secret = field.endswith(("password", "registry_url"))  # a wrong URL may contain one
+    secret = field.endswith(("password", "registry_url"))  # an invalid URL may contain a password
     value = "…" if secret else arguments.get(field, "")
     return f"{name}={value}: {problem[0].lower()}{problem[1:]}"

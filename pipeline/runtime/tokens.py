@@ -30,7 +30,7 @@ TOKEN_TIMEOUT_S: Final = 30.0
 """How long a command or provider may take."""
 
 RENEW_AT: Final = 0.75
-"""The part of a token's life after which the next one is fetched; librdkafka asks for it at 0.8."""
+"""The fraction of a token's lifetime after which it is renewed. librdkafka asks for a new token at 0.8."""
 
 UNKNOWN_LIFE_S: Final = 300.0
 """The assumed lifetime of a token that has no expiry time."""
@@ -93,7 +93,7 @@ class TokenCache:
         try:
             token = self.current()
         except KafkaUnavailable as error:
-            log.warning("%s", error)  # librdkafka drops it
+            log.warning("%s", error)  # librdkafka does not log the exception
             raise
         return token.value, token.expires_at, "", self._extensions
 

@@ -28,7 +28,7 @@ _MIN_OVERDUE: Final = 10_000_000  # µs; closing windows and slow disks take sec
 
 @dataclass(frozen=True, slots=True)
 class WorkerState:
-    """A worker as metrics and health see it; valid until the event loop does something else."""
+    """A view of the worker's state for metrics and health checks. It is valid only until the next `await`."""
 
     now: int
     mono: int
@@ -39,11 +39,11 @@ class WorkerState:
     taking_over_for: int
     """How long it has been taking over partitions that Kafka assigned; 0 if it is not."""
     full: bool
-    """Whether it stops reading until a checkpoint frees memory."""
+    """Whether the worker has paused reading until a checkpoint frees memory."""
     unacknowledged_for: int
-    """How long the oldest dead letter or copy has waited for a broker to accept it."""
+    """How long the oldest dead letter or rerouted record has waited for a broker to accept it."""
     unacknowledged_why: str
-    """Why dead letters or copies are waiting; empty if none are."""
+    """Why no broker has accepted the waiting dead letters or rerouted records; empty if none are waiting."""
     topic_partitions: int
     """Partitions of each topic."""
     outdated_flag_files: int

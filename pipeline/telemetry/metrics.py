@@ -120,7 +120,10 @@ OTHER: Final = "other"
 """The label value for names that no flag file defines. Each distinct label value costs Prometheus memory."""
 
 _MAX_ODD_FIELD_SERIES: Final = 500
-"""The limit on series for odd fields. Their labels come from records, so their number is otherwise unbounded."""
+"""The maximum number of Prometheus series that count ignored or missing event fields.
+
+Their labels come from records, so their number would otherwise be unbounded.
+"""
 
 _BUCKETS: Final = {
     "evidence_checkpoint_duration_seconds": (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300),
@@ -139,7 +142,7 @@ class WorkerMetrics(Collector):
         self._variations: Mapping[str, frozenset[str]] = {}
         self._named_fields = set[tuple[str, str, str]]()
         self._signals: dict[tuple[str, ...], tuple[int, int]] = {}
-        """When the last signal with these labels was raised, and when one ended, in µs."""
+        """By label values: when a rollback signal was last raised, and when a signal last ended, in µs."""
         self._signals_lock = threading.Lock()  # for writers, which replace the dictionary that a scrape may be reading
         self._registry = CollectorRegistry()
         self._counters = {
@@ -167,7 +170,7 @@ class WorkerMetrics(Collector):
         ProcessCollector(registry=self._registry)
 
     def exposition(self) -> bytes:
-        """Return the page of a scrape; call it in the worker's event loop."""
+        """Return all metrics in Prometheus's text format. Call this in the worker's event loop."""
         return generate_latest(self._registry)
 
     # Recording counts and signals
@@ -185,7 +188,8 @@ class WorkerMetrics(Collector):
         labels = signal.flag_key, signal.rule, signal.variation or "", signal.segment or "", signal.severity
         with self._signals_lock:
             raised, ended = self._signals.get(labels, (0, 0))
-            # An event that came late may raise a signal whose time is before the end of the last one.
+            # A late event can raise a signal that is dated before the previous signal ended. Move its time after that
+            # end, or alerts would treat the new signal as ended.
             since = signal.time if signal.ended is not None else max(signal.time, ended + _US_PER_SECOND)
             self._signals = self._signals | {labels: (max(raised, since), max(ended, signal.ended or 0))}
 
@@ -203,7 +207,7 @@ class WorkerMetrics(Collector):
         self.count("evidence_dead_letters_total", *labels, names["evidence.dlq.reason"])
 
     def record_checkpoint(self, base: Manifest, now: Manifest, unsaved: PartitionBuffer, seconds: float) -> None:
-        """Count a checkpoint on top of `base`."""
+        """Update the metrics for a checkpoint that led from the manifest `base` to the manifest `now`."""
         for partitioner, count in unsaved.misplaced.items():
             self.count("evidence_misplaced_total", partitioner, by=count)
         for (flag, event, name), count in unsaved.odd_fields.items():

@@ -73,7 +73,7 @@ class CheckpointWriter:
     """Decides whether a failed merge or archive fails the checkpoint; by default it does."""
 
     def __post_init__(self) -> None:
-        """Remember attempts that may have committed."""
+        """Create the committer, which remembers failed attempts whose manifest may exist."""
         self._committer = ManifestCommitter(self.storage, self.on_step)
 
     def checkpoint(self, base: Manifest, unsaved: PartitionBuffer, closes: CloseMode = "nothing") -> Manifest:
@@ -112,7 +112,8 @@ class CheckpointWriter:
         self.on_step("flush")
         dead_letters = DeadLetterFactory(base.group, base.pipeline_version)
         logs = {kind: base.log(topic.name) for kind, topic in base.topics.items()}
-        with detect_fencing(self.storage, base):  # a close reads its dead letters now, from the segments of `base`
+        # The dead letters are read lazily from segments, which another writer may have deleted.
+        with detect_fencing(self.storage, base):
             for table in staging.dead_letters:
                 for batch in table.to_batches(max_chunksize=1_000):
                     for row in batch.to_pylist():

@@ -18,9 +18,9 @@ _CLOSE_MESSAGES: Final = {
 }
 
 CUT_BYTES: Final = 65_536
-"""The bytes of its value that a dead letter keeps if a broker refuses its size.
+"""If a broker refuses a dead letter as too large, its value is truncated to this many bytes.
 
-Each further refusal keeps a quarter.
+After each further refusal, the value is cut to a quarter.
 """
 
 
@@ -61,16 +61,16 @@ class DeadLetterFactory:
     def for_unjoined(self, row: Mapping[str, Any], target: PartitionLog, now: int) -> OutgoingRecord:
         """Return the dead letter of an event that a close has not joined, at `now` (µs).
 
-        `row` has the schema `join.close.DEAD_LETTERS`. The details mark rerouted copies, which may be late only because
-        they were rerouted. `target` is the log that the partition now reads for this kind of event: the log of an event
-        from an earlier generation may no longer exist.
+        `row` has the schema `join.close.DEAD_LETTERS`. The details say whether the record was rerouted, since that may
+        be why it is late. The dead letter goes to the dead-letter topic of `target`, the topic partition that is now
+        read for this kind of event. The event's own topic may belong to an earlier generation, and may no longer exist.
         """
         headers = [(header["key"], header["value"]) for header in row["headers"] or ()]
         rerouted = any(name == ORIGIN_HEADER for name, _ in headers)
         details = [{"type": "rerouted", "loc": [], "msg": "a copy of a misplaced record"}] * rerouted
         record = Record(row["offset"], row["record_time"] // 1_000, 0, row["key"], row["value"], headers)
         refusal = RecordRefusal(row["reason"], "close", _CLOSE_MESSAGES[row["reason"]], json.dumps(details), record)
-        # Use the decoded names: an envelope may hold a served value, which only the flag file maps to a variation.
+        # Take flag and variation from the decoded row. The raw record may have the flag's value instead of a variation.
         names = RecordNames(row["flag_key"], row["variation"])
         letter = self.for_refusal(refusal, names, PartitionLog(row["generation"], row["topic"], row["partition"]), now)
         return _redirect(letter, target.topic + DLQ_SUFFIX, target.partition)

@@ -26,7 +26,7 @@ class RefusedRecord(NamedTuple):
 
 @dataclass(slots=True)
 class PartitionBuffer:
-    """Everything that a partition has read since the last checkpoint. It grows until the partition freezes it."""
+    """Everything that a partition has read since the last checkpoint. It is frozen when the next checkpoint starts."""
 
     next_offsets: dict[str, int] = field(default_factory=dict)
     """The next offset of each topic, set when the buffer is frozen."""
@@ -38,9 +38,9 @@ class PartitionBuffer:
     unit_events: list[pa.RecordBatch] = field(default_factory=list)
     """The events that name a unit but no flag."""
     rows: int = 0
-    """The number of events and unit events."""
+    """The number of buffered events, with or without a flag."""
     size: int = 0
-    """Their size in memory, in bytes."""
+    """The size of the buffered events in memory, in bytes."""
     refused: list[RefusedRecord] = field(default_factory=list)
     undelivered: dict[str, list[Range]] = field(default_factory=dict)
     """By topic: offsets for which Kafka delivers no record."""

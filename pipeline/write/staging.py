@@ -78,7 +78,10 @@ _CHUNK_BYTES: Final = 4 * 2**20
 
 _WAITING_BYTES: Final = 24 * 2**20
 _WAITING_SHARE: Final = 0.04
-"""Limits on the rows that are buffered per close to fill a day's file: in bytes, and as a share of the memory."""
+"""Limits on the output rows that a close buffers in order to write fewer, larger table files.
+
+One limit is in bytes, and the other is a share of the close's memory.
+"""
 
 
 class StagedCheckpoint:
@@ -110,10 +113,10 @@ class StagedCheckpoint:
         self._close: Close | None = None
         self._totals = Counter(base.totals)
         self._parts = defaultdict[object, Iterator[int]](count)
-        """By kind of file: numbers for the parts of this checkpoint."""
+        """For each kind of file, a counter that numbers the files of this checkpoint."""
 
         expected_events = sum(segment.rows for segment in base.segments) + unsaved.rows + unsaved.unread
-        # One hash range for each part of a later close.
+        # Group each segment's rows by unit hash, with one group for each part into which a later close will be split.
         self._write_segment = partial(write_segment, ranges=ceil(expected_events / PART_EVENTS))
 
         self._contracts = contracts
@@ -239,7 +242,7 @@ class StagedCheckpoint:
         self._segments += self._write_file(self._write_segment, (rows for _, rows in batches))
 
     def _note_use(self, version: str, validated: Mapping[str, tuple[int, int]]) -> None:
-        """Record that a contract has validated offsets, the first and last by topic, and how long its window is."""
+        """Record the offset ranges that a contract version has validated, and update its flag's longest window."""
         contract = self._contracts.load(version)
         horizon = self._horizons.get(contract.flag_key, Horizon(longest_window=0))
         longest = max(horizon.longest_window, contract.window_us)
@@ -268,9 +271,9 @@ class StagedCheckpoint:
     def _prune_and_merge(
         self, files: Iterable[_F], schema: pa.Schema, time: str, past: Mapping[str, int], write: _WriteFile[_F]
     ) -> list[_F]:
-        """Drop expired files and merge small files.
+        """Drop expired segment or residue files, and merge small files.
 
-        A row expires once the column `time` is not after its flag's `past`.
+        `past` has a cutoff time for each flag. A row has expired if its column `time` is at or before that cutoff.
         """
         retained, groups = merge_plan(files, past)
         for group in groups:
@@ -312,7 +315,7 @@ def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], 
 def read_needed_rows(
     source: SegmentReader, schema: pa.Schema, time: str, past: Mapping[str, int]
 ) -> Iterator[pa.Table]:
-    """Yield the rows of a source whose `time` is after the `past` time of their flag, a batch at a time."""
+    """Yield, in batches, the rows whose column `time` is after their flag's cutoff in `past`."""
     for rows in source.tables(schema.names):
         since = DictionaryColumn.encode(rows["flag_key"]).map_to_integers(lambda flag: past.get(flag, 0))
         yield rows.filter(pa.array(to_microseconds(rows[time]) > since))

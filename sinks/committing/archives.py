@@ -29,7 +29,11 @@ from sinks.formats.parquet import FileOrigin, read_parquet, write_parquet
 from sinks.storage import Storage
 
 RangeListName = Literal["undelivered", "removed", "lost", "mirrored"]
-"""The lists of offset ranges. `lost` covers gaps; `mirrored` covers unread records that came from other topics."""
+"""The names of a manifest's lists of offset ranges.
+
+`lost` has the offsets of gaps. `mirrored` has the offsets to skip, because their records were already read from an
+earlier generation's topics.
+"""
 ArchivedListName = Literal["files", "closes", "removals", RangeListName]
 
 FATES_WITHOUT_ROWS: Final[tuple[RangeListName, ...]] = ("undelivered", "removed", "lost")
@@ -120,7 +124,7 @@ def read_ranges(storage: Storage, manifest: Manifest, holds: RangeListName) -> p
 
 
 def ranges_by_log(rows: pa.Table) -> dict[PartitionLog, tuple[Range, ...]]:
-    """Group the result of `read_ranges` by log, sorted and merged."""
+    """Group offset ranges from `read_ranges` by generation, topic and partition. Sort and merge each group."""
     by_log = defaultdict[PartitionLog, list[Range]](list)
     for topic, partition, first, end, generation in zip(*rows.to_pydict().values(), strict=True):
         by_log[PartitionLog(generation, topic, partition)].append((first, end))
@@ -146,7 +150,7 @@ def add_ranges(
 def _archived_entries(
     storage: Storage, manifest: Manifest, list_name: ArchivedListName, entry_type: Callable[..., _T]
 ) -> Iterator[_T]:
-    """Yield the archived entries of a list."""
+    """Yield the items of one of the manifest's lists, such as its closes, that were moved to archive files."""
     for archive in manifest.archives:
         if archive.holds == list_name:
             for row in _read_archive(storage, manifest, archive).to_pylist():
@@ -167,7 +171,7 @@ def _read_archive(storage: Storage, manifest: Manifest, archive: ArchiveRef) -> 
 
 
 def _inline_entries(manifest: Manifest, list_name: ArchivedListName) -> Sequence[Any]:
-    """Return the entries that are in the manifest itself, except the files that it has yet to publish."""
+    """Return the items of a list that are stored in the manifest itself, omitting table files that are still staged."""
     if list_name == "files":
         return [file for file in manifest.files if file.staged is None]
     if list_name in {"closes", "removals"}:
@@ -190,7 +194,10 @@ def _inline_rows(manifest: Manifest, list_name: ArchivedListName) -> pa.Table:
 def _move_to_archive(
     storage: Storage, manifest: Manifest, list_name: ArchivedListName, origin: FileOrigin, rows: pa.Table
 ) -> Manifest:
-    """Return the manifest with a list moved to an archive; `rows` include the entries that the manifest lists."""
+    """Write `rows` to an archive file, and return a manifest that refers to this file instead of listing the items.
+
+    `rows` must include the items that the manifest lists now.
+    """
     other_archives = [archive for archive in manifest.archives if archive.holds != list_name]
     archives = [archive for archive in manifest.archives if archive.holds == list_name]
     absorbed: list[ArchiveRef] = []

@@ -28,7 +28,10 @@ from sinks.storage import Storage, damaged_file_fix
 COMMIT_STEPS: Final = ("commit", "publish", "prune")
 
 COMPACTION_MARKER: Final = "run-the-query-again-compacting"
-"""The prefix of a marker file's name; see `publish`. It sorts after the names of table files."""
+"""The name prefix of the marker file that makes queries fail while table files are replaced.
+
+It sorts after the names of table files. See `publish`.
+"""
 
 _ATTEMPT: Final = re.compile(r"(\d{12})-[0-9a-f]+")
 """Matches the checkpoint number and the writer ID in a file name."""
@@ -44,7 +47,9 @@ class ManifestCommitter:
         self._unfinished: dict[int, tuple[str, Callable[[], None]]] = {}  # writer and `on_commit`, by partition
 
     def commit(self, manifest: Manifest, on_commit: Callable[[], None] = lambda: None) -> None:
-        """Create the manifest, publish its files and prune. `on_commit` is called once the manifest exists.
+        """Create the manifest, give its staged table files their final names, and delete obsolete files.
+
+        `on_commit` is called once the manifest exists.
 
         Raises Fenced if another writer was first; then nothing has changed. After StorageUnavailable the manifest may
         exist: call `finish_failed_commit` before the next attempt.
@@ -65,7 +70,9 @@ class ManifestCommitter:
         del self._unfinished[manifest.partition]
 
     def finish_failed_commit(self, base: Manifest) -> Manifest | None:
-        """Publish and return the manifest that a failed attempt created on top of `base`; None if it created none.
+        """Complete a commit that raised an error after it had created the manifest that follows `base`.
+
+        Returns that manifest, or None if the failed attempt created no manifest.
 
         Raises Fenced if another writer has committed since.
         """
@@ -82,7 +89,11 @@ class ManifestCommitter:
 
 
 def recover_partition(storage: Storage, partition: int) -> Manifest | None:
-    """Return the newest manifest, published and pruned; None if the partition has none."""
+    """Complete a partition's last commit, in case its writer crashed, and return the newest manifest.
+
+    This gives staged table files their final names, and deletes obsolete files. Returns None if the partition has no
+    manifest.
+    """
     lineage = Lineage(storage, partition)
     manifest = lineage.newest()
     if manifest is not None:
@@ -120,7 +131,7 @@ def detect_fencing(storage: Storage, base: Manifest) -> Iterator[None]:
 
 
 def stage_marker(storage: Storage, prefix: str) -> None:
-    """Stage the marker of a manifest that replaces files, under the manifest's staging prefix."""
+    """Write the marker file that `publish` copies into each table directory while it replaces files there."""
     storage.create_once(f"{prefix}.marker", b"Files of this directory are being replaced. Run the query again.\n")
 
 
@@ -154,7 +165,11 @@ def publish(storage: Storage, manifest: Manifest) -> None:
 
 
 def prune(storage: Storage, manifest: Manifest) -> None:
-    """Delete expired retired files, staged copies, and the manifest before the previous one."""
+    """Delete the files that a commit has made obsolete.
+
+    These are unused files whose grace period has ended, the staged copies of table files, and the third-newest
+    manifest.
+    """
     expired = [file.name for file in manifest.retired if file.is_deletable(manifest.committed_at)]
     staged = [str(file.staged) for file in manifest.unpublished_files()]
     storage.delete(*expired, *staged, Lineage(storage, manifest.partition).name(max(manifest.seq - 2, 0)))

@@ -17,7 +17,10 @@ from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
 _TEXTS: Final = "contracts"
 _RELEASES: Final = "releases"
 _INDEX: Final = "release-index"
-"""A directory with an empty file `<number>-<flag tag>-<version>` per release. One listing then shows all releases."""
+"""The directory that indexes the published flag file versions (releases).
+
+It has an empty file `<number>-<flag tag>-<version>` per release, so one listing shows all releases.
+"""
 
 
 class ContractRelease(msgspec.Struct, frozen=True):
@@ -61,14 +64,14 @@ class ContractStore:
         return [PurePosixPath(name).stem for name in self._storage.list(_TEXTS)]
 
     def releases(self) -> Sequence[ContractRelease]:
-        """Return all releases, oldest first."""
+        """Return the history of published flag file versions, for all flags, oldest first."""
         for name in self._storage.list(_RELEASES):
             if name not in self._releases:
                 self._releases[name] = _read_release(self._storage, name)
         return [release for _, release in sorted(self._releases.items())]
 
     def index_releases(self) -> None:
-        """Add the releases that were read to the index, unless they are in it."""
+        """Create the missing index files for the flag file releases that this store has read."""
         entries = {_index_entry(name, release) for name, release in self._releases.items()}
         if entries - self._indexed:
             for entry in entries.difference(self._storage.list(_INDEX)):
@@ -76,7 +79,10 @@ class ContractStore:
             self._indexed = entries
 
     def add_release(self, release: ContractRelease, number: int) -> None:
-        """Add a release, unless another worker has added one with this number (from 0, without gaps)."""
+        """Publish a flag file version as release `number`, unless another worker has taken that number.
+
+        Releases are numbered consecutively from 0.
+        """
         self._storage.create_once(f"{_RELEASES}/{number:06d}.json", msgspec.json.encode(release))
 
     def backdate(self, contract: Contract, changed_at: int, source: str) -> None:
@@ -114,7 +120,7 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
 
 
 def releases_of(storage: Storage, flag: str) -> list[ContractRelease]:
-    """Return the releases of one flag, oldest first."""
+    """Return the history of published versions of one flag's file, oldest first."""
     entries = (PurePosixPath(entry).name.split("-", 2) for entry in _release_index(storage))
     names = [f"{_RELEASES}/{number}.json" for number, tag, _ in entries if tag == flag_tag(flag)]
     return [release for release in parallel_map(partial(_read_release, storage), names) if release.flag_key == flag]
@@ -147,7 +153,10 @@ def _read_release(storage: Storage, name: str) -> ContractRelease:
 
 
 def _release_index(storage: Storage) -> list[str]:
-    """Return the index entry of each release, oldest first. Reads the releases that no worker has indexed."""
+    """Return the index file name of each flag file release, oldest first.
+
+    For a release that is not indexed yet, the name is computed from the release's own file.
+    """
     indexed = {PurePosixPath(entry).name.partition("-")[0]: entry for entry in storage.list(_INDEX)}
     return [
         indexed.get(PurePosixPath(name).stem) or _index_entry(name, _read_release(storage, name))

@@ -88,7 +88,10 @@ class Lineage:
             self._storage.copy({self.name(manifest.seq): staged})
 
     def _staged_successor(self, manifest: Manifest) -> str | None:
-        """Return the file of the manifest that follows a sealed one; None before the switch to the next generation."""
+        """Return the staged file of the next generation's first manifest, given the last manifest of a generation.
+
+        Returns None if the next generation has not started yet.
+        """
         name = generation_file(manifest.generation + 1)
         if not manifest.sealed or not self._storage.exists(name):
             return None
@@ -141,7 +144,7 @@ def newest_manifests(storage: Storage) -> list[Manifest]:
 
 
 def _are_one_generation(manifests: Sequence[Manifest]) -> bool:
-    """Return whether these are all partitions of one generation."""
+    """Return whether the manifests belong to the same generation, and cover all of its partitions."""
     in_use = [manifest for manifest in manifests if manifest.topics]
     counts = {topic.partitions for manifest in in_use for topic in manifest.topics.values()}
     return len({manifest.generation for manifest in in_use}) == 1 and counts == {len(in_use)}
@@ -151,7 +154,8 @@ def _newest_per_partition(storage: Storage) -> list[Manifest]:
     with suppress(FileNotFoundError):  # it was pruned after the listing
         contents = storage.read_newest("manifests", _MANIFEST)
         manifests = [_parse(name, content) for name, content in contents.items()]
-        if not any(manifest.sealed for manifest in manifests):  # otherwise its successor may be staged
+        # After a sealed manifest, the next generation's first manifest may exist only as a staged file.
+        if not any(manifest.sealed for manifest in manifests):
             return manifests
     return [*filter(None, parallel_map(Lineage.newest, lineages(storage)))]
 
@@ -179,7 +183,8 @@ def open_lake(storage: Storage, new_id: Callable[[], str]) -> str:
         data = storage.read(LAKE_FILE)
     except FileNotFoundError:
         data = (json.dumps({"lake_id": new_id(), "schema_version": SCHEMA_VERSION}) + "\n").encode()
-    storage.create_once(LAKE_FILE, data)  # also if the lake exists: checks for conditional writes
+    # Do this even for an existing lake, because it tests that the storage supports conditional writes.
+    storage.create_once(LAKE_FILE, data)
     return read_lake_id(storage)
 
 

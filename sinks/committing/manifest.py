@@ -16,7 +16,7 @@ from sinks.formats import version_1
 from sinks.storage import DAMAGED_FILE_FIX, StoredFile
 
 RETIRED_FILE_GRACE: Final = 600_000_000
-"""How long a retired file stays for running queries, in µs."""
+"""How long a file is kept after it has gone out of use, so that running queries can finish, in µs."""
 
 SCHEMA_VERSION: Final = 5
 """The lake format that this software writes; it refuses later ones. See `sinks.maintenance.takeover`."""
@@ -29,7 +29,7 @@ GapReason = Literal["expired", "topic_replaced", "lost_segment"]
 
 
 class PartitionLog(NamedTuple):
-    """One partition of one topic in one generation. A log and an offset are the position of a record."""
+    """One partition of one Kafka topic in one generation. Together with an offset, it identifies a record."""
 
     generation: int
     topic: str
@@ -41,7 +41,7 @@ class _Part(BaseModel):
 
 
 class TopicState(_Part):
-    """How far one topic of the partition is read, and which topic it is."""
+    """The identity of a topic, and how far this partition of the topic has been read."""
 
     name: str
     topic_id: str
@@ -75,7 +75,7 @@ class TopicState(_Part):
 
 
 class LogSpan(_Part):
-    """The offsets of a log that the lake accounts for."""
+    """The range of offsets that the lake has read from one topic partition in one generation."""
 
     generation: int
     topic: str
@@ -118,7 +118,7 @@ class SegmentRef(StoredFile):
     has_carried: bool = False
     """Whether it has events that were carried over from an earlier generation."""
     awaits_close: bool = False
-    """Whether the carried events were read after the last close of their generation, and may still turn out late."""
+    """Whether the segment has events from an earlier generation that no close has seen, and that may still be late."""
 
 
 class ResidueRef(StoredFile):
@@ -135,16 +135,19 @@ class FileRef(StoredFile):
     staged: str | None = None
     """The name of the file until it is published as `name`; None in later manifests."""
     columns: NonNegativeInt = 0
-    """How many columns it has; 0 if that is in the manifest's `columns`."""
+    """The number of columns in the file; 0 for files of lake format 1, which use `Manifest.columns` instead."""
     flag_tags: str | None = None
     """Hashes of the flag keys in the file; see `sinks.formats.file_index`. None for files from before format 3."""
     min_event_time: int | None = None
-    """Recorded only for `unit_events`, because its directories are named by record time instead of event time."""
+    """The earliest event time in the file.
+
+    It is recorded only for `unit_events`, whose directories are named by record time instead of event time.
+    """
     max_event_time: int | None = None
 
 
 class ArchiveRef(StoredFile):
-    """A file with older entries of a list; see `sinks.committing.archives`."""
+    """A file with the older items of one of the manifest's lists; see `sinks.committing.archives`."""
 
     holds: Literal["files", "undelivered", "closes", "removed", "removals", "lost", "mirrored"]
 
@@ -162,9 +165,9 @@ class Close(_Part):
     allowed_lateness: int
     """The allowed lateness at the time of the close, in µs."""
     allowed_earliness: int = 0
-    """µs; see `contracts.flags.ALLOWED_EARLINESS`. Closes of version 1 allowed none."""
+    """How long before a window's start an event could still join it, in µs. It is 0 in lake format 1."""
     everything: bool = False
-    """Whether it closed all other windows too, as at the end of the input."""
+    """Whether the close ignored the watermark and closed all windows, as it does at the end of the input."""
     next_offsets: dict[str, NonNegativeInt]
     """By topic: all records below this offset had been read when the close ran."""
 
@@ -174,9 +177,9 @@ class Removal(_Part):
 
     at: int
     rule: str
-    """Such as `forget`."""
+    """Why the rows were deleted, such as `forget`."""
     rows: dict[str, NonNegativeInt]
-    """By fate, as in `Manifest.totals`, and `open`."""
+    """The number of deleted rows by fate. The keys are the keys of `Manifest.totals`, and `open`."""
 
 
 class Retired(_Part):
@@ -184,10 +187,10 @@ class Retired(_Part):
 
     name: str
     at: int
-    """When it was retired."""
+    """When the file went out of use."""
 
     def is_deletable(self, now: int) -> bool:
-        """Return whether running queries have had time to finish with it."""
+        """Return whether the file has been out of use long enough for running queries to finish."""
         return self.at + RETIRED_FILE_GRACE <= now
 
 
@@ -207,21 +210,21 @@ class Horizon(_Part):
     decided_through: int = 0
     """Every event up to this event time is decided, if a close has seen it; 0 before the first close."""
     events_since: int = 0
-    """Events of windows that began earlier were deleted because of their age; 0 if none were."""
+    """Retention has deleted the events of windows that began before this time; 0 if it has deleted none."""
     facts_since: int = 0
     """Like `events_since`, but for facts."""
 
 
 class Inheritance(_Part):
-    """The state in which a partition began a later generation."""
+    """The state that a partition took over from the previous generation."""
 
     seq: NonNegativeInt
     """The number of its first manifest."""
     offsets: int
-    """How many offsets of earlier generations the partition accounts for, in its totals or as open events."""
+    """The number of offsets that the partition took over from earlier generations, whether decided or still open."""
     closed_through: int | None
     horizons: dict[str, Horizon]
-    """By flag key."""
+    """How far each flag's events were decided when the generation began, by flag key."""
 
 
 class Manifest(_Part):
@@ -252,7 +255,10 @@ class Manifest(_Part):
     watermark: int | None = None
     closed_through: int | None = None
     strict_through: int = 0
-    """Windows that end by this time accept no early events, since a close of format 1 may have closed them."""
+    """Windows that end by this time accept no events from before their start.
+
+    Lake format 1 did not accept such events, and these windows may have been closed under that format.
+    """
     segments: tuple[SegmentRef, ...] = ()
     residue: tuple[ResidueRef, ...] = ()
     files: tuple[FileRef, ...] = ()
@@ -260,19 +266,19 @@ class Manifest(_Part):
     columns: dict[str, NonNegativeInt] = {}
     """By table: the number of columns in files of format 1, whose `FileRef` does not record it."""
     replaced: tuple[str, ...] = ()
-    """Table files that disappear as this manifest publishes the merged files in their directories."""
+    """The table files that are deleted when this manifest's new files get their final names."""
     archives: tuple[ArchiveRef, ...] = ()
     closes: tuple[Close, ...] = ()
     """All closes of the partition, oldest first; older ones are archived."""
     retired: tuple[Retired, ...] = ()
     contracts: dict[str, ContractUse] = {}
-    """By contract version."""
+    """The offsets that each contract version has validated, by version."""
     horizons: dict[str, Horizon] = {}
-    """By flag key."""
+    """How far each flag's events are decided, and how much retention has deleted, by flag key."""
     totals: dict[str, NonNegativeInt] = {}
     """How many offsets have each fate since the first checkpoint."""
     deleted_names: tuple[tuple[str, str], ...] = ()
-    """Kind and name of each event without a flag whose old rows retention has deleted."""
+    """The kinds and names of the flagless events that have lost rows to retention."""
     expired_before: int = 0
     """Retention has deleted the records of days before this time."""
     removals: tuple[Removal, ...] = ()
@@ -288,11 +294,11 @@ class Manifest(_Part):
 
     @property
     def is_placeholder(self) -> bool:
-        """Whether it only reserves the number of a partition that its generation does not use."""
+        """Whether this manifest belongs to an unused partition, and exists only to reserve the partition's number."""
         return not self.topics and (self.sealed or self.generation > 1)
 
     def log(self, topic: str) -> PartitionLog:
-        """Return the log of a topic for this partition and generation."""
+        """Return the identity of this partition of a topic: its generation, topic name and partition number."""
         return PartitionLog(self.generation, topic, self.partition)
 
     def logs(self) -> tuple[LogSpan, ...]:
@@ -322,11 +328,14 @@ class Manifest(_Part):
         return tuple(file for file in self.files if file.staged is not None)
 
     def files_as_published(self) -> tuple[FileRef, ...]:
-        """Return the table files as the next manifest names them: all published."""
+        """Return the table files without their staging names, as the next manifest lists them."""
         return tuple(file.model_copy(update={"staged": None}) for file in self.files)
 
     def successor(self, writer: str, now: int, retire: Iterable[str], **changes: object) -> Self:
-        """Return the next manifest, created at `now`: with the changes, and with these files retired."""
+        """Return the next manifest, created at `now`, with `changes` applied.
+
+        The files in `retire` go out of use, and are deleted after a grace period.
+        """
         fields = {
             "seq": self.seq + 1,
             "schema_version": SCHEMA_VERSION,

@@ -48,7 +48,8 @@ class DictionaryColumn:
 
     def where(self, predicate: Callable[..., bool]) -> Booleans:
         """Return a mask of the rows whose value meets the predicate. A tuple is passed as separate arguments."""
-        return np.array(self._map_values(predicate), np.bool_).take(self.codes)  # twice as fast as an index of 32 bits
+        # With 32-bit codes, `take` is twice as fast as indexing with brackets.
+        return np.array(self._map_values(predicate), np.bool_).take(self.codes)
 
     def map_to_integers(self, function: Callable[..., int]) -> Integers:
         """Map each row's value to an integer."""
@@ -134,14 +135,16 @@ def meet_conditions(conditions: Iterable[Condition], events: pa.Table) -> Boolea
 
 
 def list_offsets(entry_rows: Integers, row_count: int) -> pa.Array:
-    """Return where the entries of each row begin in a list or map, given the row of each entry, ascending."""
+    """Return the offsets of an Arrow list or map column, given the ascending row number of each element."""
     return pa.array(np.append(0, np.cumsum(np.bincount(entry_rows, minlength=row_count))), pa.int32())
 
 
 def build_table(
     rows: pa.Table, overrides: Mapping[str, pa.ChunkedArray | pa.Array | str | int], schema: pa.Schema
 ) -> pa.Table:
-    """Build a table of this schema from `overrides`, or else from `rows`. Strings may stay dictionary-encoded.
+    """Build a table of this schema, taking each column from `overrides` if it is there, and otherwise from `rows`.
+
+    Strings may stay dictionary-encoded.
 
     A string or number in `overrides` is repeated in all rows.
     """

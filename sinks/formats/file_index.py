@@ -9,10 +9,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 NO_FLAG: Final = "-"
-"""The tag of rows that name no flag."""
+"""Replaces the hash of a flag key in a file's index, for rows that name no flag."""
 
 ANY_FLAG: Final = "*"
-"""The tag of a file with too many flag keys to list; refused records can have any number."""
+"""Replaces the flag hashes of a file with too many flags to list. Refused records can name any number of flags."""
 
 _MAX_TAGS: Final = 500
 

@@ -25,13 +25,16 @@ ROW_GROUP_ROWS: Final = 122_880
 """DuckDB's default: one of its threads reads a row group at a time, and a filter can skip it."""
 
 _MIN_GROUP_ROWS: Final = 4_000
-"""A kind of event gets its own row group from this size. A smaller group's metadata costs more time than it saves."""
+"""A kind of event gets its own Parquet row group if it has at least this many rows.
+
+For a smaller group, reading the extra metadata takes longer than skipping the group saves.
+"""
 
 _MIN_ROWS_PER_UNIT: Final = 4
 """From this many rows per unit, dictionary-encoding the unit IDs makes files smaller, and reads a fifth faster."""
 
 BUFFER_BYTES: Final = 2**20
-"""Pages are collected before they are written: each write takes the GIL from other threads."""
+"""The size of the write buffer. Parquet pages are buffered, because each write takes the GIL from other threads."""
 
 HIGH_CARDINALITY_COLUMNS: Final = frozenset(
     {"value", "trace_id", "event_id", "checksum", "values.key_value.value", "metrics.key_value.value"}
@@ -162,7 +165,7 @@ def writer_partition(name: str) -> int:
 
 
 def origin_of_replacement(files: Mapping[str, str], origin: FileOrigin) -> FileOrigin:
-    """Return the origin of a table file that replaces other files: their newest checkpoint, and all their offsets.
+    """Return the metadata for a table file that replaces other files: their newest checkpoint and combined offsets.
 
     `files` maps the name of each replaced file to its local path.
     """
@@ -181,9 +184,9 @@ def origin_of_replacement(files: Mapping[str, str], origin: FileOrigin) -> FileO
 
 
 def _row_group_bounds(rows: pa.Table) -> list[int]:
-    """Return where row groups begin, and the end of the last one.
+    """Return the first row of each Parquet row group, followed by the end of the last group.
 
-    A group ends with a long run of one kind of event, so that a query of another kind skips it.
+    A group ends after each long sequence of one kind of event, so that queries for another kind can skip it.
     """
     if "kind" not in rows.column_names:
         return [0, len(rows)]
@@ -215,7 +218,10 @@ def _writer_options(first_rows: pa.Table) -> dict[str, Any]:
 
 
 def _leaves(field: pa.Field) -> list[str]:
-    """Return the paths of the field's leaf columns, as Parquet names them; tables nest no deeper."""
+    """Return the Parquet paths of a field's leaf columns.
+
+    Handles one level of nesting, which is all that tables use.
+    """
     if pa.types.is_map(field.type):
         return [f"{field.name}.key_value.key", f"{field.name}.key_value.value"]
     return [f"{field.name}.list.element" if pa.types.is_list(field.type) else field.name]

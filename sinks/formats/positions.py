@@ -26,7 +26,7 @@ def with_positions(events: pa.Table, generation: int, partition: int) -> pa.Tabl
 
 
 def offsets_by_log(records: pa.Table) -> dict[PartitionLog, Integers]:
-    """Return the offsets of rows that have the columns `POSITION_COLUMNS`."""
+    """Group the rows' offsets by generation, topic and partition. The rows must have the `POSITION_COLUMNS`."""
     logs = _logs(records)
     offsets = records["offset"].to_numpy()
     return {PartitionLog(*log): offsets[logs.codes == code] for code, log in enumerate(logs.values)}

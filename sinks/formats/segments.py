@@ -77,7 +77,7 @@ _BATCH_BYTES: Final = 32 * 2**20
 """The size limit of a batch, so that large rows do not increase the memory needed for reading."""
 
 _RANGE_ROWS: Final = 8_192
-"""Rows are split by hash until batches average at most this size. Smaller batches cost more overhead than they save."""
+"""The target batch size when a segment's rows are split by unit hash. Smaller batches have too much overhead."""
 
 _OPTIONS: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False, emit_dictionary_deltas=True)
 """Writing with lz4 takes 0.4 µs and 80 bytes per event; without compression, 0.2 µs and 440 bytes."""
@@ -207,7 +207,7 @@ def rewrite_state_files(
 
 
 def _combine(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Return the rows in groups of about a batch."""
+    """Concatenate small tables into tables of about the size of one Arrow batch."""
     return map(pa.Table.combine_chunks, coalesce_tables(pieces, _BATCH_ROWS, _BATCH_BYTES))
 
 
@@ -250,20 +250,25 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
 
 
 def _append(file: pa.RecordBatchFileWriter, rows: pa.Table, dictionaries: pa.Table) -> pa.Table:
-    """Append rows to a file. `dictionaries` is an empty table with the file's dictionaries; return its new value."""
+    """Append rows to an Arrow file, and return the updated `dictionaries`.
+
+    `dictionaries` is a table without rows, which carries the dictionaries that the file has so far.
+    """
     # A file's dictionary can only grow, so the rows' dictionary must begin with the file's entries.
     unified = pa.concat_tables([dictionaries, rows]).unify_dictionaries()
     batches = [batch for batch in unified.to_batches(_BATCH_ROWS) if len(batch)]
     for batch in batches:
         file.write_batch(batch)
-    return pa.Table.from_batches([batches[-1].take(pa.array([], pa.int64()))])  # a slice would keep the rows
+    # An empty slice would keep all rows in memory.
+    return pa.Table.from_batches([batches[-1].take(pa.array([], pa.int64()))])
 
 
 @cache
 def _first_dictionaries(schema: pa.Schema) -> pa.Table:
-    """Return a table without rows in which each dictionary has one unused entry.
+    """Return a table without rows, in which each dictionary has one dummy value.
 
-    Arrow adds to a file's dictionary only if that is not empty, and a column may be null in the first batches.
+    Arrow cannot extend an empty dictionary in a file. Without the dummy value, a column that is all null in the first
+    batch would start with an empty dictionary.
     """
     return pa.Table.from_arrays([_empty_array(field.type) for field in schema], schema=schema)
 

@@ -37,7 +37,8 @@ class TableWriter:
         days = to_microseconds(rows[TABLE_ORDERS[table].day_column]) // DAY
         for day in pa.array(days).unique().to_pylist():
             is_of_day = days == day
-            piece = rows if is_of_day.all() else rows.take(np.flatnonzero(is_of_day))  # a slice would keep all rows
+            # `take` copies the rows, whereas a slice would keep the whole table in memory.
+            piece = rows if is_of_day.all() else rows.take(np.flatnonzero(is_of_day))
             self._pieces[table, day].append(piece)
             self._sizes[table, day] += piece.nbytes
 

@@ -34,7 +34,7 @@ def _required_strings(*names: str) -> list[pa.Field]:
 
 
 def _event_fields(*names: str) -> list[pa.Field]:
-    """Return columns that decoded events have too."""
+    """Return the named fields of the decoded events' schema, for reuse in a table's schema."""
     return [plain_schema(EVENT).field(name) for name in names]
 
 
@@ -140,7 +140,7 @@ TABLE_ORDERS: Final = {
     "events": TableOrder("window_start", ("flag_key", "kind", "event_time")),  # mixed kinds take twice the space
     "unjoined": TableOrder("event_time", ("flag_key", "event_time")),
     "refused": TableOrder("record_time", ("record_time",)),
-    "unit_events": TableOrder("record_time", ("kind", "event", "event_time")),  # a metric reads one event
+    "unit_events": TableOrder("record_time", ("kind", "event", "event_time")),  # each metric selects one event name
 }
 
 
@@ -207,7 +207,11 @@ def edit_count(name: str) -> int:
 
 
 def replacement_name(replaced: str, stem: str, edits: int) -> str:
-    """Return the name of a table file that replaces another. The Delta export reads the edits from it."""
+    """Return the name for a table file that replaces another file.
+
+    The name includes `edits`, the number of times that rows were deleted or changed. The Delta export uses this number
+    to distinguish a change of data from a compaction.
+    """
     directory = replaced.rpartition("/")[0]
     return f"{directory}/{stem}.e{edits}.parquet" if edits else f"{directory}/{stem}.parquet"
 

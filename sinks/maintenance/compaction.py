@@ -42,8 +42,8 @@ MIN_FILES_TO_MERGE: Final = 4
 """The minimum number of files of one table and day for a merge."""
 
 _MAX_SIZE_RATIO: Final = 4  # a file this many times as large as all smaller ones together is not merged with them
-_MAX_ROUND_BYTES: Final = TARGET_BYTES  # in one compaction: some seconds of work, at 2 to 3 µs a row
-_MAX_ROUND_FILES: Final = 2_000  # in one compaction: its manifest names them, 80 bytes each
+_MAX_ROUND_BYTES: Final = TARGET_BYTES  # the limit per compaction: a few seconds of work, at 2 to 3 µs per row
+_MAX_ROUND_FILES: Final = 2_000  # the limit per compaction, because its manifest takes 80 bytes per replaced file
 _THREADS: Final = 1  # leaves the other cores to reading and checkpoints
 
 MergeGroup = tuple[FileRef, ...]
@@ -129,9 +129,10 @@ class TableCompactor:
         self._rewriter = PartitionRewriter(storage, "compact", clock, new_id, on_step)
 
     def compact(self, base: Manifest) -> Manifest | None:
-        """Merge some files of decided days; return the new manifest, or None if there is nothing to merge.
+        """Merge small files of days whose windows have all closed.
 
-        `base` is the newest manifest, and must be published. Raises like `PartitionRewriter.rewrite`.
+        Return the new manifest, or None if none qualify. `base` is the newest manifest, and its commit must be
+        complete. Raises the same errors as `PartitionRewriter.rewrite`.
         """
 
         def merge_groups(files: Sequence[FileRef]) -> NewFiles | None:
@@ -148,7 +149,7 @@ class TableCompactor:
 
 
 def _limit_to_one_round(groups: Sequence[MergeGroup]) -> list[MergeGroup]:
-    """Return as many of the first groups as fit into one compaction, but at least one group."""
+    """Return the leading groups of files that fit into the limits of one compaction, but at least one group."""
     chosen: list[MergeGroup] = []
     size = files = 0
     for group in groups:
@@ -222,5 +223,6 @@ def _resource_errors(memory_limit: str) -> Iterator[None]:
     except duckdb.IOException as error:
         cause = str(error).partition("\n")[0]
         raise StorageUnavailable(
-            f"a compaction cannot read or spill: {cause}; free space there, or set TMPDIR to a larger disk"
+            f"a compaction cannot read its input or write temporary files: {cause}; "
+            "free disk space, or set TMPDIR to a larger disk"
         ) from error

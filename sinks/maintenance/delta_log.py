@@ -32,7 +32,7 @@ _TABLE_PROPERTIES: Final = {
 
 
 class LogChange(NamedTuple):
-    """What an update did to the log of a table."""
+    """What an update changed in the Delta log of a table."""
 
     table: str
     added: int
@@ -40,10 +40,10 @@ class LogChange(NamedTuple):
 
 
 def update_logs(lake: str, now: int) -> list[LogChange]:
-    """Make each table's log name exactly the files of the newest manifests; return what has changed, at `now` (µs).
+    """Update each table's Delta log to list exactly the files of the newest manifests, and return the changes.
 
-    Repeating it changes nothing. Until the next update, a log names files that a compaction has replaced: their readers
-    get an error, never wrong rows.
+    `now` is in µs. The update is idempotent. After a compaction, a Delta log lists deleted files until its next update.
+    Queries then get an error, never wrong rows.
     """
     storage = open_storage(lake)
     read_lake_id(storage)
@@ -57,7 +57,7 @@ def update_logs(lake: str, now: int) -> list[LogChange]:
 
 def _update_tables(lake: str, storage: Storage, now: int) -> Iterator[LogChange]:
     locations = {table: f"{lake}/tables/{table}" for table in TABLES}
-    # Read the logs before the manifests, so that a concurrent update is never undone.
+    # Read the Delta logs before the manifests. Otherwise outdated manifests could undo another process's newer update.
     logs = {
         table: DeltaTable(location, storage_options=_STORAGE_OPTIONS)
         for table, location in locations.items()
@@ -80,9 +80,9 @@ def _update_tables(lake: str, storage: Storage, now: int) -> Iterator[LogChange]
 
 
 def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int) -> LogChange:
-    """Make the log of a table name these files."""
+    """Update a table's Delta log, so that it lists exactly these files."""
     schema = _schema(table)
-    has_new_schema = log.schema() != schema  # after an upgrade; then the log names all files again
+    has_new_schema = log.schema() != schema  # after an upgrade, all files are added to the Delta log again
     listed = {} if has_new_schema else _row_counts(log)
     added = files.keys() - listed.keys()
     removed = listed.keys() - files.keys()
@@ -116,16 +116,16 @@ def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int)
 
 
 def _row_counts(log: DeltaTable) -> dict[str, int]:
-    """Return the files that the log names, each with its number of rows."""
+    """Return the row count of each file in the Delta log."""
     actions = pa.table(log.get_add_actions())
     return dict(zip(actions["path"].to_pylist(), actions["num_records"].to_pylist(), strict=True))
 
 
 def _replacements(removed: set[str], added: set[str]) -> set[str]:
-    """Return the added files that may have rows of removed files.
+    """Return the added files that may contain rows of the removed files.
 
-    A replacement has the checkpoint of its newest source in its name. If the log never had that source, the replacement
-    cannot be distinguished from new files of its day and partition.
+    A merged file is named after the checkpoint of its newest input file. If the Delta log never listed that input, the
+    merged file cannot be recognised, so all added files of its day and partition are returned.
     """
     replaced_checkpoints = {_checkpoint(name) for name in removed}
     known = {name for name in added if _checkpoint(name) in replaced_checkpoints}
@@ -134,7 +134,10 @@ def _replacements(removed: set[str], added: set[str]) -> set[str]:
 
 
 def _compacted_files(removed: set[str], replacements: set[str], rows: Mapping[str, int]) -> set[str]:
-    """Return the files of those days and partitions whose replacements have exactly the rows of the removed files."""
+    """Return the removed files and their replacements, for each day and partition that was only compacted.
+
+    Only compacted means that no row was added, changed or deleted.
+    """
     replaced_checkpoints = {_checkpoint(name) for name in removed}
     changed = {_day_and_partition(name) for name in replacements if _checkpoint(name) not in replaced_checkpoints}
     for measure in (rows.__getitem__, edit_count):

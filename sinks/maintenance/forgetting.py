@@ -43,7 +43,7 @@ _COUNTED_COLUMNS: Final = frozenset({*POSITION_COLUMNS, "unit_id", "reason", "ev
 
 @dataclass(slots=True)
 class UnitMatches:
-    """The rows and mentions of the forgotten units in a partition."""
+    """Where the units to forget occur in a partition: their own rows, and their IDs inside other rows."""
 
     units: dict[str, int] = field(default_factory=dict)
     """The latest event time of each unit that has rows."""
@@ -55,7 +55,7 @@ class UnitMatches:
     erased: Counter[IdMention] = field(default_factory=Counter)
     """The number of other units' rows in which a pseudonym replaces an ID."""
     remaining: set[IdMention] = field(default_factory=set)
-    """The mentions that cannot be replaced."""
+    """The occurrences of the IDs in other units' rows that cannot be replaced with a pseudonym."""
 
     @property
     def removed(self) -> Counter[str]:
@@ -63,7 +63,7 @@ class UnitMatches:
         return self.removal.rows
 
     def add(self, other: "UnitMatches") -> None:
-        """Add the numbers of another partition or file."""
+        """Add the matches that were found in another partition or file."""
         self.units |= other.units
         self.removal.rows += other.removed
         self.renamed += other.renamed
@@ -73,7 +73,7 @@ class UnitMatches:
 
 @dataclass(slots=True)
 class _FileHits:
-    """The rows and mentions of the forgotten units in one file."""
+    """Where the units to forget occur in one file: their own rows, and their IDs inside other rows."""
 
     rows: list[pa.Table] = field(default_factory=list)
     """The units' own rows, reduced to `_COUNTED_COLUMNS`."""
@@ -92,9 +92,9 @@ class UnitRemover:
     rename: Callable[[str], str] | None = None
     """Returns a unit's pseudonym. If it is set, table rows are kept under the pseudonym instead of being deleted."""
     mentions: MentionEraser | None = None
-    """Replaces the IDs in the rows that stay."""
+    """Replaces the forgotten IDs with pseudonyms in the rows of other units."""
     unjoined: OffsetsByLog = field(default_factory=dict)
-    """Single unjoined records to remove as well."""
+    """The offsets of individual records to remove from the table `unjoined`, in addition to the units' rows."""
     rule: str = "forget"
     """How the view `removals` names the deletion."""
     on_found: Callable[[UnitMatches], None] = lambda _: None
@@ -107,7 +107,7 @@ class UnitRemover:
         self._unit_set = pa.array(sorted(self.units), pa.string())
         self._rewriter = PartitionRewriter(self.storage, "forget", self.clock, self.new_id, self.on_step)
         self._hits: dict[str, _FileHits] = {}  # by file
-        self._replacements: dict[str, FileRef] = {}  # by table file: the new one, staged in `_scratch`
+        self._replacements: dict[str, FileRef] = {}  # each table file's rewritten version, stored in `_scratch`
         self._scratch = FileCache(max_bytes=2**62)
 
     def find(self, manifest: Manifest) -> UnitMatches:
@@ -163,7 +163,7 @@ class UnitRemover:
         if matches.files:
             self.on_found(matches)
             self._rewriter.rewrite(base, partial(self._write_files, base, matches))
-        elif self.mentions:  # retired segments have keys and raw records, which the tables lack
+        elif self.mentions:  # old segments may have an ID in a key or raw record, even if no table has it
             self.storage.delete(*(file.name for file in base.retired if file.name.startswith("segments/")))
         return matches
 
@@ -294,7 +294,7 @@ def _rename_row(units: Collection[str], rename: Callable[[str], str], row: dict[
         row["event_id"] = rename(row["event_id"])
     if row.get("checksum") is not None:
         row["checksum"] = zlib.crc32(rename(str(row["checksum"])).encode()) - 2**31
-    if row.get("trace_id") is not None:  # the attempts of a request stay together
+    if row.get("trace_id") is not None:  # equal trace IDs stay equal, so a request's attempts remain linked
         row["trace_id"] = rename(row["trace_id"])
     if "value" in row:  # the text of an unjoined record
         row["value"] = ""

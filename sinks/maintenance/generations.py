@@ -70,7 +70,7 @@ class NextGeneration:
     mirrored: Mapping[PartitionLog, Sequence[Range]] = field(default_factory=dict)
     """Unread offsets that workers skip, because the lake has their records."""
     gaps: Sequence[Gap] = ()
-    """What is lost with the old topics."""
+    """The records that are lost because they were never read from the old topics."""
 
     @property
     def backlog(self) -> int:
@@ -100,10 +100,11 @@ class GenerationChange:
     """Called with each of STEPS as it begins."""
 
     def seal(self, current: Sequence[Manifest], partitions: int) -> list[Manifest]:
-        """Seal the generation of the `current` manifests, and return its last manifests by partition.
+        """End the generation of the `current` manifests, by committing a last (sealed) manifest for each partition.
 
-        Partitions without a manifest get an empty one, up to the old count and the new count `partitions`. Raises
-        Fenced if another attempt has started the next generation.
+        Returns the sealed manifests by partition. This covers every partition number of the old topics and of the new
+        count `partitions`, even if it had no manifest. Raises Fenced if another attempt has started the next
+        generation.
         """
         self.on_step("seal")
         count = max(partitions, _partition_count(current), lineages(self.storage)[-1].partition + 1)
@@ -155,7 +156,10 @@ class GenerationChange:
         return FileOrigin(last.lake_id, last.partition, last.seq + 1, self.writer, last.pipeline_version, {})
 
     def _carry_events(self, manifest: Manifest, carried: Sequence[_CarriedFiles]) -> None:
-        """Distribute the open events of an old partition. Events that no close has seen stay in separate segments."""
+        """Copy an old partition's open events to the new partitions of their units.
+
+        Events that no close has seen go into separate segments, because they must still be checked for lateness.
+        """
         decided = decided_offsets(self.storage, manifest)
         for is_new in (False, True):
             segments = [segment for segment in manifest.segments if manifest.is_new(segment) == is_new]
@@ -170,7 +174,7 @@ class GenerationChange:
     def _carry_windows(
         self, manifest: Manifest, horizons: Mapping[str, Horizon], carried: Sequence[_CarriedFiles]
     ) -> None:
-        """Distribute closed windows, so that none reopens.
+        """Copy closed windows to the new partitions of their units, so that a late exposure cannot reopen a window.
 
         The windows are read from the facts. A new partition may be further behind than an old partition, so it may need
         windows that the old residue no longer has.
@@ -204,7 +208,8 @@ class GenerationChange:
         count = len(next_generation.topics)
         manifest = self._inherit_history(empty, sealed[partition::count], carried.origin)
 
-        # A unit's partition is its hash modulo the count, so only these old partitions can have units of the new one.
+        # A unit's partition is its hash modulo the partition count. So a unit's old and new partition numbers are equal
+        # modulo the greatest common divisor of the two counts.
         old_count = _partition_count(sealed)
         step = gcd(old_count, count)
         sources = sealed[partition % step : old_count : step]
@@ -248,7 +253,7 @@ class GenerationChange:
         return archive_long_lists(self.storage, manifest, carried.origin)
 
     def _inherit_history(self, manifest: Manifest, predecessors: Sequence[Manifest], origin: FileOrigin) -> Manifest:
-        """Return the manifest with the table files of its predecessors, and with their account of offsets."""
+        """Return the manifest with the table files, totals and offset history of the old partitions added."""
         totals = Counter[str]()
         lists = defaultdict[str, tuple[object, ...]](tuple)
         for old in predecessors:
@@ -266,7 +271,10 @@ class GenerationChange:
         return manifest
 
     def _merge_horizons(self, sources: Sequence[Manifest], sealed: Sequence[Manifest]) -> dict[str, Horizon]:
-        """Return the horizons of the slowest old partition, so that the change makes no open or unread event late."""
+        """Return how far each flag is decided in a new partition: the earliest such time of its old partitions.
+
+        With a later time, open or unread events of the slowest old partition would become late.
+        """
         by_flag = defaultdict[str, list[Horizon]](list)
         for manifest in sealed:
             for flag, horizon in manifest.horizons.items():

@@ -36,7 +36,10 @@ def unreadable_files(storage: Storage, manifest: Manifest) -> list[SegmentRef | 
 
 
 def skip_expired(storage: Storage, base: Manifest, gaps: Sequence[Gap], writer: str, now: int) -> None:
-    """Commit a manifest that continues after the gaps, which begin at next offsets of `base`. Raises Fenced."""
+    """Commit a manifest that skips records which expired in Kafka before they were read.
+
+    Raises Fenced. Each gap must begin at its topic's next offset in `base`.
+    """
     topics = dict(base.topics)
     lost = {}
     for gap in gaps:
@@ -104,7 +107,8 @@ def _lost_offsets(
             spans.append(span.model_copy(update={"first_offset": min(firsts)}))
 
     searched = [base]
-    if any(segment.has_carried for segment in dropped):  # other records of the same logs may now be in any partition
+    # Records from an earlier generation's partition may now be spread over all partitions.
+    if any(segment.has_carried for segment in dropped):
         searched += others
         spans += [span for manifest in searched for span in manifest.earlier_logs]
 
@@ -152,9 +156,10 @@ def _add_losses(
 
 
 def _recount_open_events(storage: Storage, manifest: Manifest) -> Manifest:
-    """Correct the count of inherited offsets.
+    """Correct the number of offsets that a partition took over from earlier generations, after a loss.
 
-    If several partitions lose carried events, the first partition records the losses of all of them.
+    If several partitions lose such events, the first partition records all of the losses, including events that it
+    never had.
     """
     if manifest.inherited is None:
         return manifest

@@ -35,7 +35,7 @@ _NOT_FROM_RECORDS: Final = frozenset({"kind", "topic", "reason", "stage", "contr
 
 
 class IdMention(NamedTuple):
-    """An ID in a row of another unit."""
+    """An occurrence of a forgotten ID in a row of another unit."""
 
     identifier: str
     column: str
@@ -54,7 +54,8 @@ class MentionEraser:
         long_ids = [identifier for identifier in ids if len(identifier) >= MIN_SEARCHED_ID_LENGTH]
         self._numbers = {float(long_id): long_id for long_id in long_ids if _is_long_number(long_id)}
 
-        # Each spelling is looked up by its rarest word, so the time does not grow with the number of IDs.
+        # Index each form of an ID (plain or percent-encoded) by its rarest word. A search then looks up the words of a
+        # text, so its time does not grow with the number of IDs.
         spellings = {spelling: long_id for long_id in long_ids for spelling in (long_id, quote(long_id, safe=""))}
         frequency = Counter(word for long_id in long_ids for word in _WORD.findall(long_id))
         self._by_word = defaultdict[str, dict[str, str]](dict)
@@ -77,7 +78,10 @@ class MentionEraser:
         return may_mention
 
     def in_row(self, row: dict[str, Any]) -> set[IdMention]:
-        """Return the mentions in a row. If the unit ID has mentions, skip the other columns, which repeat them."""
+        """Return where the IDs occur in a row.
+
+        If the row's unit ID contains one of the IDs, only that is reported, because other columns repeat the unit ID.
+        """
         unit = row.get("unit_id") or ""
         if in_unit := self.in_text(unit):
             return {IdMention(identifier, "unit_id", unit) for identifier in in_unit}
@@ -123,7 +127,7 @@ class MentionEraser:
             ],
             "value": lambda value: _as_text(value, self._erase_json),
         }
-        if "stage" in row:  # a refused record, whose names may be anything
+        if "stage" in row:  # a refused record is not validated, so even its flag key or variation may contain an ID
             erasers |= {"flag_key": self.erase, "variation": self.erase}
         return row | {column: erase(row[column]) for column, erase in erasers.items() if row.get(column)}
 
@@ -134,7 +138,7 @@ class MentionEraser:
         return text
 
     def erase_value(self, text: str) -> str:
-        """Do what `erase` does, and also replace a text that is a short ID."""
+        """Like `erase`, but also replace a text that equals an ID which is too short to search for inside texts."""
         return self._pseudonym(text) if text in self._ids else self.erase(text)
 
     def _erase_json(self, text: str) -> str:
@@ -155,7 +159,7 @@ class MentionEraser:
         return number in self._numbers and field not in self._metric_fields
 
     def _spellings(self, text: str) -> dict[str, str]:
-        """Return the spellings that may be in a text, the longest first, each with its ID."""
+        """Return the plain or percent-encoded IDs that may occur in a text, longest first, mapped to the plain ID."""
         spellings: dict[str, str] = {}
         for word in _WORD.findall(text):
             spellings |= self._by_word.get(word, {})
@@ -197,7 +201,10 @@ class MentionEraser:
 
 
 def possible_ids(text: str) -> set[str]:
-    """Return the parts of a text that could be a mention, for a lookup in a list that has only hashes."""
+    """Return all substrings of a text that could be an ID.
+
+    Tombstones store only hashes of forgotten IDs, so each substring has to be hashed and looked up.
+    """
     values = [_unescape(token) for token in _JSON_TOKEN.findall(text)] if "{" in text else [text]
     parts = set()
     for value in {*values, *map(unquote, values)}:
@@ -209,7 +216,7 @@ def possible_ids(text: str) -> set[str]:
 
 
 def _is_long_number(identifier: str) -> bool:
-    """Return whether workers may have stored an ID as a number that is too long to be a coincidence."""
+    """Return whether an ID is numeric, and so long that an equal number in an event is unlikely to be a coincidence."""
     match = _NUMBER.fullmatch(identifier)
     return match is not None and len(match["digits"]) >= MIN_SEARCHED_ID_LENGTH
 

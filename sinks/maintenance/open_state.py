@@ -41,7 +41,10 @@ def undecided_events(
 
 
 def closed_windows(storage: Storage, manifest: Manifest, horizons: Mapping[str, Horizon]) -> Iterator[pa.Table]:
-    """Read from a partition's facts the windows that a close with these horizons needs; yield them as residue rows."""
+    """Rebuild residue rows from a partition's facts: the closed windows that later closes still need.
+
+    `horizons` says how far each flag's events are decided.
+    """
     needed_after = {flag: horizon.decided_through - horizon.longest_window for flag, horizon in horizons.items()}
     earliest_start = min((needed_after[flag] - horizons[flag].longest_window for flag in horizons), default=0)
 

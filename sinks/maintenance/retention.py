@@ -37,7 +37,7 @@ class RetentionPolicy:
     """How long rows are kept, in µs; None keeps them forever."""
 
     events: int | None = None
-    """Applies to all records, whatever their fate."""
+    """The retention period of all rows except facts: joined, unjoined, refused and open records alike."""
     facts: int | None = None
 
     def cutoffs(self, now: int) -> dict[str, int]:
@@ -178,7 +178,10 @@ class RetentionEnforcer:
 
 
 def _limit_to_one_round(files: Sequence[FileRef]) -> tuple[list[FileRef], int]:
-    """Return the files of the oldest days that fit into one commit, and the start of the first day that does not."""
+    """Return the files of as many of the oldest days as one commit can delete.
+
+    Also return the start of the first day that does not fit, or `_END_OF_TIME` if all days fit.
+    """
     chosen: list[FileRef] = []
     rows = 0
     for day_start, group in groupby(sorted(files, key=day_of), key=day_of):
@@ -203,7 +206,7 @@ def _may_contain(base: Manifest, segment: SegmentRef, offsets: OffsetsByLog) -> 
 
 
 def _advance_horizons(base: Manifest, cutoffs: Mapping[str, int], expired: _ExpiredRows) -> dict[str, Horizon]:
-    """Return all horizons, with `events_since` or `facts_since` at the cutoff for each flag that lost such rows."""
+    """Return each flag's `Horizon`, updated with the time before which its events or facts are now deleted."""
     horizons = dict(base.horizons)
     for table, flags in expired.flags_by_table.items():
         for flag in flags & horizons.keys():

@@ -49,7 +49,7 @@ class RemovedRows:
     """Rows that are removed from a partition on purpose."""
 
     rows: Counter[str] = field(default_factory=Counter)
-    """Their number by fate, as in `sinks.committing.manifest.Removal`."""
+    """The number of removed rows by fate, as in `sinks.committing.manifest.Removal`."""
     _offsets: dict[PartitionLog, list[Integers]] = field(default_factory=lambda: defaultdict(list))
 
     def add(self, rows: pa.Table, table: str | None = None) -> None:
@@ -76,7 +76,10 @@ class NewFiles:
     files: Sequence[FileRef] | None = None
     """All table files; None if they are unchanged."""
     removed: Mapping[str, RemovedRows] | None = None
-    """The deleted rows by rule. Unless it is None, old segments are deleted at once, even under running queries."""
+    """The deleted rows, by the reason for their deletion, such as `forget`.
+
+    If this is set, replaced segments are deleted at once, even if a running query still needs them.
+    """
     fields: Mapping[str, object] = field(default_factory=dict)
     """Other changes of the manifest."""
 
@@ -100,7 +103,7 @@ class PartitionRewriter:
         self._committer = ManifestCommitter(storage, lambda step: on_step(f"{name} {step}"))
 
     def stage(self, base: Manifest) -> FileOrigin:
-        """Begin the staging step, and return the origin for the new files."""
+        """Report that staging begins, and return the checkpoint identity under which the new files are written."""
         self._stage()
         return FileOrigin(base.lake_id, base.partition, base.seq + 1, self._new_id(), base.pipeline_version, {})
 
@@ -142,7 +145,8 @@ class PartitionRewriter:
         if change.removed is None:
             return manifest
 
-        # Backdating the retirement makes this commit delete the old segments, which contain the removed rows.
+        # Replaced segments are normally kept for a grace period, but these contain the removed rows. Setting their time
+        # to 0 makes this commit delete them at once.
         retired = (
             file.model_copy(update={"at": 0}) if file.name.startswith("segments/") else file
             for file in manifest.retired

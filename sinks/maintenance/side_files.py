@@ -19,7 +19,7 @@ def erase_in_histories(storage: Storage, mentions: MentionEraser, *, dry_run: bo
     """Replace the IDs in signals and the history of replays and imports; return the number of files that had one."""
 
     def erase_file(name: str) -> bool:
-        with suppress(FileNotFoundError, ValueError):  # a marker, which has no content
+        with suppress(FileNotFoundError, ValueError):  # empty marker files are not JSON, and are skipped
             content = json.loads(storage.read(name))
             erased = _erase(content, mentions, is_free_text=False)
             if erased != content and not dry_run:
@@ -31,7 +31,7 @@ def erase_in_histories(storage: Storage, mentions: MentionEraser, *, dry_run: bo
 
 
 def unreachable_files(storage: Storage, mentions: MentionEraser) -> Iterator[str]:
-    """Yield a sentence about each file that may have one of the IDs, and that must not or cannot be changed."""
+    """Yield a warning for each file that may contain a forgotten ID, but from which the ID cannot be erased."""
     for name in storage.list("contracts"):
         if ids := mentions.in_text(storage.read(name).decode(errors="replace")):
             yield f"the stored flag file {name} contains {min(ids)}; it cannot be changed, since facts depend on it"

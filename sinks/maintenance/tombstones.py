@@ -17,7 +17,10 @@ _DIRECTORY: Final = "forgotten"
 
 
 class TombstoneCutoff(NamedTuple):
-    """The times in µs up to which an ID is forgotten. A record is covered if either of its times is not later."""
+    """The times in µs up to which an ID's records are forgotten.
+
+    A record is forgotten if its record time or its event time is at or before the corresponding cutoff.
+    """
 
     event_time: int = -1
     record_time: int = -1
@@ -30,7 +33,7 @@ NOT_FORGOTTEN: Final = TombstoneCutoff()
 
 
 def attribute_id(name: str, value: str) -> str:
-    """Return the ID under which the units with an attribute are forgotten."""
+    """Return the tombstone key for forgetting all units that have this attribute value."""
     return f"{name}\0{value}"
 
 
@@ -38,7 +41,7 @@ class TombstoneStore:
     """The forgotten IDs of a lake, as of the last `refresh`."""
 
     def __init__(self, storage: Storage, lake_id: str) -> None:
-        """Read the list."""
+        """Load the tombstones from the lake."""
         self.latest = NOT_FORGOTTEN
         """The latest cutoff of any ID. No record after it is forgotten, so live traffic needs no lookups."""
         self._storage = storage
@@ -49,7 +52,7 @@ class TombstoneStore:
         self.refresh()
 
     def cutoff(self, identifier: str) -> TombstoneCutoff:
-        """Return which records of an ID are forgotten."""
+        """Return the times up to which the records of an ID are forgotten."""
         return self._cutoffs.get(self._digest(identifier), NOT_FORGOTTEN)
 
     def refresh(self) -> None:
@@ -59,13 +62,13 @@ class TombstoneStore:
                 try:
                     self._merge(msgspec.json.decode(self._storage.read(name), type=dict[str, TombstoneCutoff]))
                 except FileNotFoundError:
-                    pass  # it was merged into a file that the next listing has
+                    pass  # another process merged the file into a new file, which the next listing will find
                 except msgspec.DecodeError:
                     raise DamagedFile(f"{name} is damaged; restore it from a backup of the lake") from None
                 self._files.add(name)
 
     def add(self, cutoffs: Mapping[str, TombstoneCutoff], new_id: Callable[[], str]) -> None:
-        """Add IDs durably. Writes the whole list to one new file, and deletes the files that it was read from."""
+        """Store tombstones for these IDs. All tombstones are written to one new file, which replaces the old files."""
         self.refresh()
         self._merge({self._digest(identifier): cutoff for identifier, cutoff in cutoffs.items()})
         name = f"{_DIRECTORY}/{new_id()}.json"

@@ -82,7 +82,8 @@ class BucketStorage:
                     self._store.put(validate_name(name), data, mode="create")
                 except AlreadyExistsError:
                     self._conditional_writes_verified = True
-                    with suppress(FileNotFoundError):  # S3 also refuses a put during another request for the name
+                    # S3 also refuses a put that races with another request, so the object may not exist.
+                    with suppress(FileNotFoundError):
                         return self.read(name) == data
                     continue
                 if not self._conditional_writes_verified:
@@ -174,7 +175,7 @@ class BucketStorage:
             return [entry for page in self._store.list(f"{validate_name(directory)}/") for entry in page]
 
     def _copy(self, source: str, name: str) -> None:
-        """Let the store copy the object; on Azure, send it again.
+        """Copy an object with a server-side copy. On Azure, upload it again instead.
 
         Azure copies asynchronously. It shows an empty object until the copy is done, and the copy fails if the source
         is deleted meanwhile.

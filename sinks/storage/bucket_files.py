@@ -127,10 +127,11 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
 
 
 class _File(io.RawIOBase):
-    """A file that is read a range at a time, without reading ahead: DuckDB collects what it needs into few ranges.
+    """A file that is read a range at a time.
 
-    DuckDB reads a range by `seek` and `read`, from several threads at once. So a read begins where its own thread has
-    sought, or else where the last read ended.
+    It does not read ahead, because DuckDB already combines its reads. Several DuckDB threads call `seek` and `read` at
+    once. So a read begins at the position of its own thread's last `seek`, or, without a `seek`, where the previous
+    read ended.
     """
 
     def __init__(self, read_range: Callable[[int, int], bytes], size: int) -> None:

@@ -51,7 +51,7 @@ class FileCache:
         self._name = _digest(key) + _SHARED if key else uuid4().hex + _PRIVATE
         self._max_bytes = max_bytes
         self._clock = clock
-        self._bytes_until_check = 0  # other caches may already fill the disk
+        self._bytes_until_check = 0  # check at the first write, because other caches may already fill the disk
 
     def path(self, name: str) -> Path | None:
         """Return the path of the cached file; None if it is not cached."""
@@ -71,7 +71,7 @@ class FileCache:
             yield file
 
     def piece(self, name: str, label: str) -> bytes | None:
-        """Return a version or a range of a file; None if it is not cached."""
+        """Return cached bytes of a file, or None. `label` identifies the version or byte range of the file."""
         with suppress(OSError, TemporaryFilesFailed):
             path = self._piece_path(name, label)
             self._touch(path)
@@ -79,24 +79,24 @@ class FileCache:
         return None
 
     def has_piece(self, name: str, label: str) -> bool:
-        """Return whether a piece is cached, and mark it as recently used."""
+        """Return whether a version or byte range of a file is cached, and mark it as recently used."""
         with suppress(OSError, TemporaryFilesFailed):
             self._touch(self._piece_path(name, label))
             return True
         return False
 
     def add_piece(self, name: str, label: str, content: bytes) -> None:
-        """Keep a version or a range of a file, unless it cannot be written."""
+        """Cache the bytes of a version or byte range of a file. A failure to write the cache is ignored."""
         with suppress(TemporaryFilesFailed), self._writing(self._piece_path(name, label)) as file:
             file.write(content)
 
     def evict(self, *names: str) -> None:
-        """Delete the cached copies of these files, but not their pieces."""
+        """Delete the cached whole copies of these files. Bytes that `add_piece` has cached are kept."""
         for name in names:
             self._file_path(name).unlink(missing_ok=True)
 
     def evict_pieces(self) -> None:
-        """Delete all pieces. Unlike whole files, they were not checked against a checksum."""
+        """Delete all bytes that `add_piece` has cached. Unlike whole files, they were not verified by a checksum."""
         for path in self._directory().glob(f"*{_PIECE}"):
             path.unlink(missing_ok=True)
 
@@ -139,7 +139,7 @@ class FileCache:
         copies: list[_Copy] = []
         for root in roots:
             copies += _copies_in(root, f"*{_SHARED}/*")
-            # Only pieces: a private cache's whole files may be the only copies.
+            # Never evict whole files from a private cache, because they may not exist anywhere else.
             copies += _copies_in(root, f"*{_PRIVATE}/*{_PIECE}")
         available = shutil.disk_usage(process_directory()).free + sum(copy.size for copy in copies)
         capacity = min(MAX_CACHE_BYTES, available // 2)

@@ -217,9 +217,10 @@ def _fsync(handle: int, path: Path) -> None:
 
 
 def _link(temporary: Path, path: Path) -> bool:
-    """Create a hard link unless `path` exists, and return whether the file is linked. Raises `FileNotFoundError`.
+    """Create a hard link unless `path` exists, and return whether the file is linked.
 
-    After a lost reply, a network file system may report that its own new link already exists. The link count shows it.
+    Raises `FileNotFoundError`. If a network file system loses a reply and retries, it may report "already exists" for
+    the link that it has just created. The file's link count reveals this case.
     """
     try:
         os.link(temporary, path)

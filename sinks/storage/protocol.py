@@ -78,9 +78,10 @@ class Storage(Protocol):
     """The files of one lake, shared by any number of workers and readers."""
 
     listing_s: float
-    """How many seconds a directory listing may take. A listing may show one change but miss an earlier change.
+    """The time in seconds that writers allow for a concurrent directory listing to finish.
 
-    It is 0 if names are listed in sorted order: then a listing sees each name in a state no older than the name before.
+    A listing that overlaps two changes may show the later change but miss the earlier change. This is 0 for a storage
+    that lists names in sorted order, because the order in which a listing sees the files is then known.
     """
 
     def create_once(self, name: str, data: bytes) -> bool:
@@ -132,7 +133,7 @@ class Storage(Protocol):
 
 
 def validate_name(name: str) -> str:
-    """Return the name; raises ValueError if it leaves the lake or is hidden."""
+    """Return the file name; raises ValueError if it points outside the lake or to a hidden file."""
     parts = name.split("/")
     if not all(parts) or any(part.startswith(".") for part in parts):
         raise ValueError(f"{name!r} is not a valid name in a lake")

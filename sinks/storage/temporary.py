@@ -46,7 +46,10 @@ def _delete_at_exit() -> None:
 
 
 def _delete_leftovers() -> None:
-    """Delete the directories of processes that were killed. In a container, the next process has the same ID."""
+    """Delete the temporary directories that killed processes have left behind.
+
+    This includes directories with our own process ID, because a restarted container reuses the ID.
+    """
     for directory in Path(gettempdir()).glob(f"{_PREFIX}*-*"):
         owner = directory.name.removeprefix(_PREFIX).partition("-")[0]
         if owner.isdecimal() and (owner == str(os.getpid()) or not _is_running(int(owner))):

@@ -12,5 +12,5 @@ def test_file_schemas_store_dictionary_columns_as_strings() -> None:
         assert plain == coded.with_type(text.get(coded.type, coded.type))
 
 
-def test_there_is_a_model_for_each_kind() -> None:
+def test_each_kind_of_event_has_a_pydantic_model() -> None:
     assert tuple(MODELS) == KINDS

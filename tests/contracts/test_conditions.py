@@ -26,7 +26,7 @@ MATCHES = [
 
 @pytest.mark.parametrize(("wanted", "matching"), MATCHES)
 @pytest.mark.parametrize("is_negated", [False, True])
-def test_python_arrow_and_sql_agree(wanted, matching, is_negated):
+def test_where_conditions_give_the_same_result_in_python_arrow_and_sql(wanted, matching, is_negated):
     condition = Condition.of("f", {"not": wanted} if is_negated else wanted)
     expected = [(value in matching) != is_negated for value in VALUES]
     assert [*map(condition.matches, VALUES)] == expected

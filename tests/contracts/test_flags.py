@@ -169,7 +169,7 @@ def test_the_first_error_is_raised_and_the_others_are_counted() -> None:
     )
 
 
-def test_a_book_finds_contracts_by_flag_experiment_and_version() -> None:
+def test_contracts_can_be_looked_up_by_flag_experiment_and_version() -> None:
     book = read_contracts({"b.yaml": EXAMPLE, "a.yaml": _flag("string", "{a: m}")})
     assert [contract.flag_key for contract in book] == ["f", "support_answer_model_route"]
     assert len(book) == 2
@@ -178,7 +178,7 @@ def test_a_book_finds_contracts_by_flag_experiment_and_version() -> None:
     assert book.versions[CONTRACT.version] == CONTRACT
 
 
-def test_a_book_refuses_two_files_of_one_flag() -> None:
+def test_two_flag_files_with_the_same_flag_key_are_refused() -> None:
     with pytest.raises(ContractError) as refused:
         read_contracts({"a.yaml": EXAMPLE, "b.yaml": FLAG_ONLY})
     assert str(refused.value) == (
@@ -186,13 +186,13 @@ def test_a_book_refuses_two_files_of_one_flag() -> None:
     )
 
 
-def test_a_book_refuses_two_files_of_one_experiment() -> None:
+def test_two_flag_files_with_the_same_experiment_key_are_refused() -> None:
     other = EXAMPLE.replace("key: support_answer_model_route\n", "key: another\n", 1)
     with pytest.raises(ContractError, match=r"b.yaml:31: experiment.key: .* is also the key in a.yaml"):
         read_contracts({"a.yaml": EXAMPLE, "b.yaml": other})
 
 
-def test_a_book_reports_the_first_wrong_file_by_name() -> None:
+def test_the_alphabetically_first_invalid_flag_file_is_reported() -> None:
     with pytest.raises(ContractError, match=r"^a.yaml:1"):
         read_contracts({"b.yaml": "", "a.yaml": ""})
 
@@ -209,7 +209,7 @@ def test_every_example_loads() -> None:
     assert read_contracts({file.name: file.read_text(encoding="utf-8") for file in files})
 
 
-def test_a_ratio_and_a_guardrail_are_compared_but_are_not_in_facts() -> None:
+def test_ratios_and_metrics_of_guardrail_events_are_in_readouts_but_not_in_facts() -> None:
     more = """
     unsafe: {guardrail: unsafe_answer, kind: proportion, aggregate: happened, window: 48h, goal: decrease}
     cost_each: {kind: ratio, numerator: cost, denominator: resolved, goal: decrease, margin: 10%}

@@ -61,7 +61,7 @@ def test_a_path_finds_its_value_in_a_record(path, record, value):
     assert make_finder([path])(record) == value
 
 
-def test_listed_paths_are_found():
+def test_every_path_that_list_paths_returns_leads_to_a_value():
     record = {"a.b": {"c": 1}, "list": [{"x": True}], "text": '{"y": "z"}', "tags": ["a"], "none": None}
     listed = dict(list_paths(record))
     assert listed == {"a.b.c": "number", "list.*.x": "boolean", "text.y": "text", "tags": "list"}

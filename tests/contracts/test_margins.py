@@ -19,6 +19,6 @@ def test_a_margin_is_a_share_of_control_or_in_the_metrics_own_unit(written, marg
 
 
 @pytest.mark.parametrize("written", ["a tenth", "0.1", "-5%", 0, -1, True, None, float("nan"), float("inf"), "0%"])
-def test_other_margins_are_refused_with_an_example(written):
+def test_invalid_margins_are_refused_with_an_example(written):
     with pytest.raises(ValueError, match="such as 10%"):
         Margin.of(written)

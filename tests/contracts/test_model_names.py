@@ -46,7 +46,7 @@ def accepts(route, model):
         ("llama3:8b", "ollama/llama3:8b", "llama3:70b qwen:8b 8b"),
     ],
 )
-def test_dates_and_providers_name_the_same_model_unless_pinned(planned, same, other):
+def test_model_names_match_with_any_date_or_provider_unless_the_flag_file_names_one(planned, same, other):
     assert [name for name in f"{same} {other}".split() if accepts(Route(planned), name)] == same.split()
 
 
@@ -58,7 +58,7 @@ def test_a_model_name_matches_itself_literally(name):
     assert not accepts(Route(name), "z")
 
 
-def test_listing_models_keeps_the_epoch():
+def test_adding_a_models_list_to_a_route_keeps_the_epoch():
     text = EXAMPLE.replace("support_model_b", "support_model_b\n      models: [gpt-4.1, o3]")
     listed = load_contract(text, "flag.yaml")
     route = listed.variations["candidate"]

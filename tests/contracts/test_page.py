@@ -83,7 +83,7 @@ def test_every_kind_of_rollback_rule_is_on_the_page() -> None:
     assert shown in PAGE, shown
 
 
-def test_every_block_is_on_the_page() -> None:
+def test_every_flag_file_block_is_documented() -> None:
     assert {model.__name__ for model in (*BLOCKS.values(), *ROLLBACK_RULES)} == set(
         FlagFile.model_json_schema()["$defs"]
     )

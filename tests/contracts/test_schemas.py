@@ -128,7 +128,7 @@ def test_metrics_are_described_and_other_fields_are_allowed() -> None:
     assert VALIDATORS["one", "outcome"].is_valid({**VALID["outcome"], "another": 1})
 
 
-def test_a_metric_that_reads_no_further_field_needs_no_description() -> None:
+def test_a_metric_without_a_custom_field_adds_no_property_to_the_schema() -> None:
     text = EXAMPLE.replace(
         "field: latencyMs, kind: quantile, quantile: 0.95, aggregate: max", "kind: mean, aggregate: count"
     )
@@ -241,7 +241,7 @@ def test_the_flag_file_schema_accepts_every_file_that_loads(place: tuple[tuple[s
 @pytest.mark.slow
 @given(st.data())
 @example(None)
-def test_schema_and_reader_agree_on_any_two_changes_of_a_flag_file(data: st.DataObject | None) -> None:
+def test_json_schema_and_parser_agree_on_the_validity_of_a_mutated_flag_file(data: st.DataObject | None) -> None:
     """References and orders across the file are left out, because a schema cannot check them: see the next test."""
     changed = json.loads(json.dumps(WHOLE))
     for path, values in data.draw(st.lists(st.sampled_from(PLACES), max_size=2)) if data else []:

@@ -25,7 +25,7 @@ from tests.support.waiting import until
 UNITS = [f"u{number}" for number in range(12)]
 
 
-def test_unread_records_reach_their_units_after_partitions_were_added(
+def test_unread_records_are_rerouted_and_joined_after_partitions_were_added(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:
     deployment = deploy(apache.bootstrap, reroute=False, close_interval="100ms")
@@ -53,7 +53,7 @@ def test_unread_records_reach_their_units_after_partitions_were_added(
     assert find_problems(deployment.settings, open_storage(deployment.settings.lake), ContractBook()) == []
 
 
-def test_other_consumer_groups_are_a_warning_while_workers_may_copy_records(on_apache: Deployment) -> None:
+def test_the_topic_check_warns_that_other_consumer_groups_will_see_rerouted_copies(on_apache: Deployment) -> None:
     def problems(deployment: Deployment) -> list[tuple[str, str, bool]]:
         found = find_problems(deployment.settings, open_storage(deployment.settings.lake), ContractBook())
         return [(problem.severity, problem.topic, "billing" in problem.message) for problem in found]

@@ -80,7 +80,7 @@ def test_every_record_has_one_fate(read: Read) -> None:
     assert len(places) - len(with_fate) == len(open_now) + PARTITIONS  # the last guardrails are open, too
 
 
-def test_the_account_covers_every_offset(read: Read) -> None:
+def test_the_account_view_gives_every_offset_a_fate(read: Read) -> None:
     """Control records and aborted records count as undelivered. Records in open windows count as open."""
     connection = connect(read.deployment.settings.lake)
     try:

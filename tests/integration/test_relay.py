@@ -209,7 +209,7 @@ def test_the_guide_leads_from_a_topic_to_a_readout(apache, settings_for, tmp_pat
     assert trial.endswith("exit 1\n")
 
 
-def test_the_pages_list_every_metric_and_show_a_valid_file():
+def test_the_docs_list_every_relay_metric_and_show_a_valid_source_file():
     page = docs("relay")
     assert [name for name, metric in RELAY_METRICS.items() if f"`{name}`" not in page or metric.help not in page] == []
     [block] = blocks("", "yaml", docs("source-files"))

@@ -86,7 +86,7 @@ def observed(shop):
 
 
 @pytest.mark.parametrize("first_run", [(), ("--close-windows",)], ids=["open", "closed"])
-def test_losses_count_until_a_retry_corrects_each_event_once(shop, first_run):
+def test_unrelayed_records_count_as_lost_until_a_retry_and_then_count_once(shop, first_run):
     topic = shop.source("orders", ORDERS, 1)
     odd = [order(1, status="b"), order(2, status="wrong"), order(3, size="large"), order(4, at=AT[:-1])]
     shop.publish(topic, [order(0), *odd])
@@ -133,7 +133,7 @@ def test_the_last_version_of_a_row_from_debezium_counts(shop):
     assert totals(shop, "paid") == [0, 15.25, 20, 0, 0, 0]  # changed, paid later, deleted, refunded
 
 
-def test_a_trial_warns_of_records_that_would_be_miscounted(shop):
+def test_trying_a_source_file_warns_of_records_that_would_be_miscounted(shop):
     entry = "{kind: outcome, set: {event: billed}, fields: {unitId: after.user, cost: after.costs.0}}"
     topic = shop.source("orders", f"events: [{entry}]", 1)
     shop.publish(topic, [{"op": "u", "after": {"user": "c1", "costs": ["BOI=", "BOI="]}}])

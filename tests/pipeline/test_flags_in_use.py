@@ -138,7 +138,7 @@ def test_a_changed_flag_file_takes_effect_only_once_stored_in_the_lake(
     assert windows(a.reload()) == {"route": 12}
 
 
-def test_two_workers_with_different_files_agree(workers: Workers) -> None:
+def test_workers_that_publish_different_flag_files_at_once_end_up_using_the_same_version(workers: Workers) -> None:
     """Both try to create the same release number."""
     workers.write("a", FLAG)
     workers.write("b", TWELVE)
@@ -198,7 +198,7 @@ def test_a_copied_file_does_not_replace_the_original_flag_file(workers: Workers)
     assert a.invalid_files == [str(workers.home / "a" / "copy.yaml")]
 
 
-def test_a_file_that_takes_the_experiment_key_of_another_keeps_its_last_version(workers: Workers) -> None:
+def test_a_flag_keeps_its_last_version_if_an_edit_duplicates_another_experiment_key(workers: Workers) -> None:
     workers.write("a", FLAG)
     workers.write("a", OTHER, "first_by_name.yaml")
     a, _ = workers.start("a")

@@ -71,7 +71,7 @@ async def test_records_that_wait_are_decoded_between_checkpoints() -> None:
 
 
 @pytest.mark.asyncio
-async def test_only_a_backlog_waits_for_checkpoints() -> None:
+async def test_a_running_checkpoint_delays_reading_a_backlog_but_not_live_records() -> None:
     intake, owned = intake_of(Lab())
     async with intake.cpu_lock, asyncio.timeout(60):
         await intake.read_fetch("outcomes", 0, fetch("outcomes", outcome("u1", 0), end=1))

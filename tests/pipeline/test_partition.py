@@ -85,7 +85,7 @@ def test_small_batches_are_buffered_but_guardrails_are_decoded_at_once() -> None
     assert (bench.partition.undecoded_since, bench.partition.unsaved.rows, bench.partition.unsaved.size) == (None, 0, 0)
 
 
-def test_a_freeze_includes_records_awaiting_decoding() -> None:
+def test_the_buffer_for_a_checkpoint_includes_records_that_awaited_decoding() -> None:
     bench = Bench(decode_bytes=10_000)
     bench.read("exposures", arrived(0, exposure(MINE, 0)))
     bench.read("exposures", arrived(1, b"{"), arrived(2, exposure(MINE, 1)))
@@ -105,7 +105,7 @@ def test_the_watermark_does_not_pass_undecoded_records() -> None:
     assert bench.partition.freeze(5).watermark == NOON - 11 * HOUR
 
 
-def test_a_gap_before_a_fetch_is_refused() -> None:
+def test_a_fetch_that_starts_after_the_next_offset_is_rejected() -> None:
     """Records are missing in between, so the caller has to read again."""
     bench = Bench()
     assert not bench.read("exposures", arrived(3, exposure(MINE, 0)), start=3)
@@ -140,7 +140,7 @@ def test_freeze_returns_the_buffered_events_and_resets_the_buffer() -> None:
     assert (again.rows, again.refused, again.next_offsets["exposures"]) == (1, [], 3)
 
 
-def test_age_is_the_time_since_the_first_record_after_a_freeze() -> None:
+def test_the_age_of_a_buffer_is_the_time_since_its_first_record() -> None:
     bench = Bench()
     assert bench.partition.age(50) == 0
     bench.read("exposures", arrived(0, b"{"))  # read at 5
@@ -150,7 +150,7 @@ def test_age_is_the_time_since_the_first_record_after_a_freeze() -> None:
     assert bench.partition.age(70) == 0
 
 
-def test_a_freeze_has_the_offsets_that_each_contract_version_validated() -> None:
+def test_the_buffer_records_the_offsets_that_each_contract_version_validated() -> None:
     bench = Bench()
     bench.read("exposures", arrived(0, b"{"), arrived(1, exposure(MINE, 0)), arrived(2, exposure(MINE, 0)))
     changed = contract(FLAG.replace("24h", "12h"))
@@ -190,7 +190,7 @@ def test_a_misplaced_record_is_copied_to_its_partition() -> None:
     assert unsaved.misplaced == {"crc32": 1}
 
 
-def test_a_copy_keeps_the_event_time_of_an_earlier_copy() -> None:
+def test_rerouting_an_already_copied_record_keeps_its_original_event_time() -> None:
     bench = Bench()
     time = (TIMESTAMP_HEADER, b"2026-06-07T11:00:00Z")
     bench.read("exposures", arrived(0, exposure(MISPLACED, 0), headers=[time]))

@@ -76,7 +76,9 @@ async def test_harm_is_published_while_a_segment_rule_hangs(monkeypatch: pytest.
 
 
 @pytest.mark.asyncio
-async def test_progress_shows_the_rule_that_fails_and_an_idle_flag_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_crashing_rule_reports_no_progress_while_other_rules_and_idle_flags_do(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def fail(_detector, seen, _stretch):
         if len(seen):
             raise ZeroDivisionError

@@ -125,7 +125,7 @@ def test_threads_that_report_the_same_harm_raise_one_signal(fleet):
     assert len(fleet.published) == 1
 
 
-def test_a_worker_that_cannot_read_still_finds_an_issue(fleet, recover):
+def test_a_stalled_worker_still_detects_a_severe_issue(fleet, recover):
     topics = MemoryReader({"guardrails": {7: [report(0)]}})
     watch = GuardrailWatch(Settings(), lambda: topics, fleet.workers[0].detect_severe_issues, fleet)
     watch.start_due(BOOK, read_at=fleet.time - STALL_TIMEOUT)

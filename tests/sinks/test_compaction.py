@@ -126,7 +126,7 @@ def test_rows_that_arrive_in_many_small_files_are_rewritten_only_a_few_times() -
     assert len(left) < 10
 
 
-def test_the_slowest_flag_sets_the_decided_time() -> None:
+def test_a_partition_is_decided_only_up_to_the_earliest_decided_time_of_its_flags() -> None:
     def horizons(*times: int) -> dict[str, Horizon]:
         return {str(place): Horizon(longest_window=1, decided_through=time) for place, time in enumerate(times)}
 

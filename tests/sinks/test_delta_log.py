@@ -100,9 +100,7 @@ def test_a_stream_that_ignores_deletes_continues_after_old_days_were_deleted(tmp
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_merged", [False, True])
-def test_renamed_rows_are_a_change_of_data_even_if_their_file_was_merged_since(
-    tmp_path: Path, *, is_merged: bool
-) -> None:
+def test_pseudonymised_rows_are_a_delta_data_change_even_after_a_compaction(tmp_path: Path, *, is_merged: bool) -> None:
     lab = local_lab(tmp_path)
     update_logs(str(tmp_path), NOON)
     facts = Stream(tmp_path / "tables" / "facts")
@@ -116,7 +114,7 @@ def test_renamed_rows_are_a_change_of_data_even_if_their_file_was_merged_since(
         facts.read(ignore_deletes=True)
 
 
-def test_a_stream_stops_if_rows_were_merged_before_it_saw_them(tmp_path: Path) -> None:
+def test_a_delta_streaming_reader_fails_if_unread_rows_were_compacted(tmp_path: Path) -> None:
     lab = local_lab(tmp_path)
     update_logs(str(tmp_path), NOON)
     unjoined = Stream(tmp_path / "tables" / "unjoined")
@@ -179,7 +177,7 @@ def test_credentials_may_come_from_a_profile(bucket_lake: str, tmp_path: Path, m
 
 
 @pytest.mark.slow
-def test_a_long_log_has_checkpoints_and_few_versions(tmp_path: Path) -> None:
+def test_a_delta_log_with_many_updates_has_checkpoints_and_keeps_few_versions(tmp_path: Path) -> None:
     """The checkpoint files must not be read as rows."""
     storage = open_storage(str(tmp_path))
     copy_lake(lab_with_small_files().storage, storage)
@@ -199,7 +197,7 @@ def test_a_long_log_has_checkpoints_and_few_versions(tmp_path: Path) -> None:
     assert audit(storage, None).clean
 
 
-def test_a_new_column_of_a_table_is_in_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_table_column_appears_in_the_delta_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     copy_lake(lab_with_small_files().storage, open_storage(str(tmp_path)))
     update_logs(str(tmp_path), NOON)
     monkeypatch.setitem(TABLES, "facts", TABLES["facts"].append(pa.field("added", pa.string())))

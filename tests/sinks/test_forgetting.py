@@ -82,7 +82,7 @@ def test_facts_can_be_kept_under_a_pseudonym(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_a_worker_continues_and_later_records_are_new(lab: Lab) -> None:
+def test_a_worker_resumes_after_a_unit_is_removed_and_joins_its_later_records(lab: Lab) -> None:
     writer = lab.writer()
     lab.publish("exposures", exposure("u1", 100), exposure("u9", 100))
     lab.read_all(writer)

@@ -14,7 +14,7 @@ def test_no_more_threads_run_than_fit_into_the_memory_limit(cores, megabytes, th
         assert connection.sql("SELECT current_setting('threads')").fetchall() == [(threads,)]
 
 
-def test_a_query_without_space_to_spill_ends_with_one_line(capsys):
+def test_a_query_without_temporary_disk_space_fails_with_a_one_line_error(capsys):
     with open_database() as connection:
         limit_memory(connection, 20)
         connection.execute("SET max_temp_directory_size = '1MB'")

@@ -35,7 +35,7 @@ def test_the_newest_manifest_has_the_highest_number(storage: Storage) -> None:
     assert lineage.at(10) == manifest(10)
 
 
-def test_names_sort_like_their_numbers(storage: Storage) -> None:
+def test_manifest_file_names_sort_in_checkpoint_order(storage: Storage) -> None:
     assert Lineage(storage, 3).name(12) == "manifests/p00003/000000000012.json"
 
 
@@ -46,7 +46,7 @@ def test_other_files_in_the_directory_are_not_manifests(storage: Storage) -> Non
     assert lineage.seqs() == [1]
 
 
-def test_a_writer_is_fenced_if_its_number_is_taken(storage: Storage) -> None:
+def test_a_writer_is_fenced_if_its_manifest_number_is_taken(storage: Storage) -> None:
     lineage = committed(storage, 1)
     with pytest.raises(
         Fenced, match="partition 3: checkpoint 1 comes too late, another writer has committed 1; recover"
@@ -55,7 +55,7 @@ def test_a_writer_is_fenced_if_its_number_is_taken(storage: Storage) -> None:
     assert lineage.at(1).writer == "a"
 
 
-def test_a_writer_is_fenced_if_its_number_was_pruned(storage: Storage) -> None:
+def test_a_writer_is_fenced_if_a_manifest_with_its_number_existed_and_was_deleted(storage: Storage) -> None:
     """A writer hung while others committed up to 50 and pruned up to 39. Number 11 is free, but must not be used."""
     lineage = committed(storage, 39, 40)
     with pytest.raises(Fenced, match="checkpoint 11 comes too late, another writer has committed 40"):
@@ -110,7 +110,7 @@ def test_a_renamed_manifest_is_reported_as_damaged(storage: Storage) -> None:
         lineage.newest()
 
 
-def test_a_missing_number_raises_file_not_found(storage: Storage) -> None:
+def test_reading_a_missing_manifest_raises_file_not_found(storage: Storage) -> None:
     with pytest.raises(FileNotFoundError):
         Lineage(storage, 3).at(1)
 

@@ -158,7 +158,7 @@ def test_a_topic_refuses_impossible_offsets(fields: dict[str, Any], problem: str
         topic(**fields)
 
 
-def test_a_copied_topic_is_validated_when_a_manifest_is_made() -> None:
+def test_a_manifest_rejects_an_invalid_topic_state_made_with_model_copy() -> None:
     broken = topic().model_copy(update={"next_offset": -1})
     with pytest.raises(ValueError, match="next_offset"):
         manifest(topics={"exposure": broken})

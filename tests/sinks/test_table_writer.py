@@ -21,7 +21,7 @@ def piece(number):
 @pytest.mark.parametrize(
     ("waiting_pieces", "files_by_day"), [(0, [PIECES] * 3), (2.5, [2, 1, 1]), (2 * PIECES, [1, 1, 1])]
 )
-def test_the_largest_day_is_written_first(waiting_pieces, files_by_day):
+def test_a_full_buffer_first_writes_the_day_with_the_most_data(waiting_pieces, files_by_day):
     storage = MemoryStorage()
     writer = TableWriter(storage, stamp(), round(waiting_pieces * piece(0).nbytes))
     for number in range(PIECES):

@@ -34,14 +34,23 @@ from contracts.errors import TopicsUnfit
 from contracts.records import MAX_VALUE_BYTES, Record, TruncatedValue
 
 PART_RECORDS: Final = 8_000
-"""Records decoded together: 12 ms of the event loop's time. The fixed cost of a part is then 0.04 µs a record."""
+"""The maximum number of records that are decoded together.
+
+They block the event loop for 12 ms, and the overhead per call is only 0.04 µs per record.
+"""
 
 PART_BYTES: Final = 4 * 2**20
-"""The maximum size of a part, unless a single batch is larger: 0.1 s for records of 40 metrics and 2 KB."""
+"""The maximum bytes that are decoded together, unless a single Kafka batch is larger.
+
+Decoding this much takes 0.1 s if each record has 2 KB and 40 metrics.
+"""
 
 
 MAX_UNPACKED_BYTES: Final = MAX_VALUE_BYTES
-"""Uncompressed bytes that are unpacked together: JSON in a batch of 1 MB, Kafka's default limit, takes up to 13 MB."""
+"""The maximum uncompressed bytes that are unpacked at once.
+
+An ordinary batch fits: 1 MB of compressed JSON, which is Kafka's default limit, expands to at most 13 MB.
+"""
 
 _MAX_RECORDS: Final = 100_000  # unpacked at a time; as Python objects, small records take ten times their size
 
@@ -179,7 +188,7 @@ def _unpack_whole(batch: memoryview, scratch: memoryview) -> RecordRun | None:
 
 
 def _decompress(batch: memoryview, scratch: memoryview) -> memoryview:
-    """Return the batch as it would be without compression. Live batches have a few records, so fixed costs matter."""
+    """Return a Kafka batch in uncompressed form. Batches are often tiny, so the overhead per call must be low."""
     codec = batch[_ATTRIBUTES] & _CODEC
     if codec == 0:
         return batch
@@ -207,7 +216,7 @@ def _open_stream(batch: memoryview) -> pa.NativeFile:
 
 
 def _unpack_streaming(batch: memoryview) -> Iterator[RecordRun]:
-    """Yield the records in runs, reading field by field: 4 µs a record instead of 0.2."""
+    """Yield a batch's records in groups, parsing a stream field by field. This takes 4 µs per record instead of 0.2."""
     source = io.BufferedReader(_open_stream(batch))
     header = DefaultRecordBatch(batch)
     records = list[Record]()
@@ -312,7 +321,7 @@ class _Batches(aiokafka.consumer.fetcher.PartitionRecords):  # type: ignore[misc
             data = data[size:]
 
     def _is_hidden(self, batch: Any) -> bool:  # noqa: ANN401 - aiokafka is untyped
-        """Return whether the batch is a marker, or belongs to an aborted transaction."""
+        """Return whether the batch is a transaction's commit or abort marker, or belongs to an aborted transaction."""
         if batch.producer_id is not None:  # None before message format 2
             self._consume_aborted_up_to(batch.base_offset)
             if batch.is_control_batch and self._contains_abort_marker(batch):

@@ -231,7 +231,7 @@ class RetryingProducer:
             self._producer = Producer(self._configuration, logger=CLIENT_LOG)
         log.error("the producer of dead letters has failed and is replaced: %s", error.str())
         failed.purge()
-        with suppress(KafkaException):  # if `produce` was the first to raise its error
+        with suppress(KafkaException):  # `poll` raises the fatal error again if `produce` reported it first
             failed.poll(0)
         failed.flush(1)
 

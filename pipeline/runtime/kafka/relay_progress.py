@@ -30,7 +30,7 @@ MAX_RELAY_LAG: Final = 2 * MINUTE
 
 
 class RelayMark(msgspec.Struct, frozen=True):
-    """The state of one source partition."""
+    """A relay's progress in one source partition, which it commits as the metadata of its offset."""
 
     through: int = 0
     """The event time up to which the partition is relayed; 0 if that is not known yet."""
@@ -59,9 +59,9 @@ class RelayProgress:
 
     sources: tuple[SourceProgress, ...]
     topics: Mapping[str, TopicOffsets]
-    """The offsets of the three event topics, read just after the marks.
+    """The offsets of the three event topics.
 
-    They include all events that the marks cover.
+    They are read after the relays' progress, so every event that counts as relayed is before these end offsets.
     """
 
     @property
@@ -69,7 +69,7 @@ class RelayProgress:
         return min(source.through for source in self.sources)
 
     def backlog(self, now: int) -> int:
-        """Return the number of records that wait in sources which are behind."""
+        """Return the number of unrelayed records in the source topics where the relay is lagging."""
         return sum(source.waiting for source in self.sources if source.is_behind(now))
 
 
@@ -81,9 +81,10 @@ class RelayLimit:
         self._out_of_orderness = out_of_orderness
         self._limit: int | None = None
         self._pending: RelayProgress | None = None
-        """Progress that applies once the partition has read to its end offsets.
+        """Relay progress that takes effect once this partition has read up to the end offsets recorded with it.
 
-        Newer progress is ignored until then. Otherwise a lagging worker would never reach the end offsets.
+        Newer progress is ignored until then. Otherwise the target would keep moving, and a lagging worker would never
+        reach it.
         """
 
     def follow(self, progress: RelayProgress | None) -> None:
@@ -143,7 +144,7 @@ class RelayWatch:
         return self.progress
 
     def backlog(self) -> int:
-        """Return the number of records that wait in sources which are behind."""
+        """Return the number of unrelayed records in the source topics where the relay is lagging."""
         return self.progress.backlog(self._clock()) if self.progress else 0
 
 
@@ -162,7 +163,7 @@ def relay_dead_letter_topic(settings: Settings) -> str:
 
 def read_relay_progress(client: AdminClient, settings: Settings, now: int) -> RelayProgress | None:
     """Return the progress; None if no relay has run. Raises NotPermitted, or another KafkaError."""
-    if not topic_exists(client, relay_dead_letter_topic(settings)):  # each relay creates it before it reads
+    if not topic_exists(client, relay_dead_letter_topic(settings)):  # every relay creates this topic when it starts
         return None
 
     commits = [commit for commit in committed_offsets(settings, relay_group(settings)) if commit.metadata]

@@ -7,7 +7,7 @@ from typing import Final, Literal
 from contracts.dead_letters import DLQ_SUFFIX
 
 DLQ_RETENTION_FACTOR: Final = 2
-"""A dead letter is kept this many times as long as its record, so that the two can be compared."""
+"""A dead-letter topic's retention is this multiple of the retention of its event topic."""
 
 ENVELOPE_BYTES: Final = 65_536
 """The headers of a dead letter may make it this much larger than its record."""
@@ -144,12 +144,13 @@ def _check_source(topic: TopicDescription, needed_ms: int) -> Iterator[TopicProb
     if topic.config_number("retention.bytes", -1) >= 0:
         message = "is limited in size, so how long it keeps records depends on the traffic"
         yield TopicProblem("note", name, message, f"set retention.bytes=-1 on {name}")
-    limits = ("message.timestamp.before.max.ms", "message.timestamp.difference.max.ms")  # the second until Kafka 3.9
+    # The second setting exists only up to Kafka 3.9.
+    limits = ("message.timestamp.before.max.ms", "message.timestamp.difference.max.ms")
     oldest = min(topic.config_number(limit, needed_ms) for limit in limits)
     if oldest < needed_ms:
         message = (
             f"refuses records older than {_format_hours(oldest)}, "
-            f"so a copy of an old misplaced record would block checkpoints"
+            "so checkpoints would stall if a worker had to copy an older record out of a wrong partition"
         )
         yield TopicProblem("warning", name, message, f"remove message.timestamp.before.max.ms from {name}")
     if topic.configs.get("message.timestamp.type") == "LogAppendTime":

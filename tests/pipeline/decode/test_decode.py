@@ -333,7 +333,7 @@ def test_a_schema_violation_is_reported_before_an_unknown_flag() -> None:
     assert refusal(decode("exposure", of)).reason == "schema_violation"
 
 
-def test_odd_fields_are_reported_and_counted() -> None:
+def test_ignored_and_defaulted_fields_are_reported_and_counted() -> None:
     """Standard records and refused records report no odd fields."""
     records = [
         record("outcome", 0),
@@ -441,7 +441,7 @@ def test_a_metric_may_have_any_name(name: str) -> None:
             assert row(decoded)["values"] == {name: value for name, value in body.items() if not isinstance(value, str)}
 
 
-def test_metrics_beyond_the_limit_of_learned_names_are_kept() -> None:
+def test_metrics_are_kept_even_if_there_are_too_many_for_the_fast_reader() -> None:
     """A service that puts identifiers into metric names is decoded slowly but correctly."""
     records = [record("outcome", offset, **{f"latency_{offset}": offset}) for offset in range(200)]
     decoder = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE)
@@ -453,7 +453,7 @@ def test_metrics_beyond_the_limit_of_learned_names_are_kept() -> None:
         assert all(len(each) == 5 for each in values)
 
 
-def test_the_decoder_forgets_names_of_earlier_batches() -> None:
+def test_the_decoder_does_not_cache_the_names_of_earlier_batches_forever() -> None:
     decoder = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE)
     for first in range(0, 15_000, 5_000):
         records = [record("exposure", first + n, promptVersion=f"p{first + n}") for n in range(5_000)]
@@ -542,7 +542,9 @@ _BYTES = st.one_of(
 
 
 @given(st.sampled_from(list(MODELS)), st.lists(_BYTES, max_size=6))
-def test_every_record_has_one_fate_and_columns_equal_the_model(kind: Kind, values: list[bytes | None]) -> None:
+def test_every_record_is_refused_or_decoded_to_the_same_values_as_by_pydantic(
+    kind: Kind, values: list[bytes | None]
+) -> None:
     records = [a_record(value, offset) for offset, value in enumerate(values)]
     decoded = _DECODER.decode(kind, kind, records, NOON)
     check(decoded, records)

@@ -437,7 +437,7 @@ def test_a_value_that_no_variation_serves_is_an_unknown_variation() -> None:
     assert refusal(served('{"modelRoute": ["other"]}' + " " * 900)).reason == "unknown_variation"
 
 
-def test_a_value_that_two_variations_serve_needs_a_property() -> None:
+def test_a_featbit_insight_must_name_its_variation_if_two_variations_serve_its_value() -> None:
     text = "flag: {key: f, type: string, variations: {control: m, fallback: m}}"
     book = ContractBook([load_contract(text, "f.yaml")])
     assert (

@@ -93,7 +93,7 @@ def _near_events(draw: st.DrawFn, kind: Kind) -> bytes:
 
 
 @given(st.data(), st.sampled_from(list(MODELS)))
-def test_reader_and_model_read_the_same_values(data: st.DataObject, kind: Kind) -> None:
+def test_the_fast_reader_and_pydantic_read_the_same_values(data: st.DataObject, kind: Kind) -> None:
     """Two rules are left out, since the decoder checks them on whole columns: the time, and flag with variation."""
     value = data.draw(_near_events(kind))
     for reader in (FastReader(kind), _TAUGHT[kind]):
@@ -122,7 +122,7 @@ def test_a_reader_knows_the_metrics_it_was_given() -> None:
     assert FastReader("outcome", ["latencyMs", "cost", "cost"]).metrics == ("cost", "latencyMs")
 
 
-def test_a_reader_learns_a_bounded_number_of_metrics() -> None:
+def test_the_fast_reader_adds_fields_for_a_limited_number_of_metrics() -> None:
     reader = FastReader("outcome", ["known"])
     for number in range(100):
         reader.learn(MODELS["outcome"].model_validate_json(value_of("outcome", **{f"metric{number}": number})))
@@ -130,7 +130,7 @@ def test_a_reader_learns_a_bounded_number_of_metrics() -> None:
     assert {"known", "latencyMs"} <= set(reader.metrics)
 
 
-def test_the_fast_reader_accepts_any_value_once_its_learning_limit_is_reached() -> None:
+def test_the_fast_reader_accepts_any_text_in_a_field_with_too_many_distinct_values() -> None:
     reader = FastReader("exposure")
     for number in range(300):
         reader.learn(MODELS["exposure"].model_validate_json(value_of("exposure", promptVersion=f"v{number}")))
@@ -138,7 +138,7 @@ def test_the_fast_reader_accepts_any_value_once_its_learning_limit_is_reached() 
     assert _read(reader, value_of("exposure", promptVersion="")) is None
 
 
-def test_an_event_that_only_the_model_can_read_keeps_its_unknown_metrics() -> None:
+def test_converting_a_pydantic_event_to_a_struct_keeps_its_unknown_metrics() -> None:
     reader = _taught("outcome", value_of("outcome"))
     value = value_of("outcome", tokens=5, timestamp="2026-06-07T12:00:00.1234569Z")
     struct: Struct = reader.to_struct(MODELS["outcome"].model_validate_json(value))

@@ -114,7 +114,7 @@ def draw_records(rng, kind):
 
 @pytest.mark.parametrize("kind", MODELS)
 @pytest.mark.parametrize("seed", [*range(10), 37, 81])
-def test_the_decoder_agrees_with_the_model_whatever_it_has_learned(kind, seed) -> None:
+def test_the_decoder_agrees_with_pydantic_whatever_records_it_read_before(kind, seed) -> None:
     assert_agreement(kind, draw_records(random.Random(seed), kind))  # noqa: S311
 
 
@@ -169,7 +169,7 @@ def draw_insights(rng, kind):
 
 @pytest.mark.parametrize("kind", ["exposure", "outcome"])
 @pytest.mark.parametrize("seed", range(3))
-def test_the_decoder_agrees_with_the_model_on_insights(kind, seed) -> None:
+def test_the_decoder_agrees_with_full_validation_on_featbit_insights(kind, seed) -> None:
     assert_agreement(kind, draw_insights(random.Random(seed), kind))  # noqa: S311
 
 

@@ -204,7 +204,7 @@ _NO_FLAG: Final = a_record(value_of("outcome", flagKey=...), timestamp=-1)
     )
 )
 @example(("outcome", [a_record(value_of("outcome")), _NO_FLAG], "schema ID"))
-def test_a_record_has_the_same_verdict_in_a_batch_as_alone(drawn: tuple[Kind, list[Record], str]) -> None:
+def test_a_record_is_accepted_or_refused_alike_in_a_batch_and_alone(drawn: tuple[Kind, list[Record], str]) -> None:
     kind, some, form = drawn
     some += [record_of(form, value_of(kind)), a_record(value_of(kind))]
     batch = [a_record(each.value, n, timestamp=each.timestamp, headers=each.headers) for n, each in enumerate(some)]
@@ -266,21 +266,23 @@ def names(value: bytes | None, headers: Headers = (), key: bytes | None = None) 
     return extract_names(a_record(value, key=key, headers=headers))._replace(event_time=None)
 
 
-def test_names_are_read_from_an_invalid_event() -> None:
+def test_flag_variation_and_unit_are_extracted_from_an_invalid_event() -> None:
     assert names(b'{"flagKey": "route", "unitId": 7, "variation": "b"}') == RecordNames("route", "b", "7")
     assert names(b'{"flag_key": "route", "unit_id": "u"}') == RecordNames("route", None, "u")
     assert names(b'{"experimentKey": "route_test", "variation": 7}') == RecordNames("route_test", "7")
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_names_are_read_from_an_envelope(form: str) -> None:
+def test_flag_variation_and_unit_are_extracted_from_an_envelope(form: str) -> None:
     value, headers = FORMS[form](outcome("u1", 1))
     assert names(value, headers) == RecordNames("route", "control", "u1")
 
 
 @pytest.mark.parametrize("value", [None, b"", b"\0", b"{}", b"[" * 9_999, b"\xff", b'"text"'])
 @pytest.mark.parametrize("headers", [(), (("ce_specversion", b"1.0"),)], ids=["bare", "as a CloudEvent"])
-def test_no_names_are_read_from_values_that_are_not_events(value: bytes | None, headers: Headers) -> None:
+def test_no_flag_or_variation_is_extracted_from_a_record_that_is_not_an_event(
+    value: bytes | None, headers: Headers
+) -> None:
     assert names(value, headers) == RecordNames()
 
 

@@ -325,7 +325,7 @@ def test_windows_with_the_same_start_are_ordered_by_variation() -> None:
     assert [row["fact_variation"] for row in closed.events.to_pylist() if row["mismatched"]] == ["B"]
 
 
-def test_a_mismatched_event_is_counted_but_not_measured() -> None:
+def test_an_event_of_another_variation_is_counted_but_excluded_from_metrics() -> None:
     metrics = with_metrics("m: {event: done, field: x, kind: mean, aggregate: last, window: 24h, goal: increase}")
     fact = the_fact(exposure(0, contract=metrics), outcome(1, "B", contract=metrics), contract=metrics)
     assert (fact["outcomes"], fact["metrics"], fact["flags"]) == (1, [], ["variation_mismatch"])
@@ -373,7 +373,7 @@ def test_an_overlapping_exposure_that_is_not_late_is_a_crossover_with_its_outcom
 @pytest.mark.parametrize(
     ("hours", "fate"), [pytest.param(43.9, "late", id="overlaps"), pytest.param(44, "joined", id="touches")]
 )
-def test_an_exposure_that_only_touches_a_closed_window_is_not_late(hours: float, fate: str) -> None:
+def test_an_exposure_whose_window_is_adjacent_to_a_closed_window_is_not_late(hours: float, fate: str) -> None:
     chain = Chain()
     chain.arrive(exposure(20))
     chain.close(45)
@@ -401,7 +401,7 @@ def test_an_outcome_is_not_late_if_its_own_window_is_open() -> None:
     assert chain.decided["outcome B 20"] == "joined"
 
 
-def test_a_late_duplicate_is_late() -> None:
+def test_a_duplicate_that_arrives_late_gets_the_reason_late() -> None:
     chain = Chain()
     chain.arrive(exposure(0, event_id="x"))
     chain.close(25)
@@ -514,7 +514,7 @@ def test_identical_events_at_different_times_both_count() -> None:
     assert close_whole(chain.given(1000)).facts["guardrails"].to_pylist() == [2]
 
 
-def test_a_copy_outside_the_window_has_its_own_fate() -> None:
+def test_a_repeated_event_outside_the_window_is_not_treated_as_a_duplicate() -> None:
     chain = Chain()
     chain.arrive(exposure(0), outcome(10, event_id="x"))
     chain.close(25)
@@ -946,7 +946,7 @@ def test_a_retried_close_joins_an_outcome_whose_exposure_has_arrived_meanwhile()
     assert chain.decided["outcome A 10"] == "joined"
 
 
-def test_the_horizon_follows_the_watermark_and_never_moves_back() -> None:
+def test_the_time_up_to_which_events_are_decided_follows_the_watermark_and_never_moves_back() -> None:
     chain = close_all(exposure(0), watermark=100)
     assert chain.join.horizons[FLAG] == Horizon(longest_window=24 * HOUR, decided_through=at(75 - EARLINESS))
     longer = with_window(48)

@@ -72,7 +72,7 @@ def test_watermark_does_not_reverse() -> None:
     assert advanced(mark, 2) == 500
 
 
-def test_a_topic_not_fetched_yet_holds_the_watermark() -> None:
+def test_the_watermark_waits_for_a_topic_that_was_not_fetched_yet() -> None:
     """After a restart, two topics have been read, the third has not."""
     mark = watermark(bound=0, restored=50)
     mark.observe("exposures", 500 * S)
@@ -81,7 +81,7 @@ def test_a_topic_not_fetched_yet_holds_the_watermark() -> None:
 
 
 @pytest.mark.parametrize("silent", TOPICS)
-def test_an_unreachable_topic_holds_the_watermark_for_as_long_as_it_takes(silent: str) -> None:
+def test_the_watermark_waits_indefinitely_for_an_unreachable_topic(silent: str) -> None:
     """The broker of one topic is unreachable for 30 h while the others are read."""
     mark = watermark(bound=0)
     for topic in TOPICS:
@@ -127,7 +127,7 @@ def test_the_watermark_follows_the_clock_once_topics_are_idle() -> None:
     assert reached[600 // 5] == 1300
 
 
-def test_an_event_ends_idleness() -> None:
+def test_a_new_event_stops_the_watermark_from_following_the_clock() -> None:
     mark = watermark(bound=0, idle=10)
     mark.observe("exposures", 1000 * S)
     for now in range(0, 21, 5):

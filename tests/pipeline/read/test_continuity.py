@@ -171,7 +171,7 @@ def test_a_group_of_another_lake_is_an_error_that_names_both_fixes(settings: Set
 
 
 @pytest.mark.parametrize("metadata", [pytest.param("", id="none"), pytest.param("wörk ✓", id="somebody else's")])
-def test_other_metadata_is_ignored(settings: Settings, metadata: str) -> None:
+def test_commit_metadata_that_names_no_lake_is_ignored(settings: Settings, metadata: str) -> None:
     commit(settings, metadata)
     check_group(settings, "a" * 32, 2)
 

@@ -45,13 +45,13 @@ def test_a_worker_whose_checkpoint_is_overdue_is_not_ready(waiting: int, ready: 
     assert reasons_of(partition(2, PartitionBuffer(since=MONO - waiting))) == ([] if ready else [("not_durable", 2)])
 
 
-def test_the_reason_names_the_cause() -> None:
+def test_the_not_ready_message_includes_the_checkpoint_error() -> None:
     overdue = worker(partition(2, PartitionBuffer(since=MONO - 412 * SECOND), "the disk is full"))
     [reason] = why_not_ready(overdue)
     assert reason.message == "partition 2: nothing was written to the lake for 412 s: the disk is full"
 
 
-def test_short_intervals_leave_time_for_a_slow_disk() -> None:
+def test_a_checkpoint_is_overdue_after_five_intervals_but_at_least_ten_seconds() -> None:
     assert overdue_after(SECOND) == 10 * SECOND
     assert overdue_after(MINUTE) == 5 * MINUTE
 

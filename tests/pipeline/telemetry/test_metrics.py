@@ -149,7 +149,7 @@ def test_a_checkpoint_counts_facts_marks_and_unjoined_events() -> None:
     assert found["evidence_checkpoint_size_bytes_sum|close"] == written + live
 
 
-def test_names_of_odd_fields_cannot_fill_the_memory() -> None:
+def test_the_number_of_prometheus_series_for_ignored_fields_is_limited() -> None:
     registry, lab = metrics(), Lab()
     writer = lab.writer()
     base, unsaved = writer.base, lab.checkpoint(writer, close=False)

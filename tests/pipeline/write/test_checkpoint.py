@@ -101,7 +101,7 @@ def test_a_close_rewrites_only_segments_that_are_mostly_decided() -> None:
     assert writer.base.segments == ()
 
 
-def test_a_late_exposure_is_removed_from_its_segment_if_closes_cannot_recognise_it() -> None:
+def test_a_late_exposure_is_removed_from_its_segment_if_a_later_close_would_treat_it_as_open() -> None:
     """It is after all decided times, and in no closed window of its own variation."""
     lab = Lab()
     writer = lab.writer()

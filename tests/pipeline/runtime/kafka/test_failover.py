@@ -30,7 +30,7 @@ async def test_connecting_has_the_short_timeout(hung_broker):
 
 
 @pytest.mark.asyncio
-async def test_a_rebalance_waits_until_its_broker_has_left_the_cluster(hung_broker, monkeypatch):
+async def test_a_join_request_to_a_hung_broker_fails_only_once_the_broker_leaves_the_cluster(hung_broker, monkeypatch):
     async def assume_versions(connection):
         connection._versions = dict.fromkeys(range(20), (0, 1))
 

@@ -197,7 +197,7 @@ def part(start: int, next_offset: int, records: list[Record], *, at_end: bool = 
 
 
 @pytest.mark.parametrize("cut", range(6))
-def test_parts_have_all_records_and_no_gaps(cut: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_splitting_a_fetch_into_parts_keeps_all_records_and_offsets(cut: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetch, "PART_RECORDS", 2)
     assert parts(fetched(FEW[:cut], FEW[cut:])) == [
         part(9, 12, FEW[:2]),

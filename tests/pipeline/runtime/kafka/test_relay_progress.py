@@ -16,7 +16,7 @@ def progress(through, end):
     return RelayProgress(sources, {"outcomes": TopicOffsets("id", 1, {0: 0}, {0: end})})
 
 
-def test_there_is_no_limit_without_a_relay():
+def test_the_watermark_is_not_limited_without_a_relay():
     limit = RelayLimit(0, 10)
     limit.follow(progress(100, 0))
     limit.follow(None)
@@ -30,7 +30,7 @@ def test_the_slowest_source_limits_the_watermark():
     assert limit.apply(50, None, {"outcomes": 5}) == 50
 
 
-def test_progress_counts_once_its_events_are_read():
+def test_relay_progress_advances_the_watermark_only_after_the_relayed_events_are_read():
     limit = RelayLimit(0, 10)
     limit.follow(progress(100, 5))
     assert limit.apply(900, None, {"outcomes": 4}) is None

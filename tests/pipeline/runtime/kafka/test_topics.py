@@ -151,7 +151,7 @@ def test_unconfigured_topics_of_the_embedded_broker_are_noted(embedded: str, set
     assert {one.severity for one in check_topics(settings, [])} == {"note"}
 
 
-def test_states_have_first_and_end_offsets(bootstrap: str, settings_for: SettingsFor) -> None:
+def test_the_first_and_end_offsets_of_topics_are_read(bootstrap: str, settings_for: SettingsFor) -> None:
     settings = settings_for(bootstrap)
     create_topics(settings, [], partitions=2, replication=1)
     publish(settings, settings.outcomes_topic, partition=1, count=3)
@@ -163,7 +163,7 @@ def test_states_have_first_and_end_offsets(bootstrap: str, settings_for: Setting
     assert len({state.topic_id for state in states.values()}) == 3
 
 
-def test_open_transaction_holds_the_end_back(apache: ApacheKafka, settings_for: SettingsFor) -> None:
+def test_the_end_offset_stops_before_an_open_transaction(apache: ApacheKafka, settings_for: SettingsFor) -> None:
     """A reader of committed records cannot read beyond an open transaction."""
     settings = settings_for(apache.bootstrap)
     create_topics(settings, [], partitions=1, replication=1)
