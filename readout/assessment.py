@@ -110,7 +110,7 @@ class CandidateAssessment:
 
     @property
     def is_decided(self) -> bool:
-        """Whether the flag file has ended the test, by a later state or a later experiment."""
+        """Whether the test is over: its state is `decision` or `cleanup`, or a later experiment has replaced it."""
         return self.state in {"decision", "cleanup"}
 
     @property
@@ -177,7 +177,7 @@ class CandidateAssessment:
         return self._row(metric, self.judgements[metric.name])
 
     def clean_row(self, metric: Metric | RatioMetric) -> MetricRow:
-        """Return the row of the first metric without the units that had an incident."""
+        """Return the row of the readout's first metric, computed only from the units that had no incident."""
         stats = replace(
             self.trial.metrics[metric.name], overall=self.trial.clean, declared=None, final=None, dominants=()
         )
@@ -190,7 +190,7 @@ class CandidateAssessment:
 
     @property
     def segment_count(self) -> int:
-        """How many comparisons of segments share one error rate."""
+        """The number of segment comparisons over all metrics, for the multiple-testing correction."""
         return sum(len(stats.segments) for stats in self.trial.metrics.values())
 
     def trends(self) -> Iterator[EffectTrend]:
@@ -270,7 +270,10 @@ class CandidateAssessment:
 
 
 def state_of(contract: Contract, observed: ObservedRelease) -> State | None:
-    """Return the state whose question a readout answers. A later experiment puts this experiment into `decision`."""
+    """Return the release state that the readout is for.
+
+    If a later experiment of the flag has begun, this experiment counts as being in the state `decision`.
+    """
     if observed.is_superseded:
         return "decision"
     return contract.state_at(to_microseconds(observed.as_of)) if contract.states else "ab"

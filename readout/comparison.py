@@ -31,7 +31,8 @@ IntervalFinding = Literal["worse", "open", "as_good", "better"]
 """What an interval shows, from worst to best. `readout.verdicts` decides whether the finding is reliable."""
 
 _CONTRAST_FLOOR: Final = 0.01  # keeps a loss finite when it is divided by the contrast
-_MIN_CONTRAST_WITHOUT_BOUND: Final = 0.95  # for quantiles that version 0.2.0 saved, without their worst case
+# Readouts saved by version 0.2.0 lack the worst-case bounds of quantiles, so their quantiles need this contrast.
+_MIN_CONTRAST_WITHOUT_BOUND: Final = 0.95
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +46,11 @@ class ComparisonCriteria:
     A sequential test uses this level only for the harmful end of the interval.
     """
     contrast: float = 1.0
-    """How much the routes that actually ran differ, from 0 to 1. Dilution hides harm, so it shrinks the margin."""
+    """How much the routes that actually ran differ, from 0 to 1.
+
+    If the candidate's route ran in only half of its calls, only half of its harm is visible. The margin is therefore
+    reduced in proportion to the contrast.
+    """
     exposed: ControlAndCandidate[float] = ControlAndCandidate(1.0, 1.0)  # noqa: RUF009 - immutable
     """The share of each variation's units that have an exposure; 1 unless the shares differ significantly."""
 
@@ -66,7 +71,10 @@ class MetricComparison:
     """Whether both variations have enough values for a valid interval."""
     finding: IntervalFinding = "open"
     hidden_loss: float = 0.0
-    """For a quantile: the loss that values from other routes may hide, net of any gain, in the metric's own unit."""
+    """For a quantile: how much worse the candidate could be without its calls that ran other routes.
+
+    Any observed gain is subtracted. The loss is in the metric's unit of measurement, such as ms.
+    """
 
     @property
     def absolute_margin(self) -> float:
@@ -184,7 +192,7 @@ def _estimate(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceL
 def _improvement(
     effect: TreatmentEffect, metric: Metric | RatioMetric, margin: Margin, scale: float = 1
 ) -> ConfidenceInterval:
-    """Return an effect in the unit of the margin.
+    """Return an effect as an improvement: relative to control if the margin is relative, and otherwise absolute.
 
     `scale` is control's value; it is used if the effect has no relative interval.
     """
@@ -197,7 +205,10 @@ def _improvement(
 
 
 def _undiluted_pair(pair: SamplePair) -> SamplePair | None:
-    """Return the worst-case quantiles of each variation's own route; None if no variation ran a mix of routes."""
+    """Return the samples with the worst-case quantiles that each variation could have if only its own route had run.
+
+    Returns None if no variation ran a mix of routes.
+    """
     if not any(sample.undiluted for sample in pair):
         return None
     return ControlAndCandidate(*(replace(sample, ladder=sample.undiluted or sample.ladder) for sample in pair))
@@ -234,10 +245,14 @@ def _clip_to_possible_range(effect: TreatmentEffect, pair: SamplePair, metric: M
 
 
 def _typical_reading(sample: MetricSample, metric: Metric | RatioMetric) -> float:
-    """Return the typical size of a reading: how much one more unit with a rare event could add."""
+    """Return the typical size of a reading.
+
+    For a rare event such as a refund, this estimates how much one more occurrence would add to the total.
+    """
     arm = _arm(sample)
     if metric.kind == "proportion":
-        # A yes adds 1. Over many visits a unit has a share instead, whose typical size is E[x²] / E[x].
+        # A unit's value is normally 0 or 1, so one more occurrence adds 1. If later visits count, a unit's value is a
+        # share of its visits instead, and the typical size of that share is E[x²] / E[x].
         share = min(arm.value, 1 - arm.value)
         return min(share + arm.variance / share, 1) if metric.window.grows and share > 0 else 1
     if not sample.read:

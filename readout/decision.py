@@ -37,7 +37,7 @@ _ABSOLUTE_HARM_RULES: Final[Sequence[ReasonCode]] = ("rollback_rule", "threshold
 """The rules that show harm without a comparison with control."""
 
 _DATA_INTEGRITY_RULES: Final[Sequence[ReasonCode]] = ("accounted", "refused", "balance")
-"""If one of these rules is broken, even a worse primary metric may be an artefact."""
+"""The reason codes for faulty data. With such a fault, even a worse primary metric may be an artefact."""
 
 
 class CandidateAdvice(NamedTuple):
@@ -64,7 +64,10 @@ def prove(assessment: CandidateAssessment) -> list[Proof]:
 
 
 def advise(assessment: CandidateAssessment, proofs: Sequence[Proof]) -> CandidateAdvice:
-    """Return the next step. Harm comes first in every state, unless the candidate is permanently out of use."""
+    """Return the next step for a candidate.
+
+    In every state, stopping harm takes priority, unless the test is over and the candidate is no longer in use.
+    """
     if assessment.subgroup_context.is_guessed:
         return CandidateAdvice(None, [])
 
@@ -97,7 +100,10 @@ def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
 
 
 def _is_confined_to_segments(broken: Sequence[ReleaseObjection], worse: Sequence[Metric | RatioMetric]) -> bool:
-    """Return whether segments are harmed, and explain every metric that is worse overall or in recent traffic."""
+    """Return whether all harm can be attributed to segments.
+
+    That requires a harmed segment for every metric that is worse overall or in recent traffic, and no other fault.
+    """
     explained = {metric for objection in broken if objection.rule == "segment" for metric in objection.metrics}
     harmed = {metric.name for metric in worse}
     harmed.update(metric for objection in broken for metric in objection.metrics)

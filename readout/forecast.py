@@ -26,7 +26,8 @@ class SampleSizeForecast:
         self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison
     ) -> datetime | None:
         """Return when it will be known that a metric is within its margin."""
-        if metric.window.grows:  # its variance falls as units return, at an unknown rate
+        # If later visits count, the variance falls at an unknown rate as units return, so no forecast is possible.
+        if metric.window.grows:
             return None
 
         needed = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))

@@ -40,7 +40,10 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
 
 
 def awaits_values(assessment: CandidateAssessment) -> bool:
-    """Return whether more values are expected, or events that workers have not read may complete `minimumDays`."""
+    """Return whether a comparison that gets no new units should still wait for data.
+
+    It waits if metric values are outstanding, or if events that workers have yet to read may satisfy `minimumDays`.
+    """
     last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
     if last is None or assessment.observed.imported is not None:
         return False

@@ -128,7 +128,7 @@ def observe_checkpoints(lake: str | Path, saved: SavedCheckpoints) -> ObservedRe
 
     def read(connection: duckdb.DuckDBPyConnection) -> ObservedRelease:
         configure_for_entries(connection)
-        # As if all events had been deleted, so that the facts stand in for them.
+        # Pretend that retention has deleted all events, so that the readout is computed from facts alone.
         connection.execute("INSERT INTO retention VALUES (?, '9999-01-01', NULL)", [saved.flag_key])
         history = ExperimentHistory.read(connection, saved.flag_key).as_of(saved.contract_version)
         observed = _observe(connection, history, _read_context(lake, saved.flag_key), saved.as_of)
@@ -200,7 +200,7 @@ def _observe(
     if context.imported and context.imported.single_look:
         planned_end = entered.until
     final_at = planned_end if planned_end and planned_end <= now_us else None
-    # Traffic may go on without new units, once all accounts have entered.
+    # Calls may continue after the last new unit has entered, for example with a fixed set of accounts.
     last_call = min(int(history.traffic.last.max()) + 1, history.spans_of_states([observed.phase])[-1].until)
     enrolment = TimeSpan(entered.since, max(entered.until, last_call))
 
@@ -244,7 +244,7 @@ def _traces(population: ExperimentPopulation, observed: ObservedRelease) -> Iter
 
 
 def _count_units(connection: duckdb.DuckDBPyConnection, history: ExperimentHistory) -> dict[str, int]:
-    """Return the units of a flag file that has nothing to compare."""
+    """Count the units of each variation, for a flag file that defines no comparison."""
     contract = history.contract
     first = contract.control or next(iter(contract.variations))
     entries = ExperimentPopulation(connection, history, "ab", first).entries(0)

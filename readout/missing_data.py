@@ -86,7 +86,7 @@ class MissingData:
     shares: DataShares
     up: float
     down: float
-    """How far the true value of that variation may be above and below its observed value."""
+    """How far the incomplete variation's true value may be above (`up`) and below (`down`) its observed value."""
 
     @property
     def gap(self) -> float:
@@ -168,7 +168,10 @@ class _CompletenessCheck:
             yield self._report("ids", shares, self._bound_missing_units(shares.missing))
 
     def _check_values(self) -> Iterator[MissingData]:
-        """Look for units without a value. Published failures excuse missing values, but only in control."""
+        """Look for units without a value.
+
+        Values that control lacks because of failed calls do not count as missing. The candidate gets no such allowance.
+        """
         values, units = _count_values_and_units(self.sample)
         reference_values, reference_units = _count_values_and_units(self.reference)
         unit_counts = [units, reference_units]
@@ -191,13 +194,16 @@ class _CompletenessCheck:
                 yield self._report("outcomes", shares, self._bound_missing_units(gap / shares.expected))
 
     def _check_events(self) -> Iterator[MissingData]:
-        """Look for lost events of a metric with `missing`, whose default gives every unit a value anyway."""
+        """Look for lost events of a metric that has a default value (`missing`).
+
+        Every unit has a value for such a metric, so this compares the shares of units that have an event.
+        """
         with_events = [self.sample.read, self.reference.read]
         units = [self.sample.units, self.reference.units]
         shares = DataShares(self.sample.read / self.sample.units, self.reference.read / self.reference.units)
 
         if not self.sample.read:
-            # Harm that only one variation causes is a result, not a fault of the source.
+            # If the events report harm, a variation without any events may simply have caused no harm.
             is_result = self._reads_guardrail or (self.metric.goal == "decrease" and not self.is_candidate)
             expects_events = self._should_report_every_unit or not is_result
             if expects_events and rates_differ(with_events, units, self.alpha):
@@ -231,7 +237,10 @@ class _CompletenessCheck:
             yield from self._allow_for_optional_values(missing)
 
     def _check_calls(self) -> Iterator[MissingData]:
-        """Look for calls without an event after a unit's first call, if the reference has an event for each call."""
+        """Look for a variation that publishes an event for a unit's first call, but not for its later calls.
+
+        This applies only if the other variation has an event for each call.
+        """
         is_per_request = all(map(is_expected_per_request, self.metric.parts))
         expects_events = self._should_report_every_unit or not self._has_default_value
         if not (is_per_request and expects_events and self.sample.further and _has_event_per_call(self.reference)):
@@ -260,10 +269,12 @@ class _CompletenessCheck:
 
     def _check_ratio_parts(self) -> Iterator[MissingData]:
         """Check the numerator and the denominator of a ratio separately."""
-        ignored_kinds = {"values", "outcomes", "responses"}  # the ratio has no value for these units either
+        # A unit without a numerator or denominator has no ratio either, which the check of the whole ratio finds.
+        ignored_kinds = {"values", "outcomes", "responses"}
         sources = {(part.reads, part.event, part.table) for part in self.metric.parts}
         if len(sources) == 1:
-            ignored_kinds |= {"reports", "calls"}  # a rate per event holds for any number of events
+            # Both parts read the same events, so their ratio does not depend on how many events there are.
+            ignored_kinds |= {"reports", "calls"}
 
         parts = zip(self.metric.parts, self.sample.parts, self.reference.parts, strict=False)
         for index, (part, sample, reference) in enumerate(parts):
@@ -332,7 +343,7 @@ class _CompletenessCheck:
 
     @property
     def _extra_failures(self) -> float:
-        """The share of units that have a failed call and no row, minus that share in the reference."""
+        """The share of units with a failed call and no data for the metric, in excess of the other variation's."""
         return max(self.sample.failed - self.reference.failed, 0)
 
     @property
@@ -352,7 +363,10 @@ class _CompletenessCheck:
 
     @property
     def _should_report_every_unit(self) -> bool:
-        """Whether the source is a check that mostly reports "no harm", so that a unit without a report is unchecked."""
+        """Whether the metric reads a check that also reports when it finds no harm.
+
+        A unit without a report was then not checked, and cannot be assumed to be unharmed.
+        """
         mostly_reports_zero = 2 * self.reference.cleared > self.reference.read
         if not isinstance(self.metric, Metric) or not mostly_reports_zero:
             return False
@@ -361,7 +375,8 @@ class _CompletenessCheck:
         if self.metric.goal == "decrease" and reported_share >= EXPECTED_SHARE:
             return True
 
-        # In a count with `where`, a 0 may be a report of another kind of harm.
+        # A count with `where` also gives 0 for a report of another kind of harm. Its zeros therefore do not show that
+        # the check reports harmless results.
         is_filtered_count = bool(self.metric.where) and not aggregate_traits(self.metric.aggregate).reads_values
         return self._reads_guardrail and not is_filtered_count
 

@@ -298,7 +298,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "interrupted": CauseWording(
         "interrupted",
         "{halt}",
-        "To resume, split the traffic again: the evidence is kept. To end, move to the state decision.",
+        "To resume, split the traffic again: the evidence is kept. To end the test, set its state to decision.",
     ),
     "last_values": CauseWording("ended", "{halt} The values of the last units are still to come."),
     "still_runs": CauseWording(

@@ -18,7 +18,7 @@ from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.history import Phase
 
 RECENT_SEGMENTS: Final = "last 3 days"
-"""The recent traffic whose segments are compared too."""
+"""The span of recent traffic in which segments are compared, in addition to the whole test."""
 
 INCIDENTS: Final = {
     "fallback": "fallback",
@@ -44,14 +44,20 @@ class MetricSample:
     units: int
     """Units that could have a value."""
     read: int
-    """How many of these units have any row. The other units have no value, or the metric's `missing` value."""
+    """How many units have an event or a table row for the metric.
+
+    The other units have no value, or the metric's `missing` value.
+    """
     known: float
     """The weighted share of the units that have a value."""
     ladder: Sequence[float] = ()
     """For a quantile: its confidence limit at each number of standard errors in `statistics.RUNGS`."""
     may_be_negative: bool = False
     undiluted: Sequence[float] = ()
-    """Like `ladder`, for the worst case of the variation's own route, if its calls also ran other routes."""
+    """Like `ladder`, but for the worst-case quantile of only the calls that ran the variation's own route.
+
+    Empty if no calls ran other routes.
+    """
     cleared: int = 0
     """The number of units whose rows give the value 0, as when a check found no harm."""
     failed: float = 0.0
@@ -66,7 +72,10 @@ class MetricSample:
     """The share of a unit's answered calls that came after its first call, on average over the units with any row."""
     unreported: float = 0.0
     surplus: float = 0.0
-    """The shares by which units have fewer events than answered calls (`unreported`), or more (`surplus`)."""
+    """How far a unit's event count is below (`unreported`) or above (`surplus`) its answered calls, on average.
+
+    For example, a unit with 3 events for 4 answered calls contributes 0.25 to `unreported`.
+    """
     identified: tuple[int, int] = (0, 0)
     """For a metric per customer: the number of assigned units that name a customer, and of all assigned units."""
     parts: Sequence["MetricSample"] = ()
@@ -129,7 +138,7 @@ class SourceCoverage:
     """Describes for which units a metric's source has delivered matching rows."""
 
     gaps: Sequence[tuple[datetime, datetime]] = ()
-    """The ranges of entry times for which the source delivered no such rows."""
+    """The ranges of entry times for which the source delivered no rows that match a unit."""
     uncovered_units: int = 0
     has_tail: bool = False
     """Whether the last gap reaches to the newest unit."""
@@ -138,7 +147,7 @@ class SourceCoverage:
     problem: str | None = None
     """Why the source gives no usable value at all."""
     stray_id: str | None = None
-    """An example ID, if many rows came during the last gap that belong to none of the gap's units."""
+    """An example of an unmatched ID, if many rows arrived during the last of the `gaps` but matched no unit."""
     pending_units: int = 0
     """Units whose window has not ended."""
     stop: SourceStop | None = None
@@ -172,14 +181,17 @@ class MetricStats:
     days: float = 0.0
     """The number of days of traffic that the metric's values cover."""
     unread_days: float = 0.0
-    """Further days until the end of the test, whose events workers have not fully read yet."""
+    """The additional days of the test that may count once workers have read all their events."""
     entered: int = 0
     arrivals: float | None = None
-    """For a metric per customer: how many customers have `entered`, and the recent `arrivals` per assigned unit."""
+    """For a metric per customer: how many new customers have recently entered per new assigned unit.
+
+    `entered` is the number of customers so far.
+    """
     trend: Sequence[CumulativeSamples] = ()
     segments: Sequence[SegmentSamples] = ()
     recent: Mapping[str, SamplePair] = field(default_factory=dict)
-    """All traffic of the last days, by the name of the scope."""
+    """The samples of recent traffic, by the name of the time span, such as `last 3 days`."""
     recent_segments: Sequence[SegmentSamples] = ()
     """The segments in the scope `RECENT_SEGMENTS`."""
     dominants: Sequence[InfluentialUnit] = ()
@@ -220,7 +232,7 @@ class RequestStats:
     unanswered: MetricStats = MetricStats(ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
     """The share of a unit's requests that failed or were cancelled. Each unit has the same weight."""
     rates: Mapping[str, MetricSample] = field(default_factory=dict)
-    """The candidate's rates that rollback rules limit, by the name of the incident."""
+    """The candidate's rates for which rollback rules can set a threshold: `fallback`, `failure` and `unanswered`."""
     own_route: float = 1.0
     control_route: float = 0.0
     """The shares of the candidate's calls that ran its own route, and that ran control's route."""
@@ -249,7 +261,7 @@ class CandidateStats:
     metrics: Mapping[str, MetricStats]
     periods: Sequence[PeriodRow] = ()
     clean: SamplePair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE)  # noqa: RUF009 - immutable
-    """The first metric, without the units that had an incident."""
+    """The samples of the readout's first metric, usually the primary metric, for the units without an incident."""
     calls: RequestStats = RequestStats()
     imbalance: CovariateImbalance | None = None
 
@@ -347,7 +359,7 @@ class ObservedRelease:
     deleted: Sequence[str] = ()
     """Sentences about the data that retention has deleted."""
     imported: ImportFindings | None = None
-    """The open questions of the import, if the test was read from files. An imported test gains no units."""
+    """If the test was imported from files: what the import could not determine. Such a test gets no new units."""
     traces: Sequence[TraceRow] = ()
     """Examples for the metrics that are worse."""
     gates: Sequence[GateResult] = ()

@@ -36,7 +36,10 @@ class ValuesPerUnit:
     so_far: float
     """Values per assigned unit, once its window has ended."""
     lately: float
-    """Values per new unit. It is lower for a metric per customer, since more and more units are returning customers."""
+    """Values per recently assigned unit.
+
+    For a metric per customer, this is below `so_far`, because more and more new units belong to known customers.
+    """
 
 
 @dataclass(frozen=True, slots=True)

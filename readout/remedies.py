@@ -29,7 +29,7 @@ def suggest_remedy(metric: Metric | RatioMetric, usage: UnitUsage) -> str | None
 def _mean_per_unit(metric: Metric, usage: UnitUsage) -> str | None:
     if usage.unevenness < _MIN_UNEVENNESS or not is_expense(metric) or metric.missing is not None:
         return None
-    advice = "Heavy users dominate it: aggregate: mean gives each unit the same weight"
+    advice = "Heavy users dominate this metric. With aggregate: mean, each unit has the same weight"
     if metric.aggregate == "sum":
         return f"{advice}, and a worseBy rule can still watch the sum."
     return f"{advice}." if metric.per_call else None

@@ -118,7 +118,7 @@ class DecisionDetails(Struct, frozen=True):
     date: date | None
     stop: str | None
     scoped: str | None = None
-    """How to take one segment out."""
+    """The flag file's instructions for rolling back a single segment."""
 
 
 class ReasonRow(Struct, frozen=True):
@@ -156,7 +156,7 @@ class PeriodRow(Struct, frozen=True, kw_only=True):
 
 
 class DayRow(Struct, frozen=True):
-    """One step of the timeline."""
+    """One time step of the release's timeline, usually a day."""
 
     at: datetime
     calls: Mapping[str, int]
@@ -273,7 +273,7 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
 
 
 class SegmentRow(EffectRow, frozen=True, kw_only=True):
-    """The first metric in a segment: an attribute and its value."""
+    """The readout's first metric in one segment. `attribute` and `value` identify the segment."""
 
     attribute: str
     value: str
@@ -288,7 +288,7 @@ class HarmRow(Struct, frozen=True, kw_only=True):
     metric: str
     attribute: str | None = None
     value: str
-    """The segment's value, the recent days, or the name of the rule."""
+    """Where the harm is: a segment's attribute value, a time span such as `last 3 days`, or a rule's name."""
     text: str
 
 
@@ -304,7 +304,7 @@ class TraceRow(Struct, frozen=True):
 
 
 class TrendPoint(Struct, frozen=True):
-    """An effect for all units that came by a time."""
+    """The cumulative effect on a metric, for all units that had entered by the time `at`."""
 
     at: datetime
     units: int
@@ -364,7 +364,7 @@ class GateInput(Struct, frozen=True):
     cases: int
     rows: int
     errors: int
-    """Rows that report an error. Their scores count."""
+    """The number of rows that report an error. Any scores in these rows are still used."""
     unscored: int
     """Rows that lack a score."""
 
@@ -424,7 +424,7 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     timeline: ReleaseTimeline
     experiments: Sequence[ExperimentRow]
     imported: ImportFindings | None = None
-    """For a test that was read from files: what the import left open."""
+    """For a test that was imported from files: what the import could not determine."""
     gates: Sequence[GateResult] = ()
     provisional: Sequence[ProvisionalMetric] = ()
     right_now: RecentActivity | None = None

@@ -69,7 +69,8 @@ def verdict(rule: Json) -> str:
     if not max_units and not could_fire(rule):
         return "It could not fire: no units had a value for it."
     if not could_fire(rule):
-        span = f" in {duration(window * MINUTE)}" if window else " at a full hour"  # when segments are compared
+        # A segment rule has no sliding window; it is evaluated at each full hour.
+        span = f" in {duration(window * MINUTE)}" if window else " at a full hour"
         hours = math.ceil(window * needed / max_units / 60) if window and max_units else 0
         longer = f" Give it a window of {hours}h or more." if hours else ""
         available = f"there were {max_units:,} at most"
@@ -96,7 +97,8 @@ def describe_worst_value(rule: Json) -> str:
 def describe_other_variations(rule: Json, signal: Json) -> str:
     """Return the values that the other variations had when the signal was raised.
 
-    Empty if the summary already gives control's share, which covers another time.
+    Empty if the signal's summary already states control's rate. That rate covers a different time span, so the two
+    figures would seem to contradict each other.
     """
     if "incident_control" in signal["evidence"]["numbers"]:
         return ""

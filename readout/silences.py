@@ -31,7 +31,7 @@ def _parts(pair: SamplePair) -> Iterator[SamplePair]:
 
 
 def _would_gain(metric: Metric, overall: SamplePair) -> bool:
-    """Return whether a silence of the candidate is a gap that looks like a gain."""
+    """Return whether lost events of the candidate would make this metric look better than it is."""
     has_cleared = any(sample.cleared for sample in overall)
     return metric.missing is not None and silence_counts_as_gap(metric, has_cleared=has_cleared).candidate
 

@@ -62,7 +62,10 @@ class ErrorBudget:
     """Whether all metrics share 4% equally, as in version 0.1.0."""
 
     def metric(self, role: Role) -> ConfidenceLevel:
-        """Give the primary metric most of the budget, which saves a fifth of the units."""
+        """Return the confidence level for a metric with this role.
+
+        The primary metric gets most of the error budget, so it needs a fifth fewer units than with equal shares.
+        """
         if self.is_equal:
             return self._divide(0.04, self.metrics)
         if role == "primary":
@@ -70,7 +73,10 @@ class ErrorBudget:
         return self._divide(0.02, self.metrics - 1)
 
     def deciding(self, role: Role, *, is_final: bool = False) -> ConfidenceLevel:
-        """Return the level that a good verdict needs. Only a guardrail's bad end has to be within its margin."""
+        """Return the confidence level that a good verdict needs.
+
+        A guardrail's test is one-sided: only the harmful end of its interval must be within the margin.
+        """
         if role == "guardrail":
             return self.final_guardrail_limit if is_final else self.guardrail_limit
         return self.final if is_final else self.metric(role)
@@ -104,7 +110,9 @@ class ErrorBudget:
         return self._divide(0.01, comparisons)
 
     def segment_difference(self, role: Role, comparisons: int) -> ConfidenceLevel:
-        """Return the level at which a segment is worse than the overall effect, given the comparisons of that role.
+        """Return the confidence level for testing whether a segment's effect is worse than the overall effect.
+
+        `comparisons` is the number of such tests for all metrics with this role.
 
         A false alarm holds a candidate back in at most 5% of looks: 4% for the primary metric and 1% for all
         guardrails, one-sided. That is 2.65 standard errors for ten segments of the primary metric.
@@ -167,7 +175,10 @@ def mean_bounds(
 
 
 def quantile_bounds(ladder: Sequence[float], errors: float) -> ErrorBounds:
-    """Return the error bounds of a quantile. `errors` is rounded up to one of `RUNGS`, because a quantile may jump."""
+    """Return the error bounds of a quantile at `errors` standard errors.
+
+    `errors` is rounded up to one of `RUNGS`. Interpolating would be unsafe, because quantiles can change in jumps.
+    """
     middle = len(ladder) // 2
     steps = min(math.ceil(errors / _RUNG), middle)
     return ErrorBounds(ladder[middle], ladder[middle] - ladder[middle - steps], ladder[middle + steps] - ladder[middle])
@@ -208,10 +219,11 @@ def split_p_value(counts: Sequence[int], shares: Sequence[float], concentration:
 
 
 def proportions_differ(marked: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL) -> bool:
-    """Return whether the share of marked units differs significantly between variations.
+    """Return whether the share of units with some property differs significantly between variations.
 
-    If it does not, a variation with 10% of all units also has about 10% of the marked units. The test counts the marked
-    or the unmarked units, whichever are rarer, so that sampling without replacement hardly matters.
+    `marked` counts each variation's units with the property. If the shares are equal, a variation with 10% of all units
+    also has about 10% of the units with the property. The test counts the units with or without the property, whichever
+    are rarer, so that sampling without replacement hardly matters.
     """
     if 2 * sum(marked) > sum(units):
         marked = [count - marked_count for count, marked_count in zip(units, marked, strict=True)]

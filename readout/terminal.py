@@ -102,7 +102,7 @@ def _right_now(readout: BaseReadout) -> Iterator[Table]:
 
 
 def _provisional_values(readout: BaseReadout) -> Iterator[RenderableType]:
-    """Yield the values so far, unless the comparison already has all of them."""
+    """Yield the table of provisional values, unless all values already count for the verdicts."""
     has_more = any(metric.counts_from or not metric.variations for metric in readout.provisional)
     if any(readout.units.values()) and readout.provisional and (has_more or not live_words.has_counted_values(readout)):
         table = make_table("Provisional values (units)", *readout.units, "count (UTC)", "last event")

@@ -33,7 +33,10 @@ PLACEHOLDER_SHARE: Final = 0.5
 # Missing values and records
 
 MAX_VALUE_GAP: Final = 0.01
-"""How far the candidate's share of units with a value may be below control's share while a verdict is open."""
+"""How far the candidate's share of units with a value may be below control's share.
+
+A larger difference makes the metric `unfit`, unless its verdict is good even in the worst case.
+"""
 
 MAX_HIDDEN_MARGIN_SHARE: Final = 0.5
 """The share of a metric's margin that missing values may hide. Beyond this share, more units hardly help."""
@@ -51,7 +54,10 @@ NEARLY_ALL_SHARE: Final = 0.9
 """If this share of the candidate's units has a value that is rare in control, control may have lost values."""
 
 MAX_EXPOSURE_GAP: Final = 0.05
-"""How far the shares of units with an exposure may differ. Random losses hit units with few requests more often."""
+"""How far the variations may differ in their share of units that have an exposure.
+
+Some difference is normal: if exposures are lost at random, units with fewer requests more often lose all of them.
+"""
 
 COMPLETE_SHARE: Final = 0.98
 """If at least this share of units has a value, the remaining units are no sign of a fault."""
@@ -60,7 +66,7 @@ MAX_REFUSAL_GAP: Final = 0.01
 """How far variations may differ in refused records per unit. The refused records may be the bad outcomes."""
 
 MAX_UNRELAYED_SHARE: Final = 0.01
-"""The records that the relay may lose, per unit with a reading.
+"""The maximum ratio of the records that the relay has lost to the units that have a reading.
 
 The limit is low, because all lost records may belong to one variation.
 """
@@ -69,7 +75,10 @@ MAX_LOST_SHARE: Final = 0.1
 """The limit for losses that hit all variations alike: refused records per unit, or the share of time in gaps."""
 
 MAX_UNCOVERED_SHARE: Final = 0.5
-"""The share of units for which a source may have delivered nothing. The other units must represent the test."""
+"""The maximum share of units that are left out of a metric because its source was not delivering.
+
+Beyond this share, the remaining units may not be representative of the whole test.
+"""
 
 MAX_SOURCE_DELAY: Final = timedelta(hours=26)
 """How far behind a source may be. This allows for a nightly delivery, with two hours to spare."""
@@ -80,9 +89,10 @@ FAILURE_RATE_MARGIN: Final = 0.01
 """How far the candidate's share of failed requests may exceed control's share."""
 
 OUTAGE_SHARE: Final = 0.1
-"""The extra share of failed calls that shows an outage without a comparison.
+"""How far the candidate's failure rate must exceed the usual rate to count as an outage.
 
-Providers fail a few percent of calls on a bad day.
+This applies even if control has no traffic at that time. The limit is high, because providers fail a few percent of
+calls on a bad day.
 """
 
 MIN_OWN_ROUTE_SHARE: Final = 0.5
@@ -92,12 +102,18 @@ DEAD_ROUTE_SHARE: Final = 0.05
 """A route that runs in less than this share of its variation's calls is broken, and waiting does not help."""
 
 MIN_CONTRAST: Final = 0.5
-"""The contrast needed to show non-inferiority. With less, the result would be extrapolated more than twofold."""
+"""The minimum contrast for showing non-inferiority.
+
+The observed loss is divided by the contrast, so a lower contrast would extrapolate it more than twofold.
+"""
 
 # The split
 
 MAX_UNDECLARED_WEIGHT: Final = 0.1
-"""The total weight that periods with an undeclared split may have. The other periods must represent the test."""
+"""The maximum total weight of the periods whose split matches no declared allocation.
+
+These periods do not count for a win, so the remaining periods must be representative of the whole test.
+"""
 
 MAX_UNDECLARED_TIME: Final = timedelta(days=1)
 """How long an undeclared split may go on: the flag file and the flag service are never changed at the same moment."""
@@ -111,7 +127,7 @@ It is just under a day, so that a readout 24 hours after the start passes althou
 """
 
 DAY_TOLERANCE: Final = 0.25
-"""Days by which `minimumDays` may fall short, since the windows of the last hours have not ended."""
+"""By how many days a test may fall short of `minimumDays`, because its newest units have no values yet."""
 
 MAX_HOLIDAY: Final = timedelta(days=4)
 """The longest normal time without new units: a weekend with two public holidays."""

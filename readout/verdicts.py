@@ -1,4 +1,8 @@
-"""Judges one metric of a candidate. The first guard that applies gives the final verdict and its cause."""
+"""Judges one metric of a candidate.
+
+A sequence of checks, called guards, looks for problems such as missing values. The first guard that applies gives the
+final verdict and its cause.
+"""
 
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -67,14 +71,14 @@ class ExplainedVerdict(NamedTuple):
 
 
 class MetricJudgement(NamedTuple):
-    """The ruling on a metric, and the comparison that it is about."""
+    """A metric's verdict with its cause (`ruling`), and the comparison on which the verdict is based."""
 
     ruling: ExplainedVerdict
     comparison: MetricComparison
     is_final: bool = False
     """Whether the comparison is the final analysis."""
     without_dominant: MetricComparison | None = None
-    """The comparison without the ruling's dominant unit, if that comparison caused the verdict."""
+    """The comparison after leaving out a dominant unit. Set only if that comparison caused the verdict."""
 
     @property
     def possible_loss(self) -> float | None:
@@ -181,7 +185,11 @@ class _Analysis:
         return None if self.circumstances.is_comparable else ExplainedVerdict("too_few", "not_comparable")
 
     def _missing_data(self) -> ExplainedVerdict | None:
-        """Check for values that one variation lacks. A good finding stands, because it assumed the worst case."""
+        """Check for values that one variation lacks.
+
+        `better` and `as_good` are not overruled, because the comparison already assumed the worst case for these
+        values.
+        """
         comparison = self._comparison
         goal = self.metric.goal
         if comparison.finding in GOOD_VERDICTS:
@@ -233,7 +241,10 @@ class _Analysis:
         return weakest if weakest.verdict == "as_good" else weakest._replace(verdict="open")
 
     def _with_dominant(self, finding: IntervalFinding) -> ExplainedVerdict:
-        """Return the finding as the verdict, and name a unit or customer without which the metric would be good."""
+        """Use the interval's result as the verdict.
+
+        If leaving out one dominant unit or customer would give a good verdict, the result names that unit or customer.
+        """
         dominant = next((dominant for dominant, without in self._without_dominants if without in GOOD_VERDICTS), None)
         return ExplainedVerdict(finding, "interval", dominant=dominant)
 

@@ -203,7 +203,7 @@ def is_guessed(readout: BaseReadout) -> bool:
 
 
 def commands(readout: BaseReadout) -> Sequence[str]:
-    """Return the commands that settle what an import has left open."""
+    """Return the commands with which the user can supply what an import could not determine."""
     return readout.imported.commands if readout.imported else ()
 
 
@@ -242,7 +242,7 @@ def _warn_of_decision_date(readout: FullReadout) -> list[str]:
     if readout.proposal != "continue" or date is None or any(reason.rule == "ended" for reason in readout.reasons):
         return []
     if date < readout.as_of.date():
-        passed = f"The decision date, {day(date)}, has passed; the test goes on until the state decision begins."
+        passed = f"The decision date, {day(date)}, has passed; the test goes on until its state is set to decision."
         has_later_visits = any(row.max_window for row in readout.metrics)
         return [passed, "Later visits count only up to that date."] if has_later_visits else [passed]
     if ready and ready.date() > date:
@@ -271,7 +271,10 @@ def _expected_decision_time(readout: FullReadout) -> datetime | None:
 
 
 class UndecidedMetric(NamedTuple):
-    """A metric that could still be worse than its margin allows, for the candidate with the largest possible loss."""
+    """A metric that could still be worse than its margin allows.
+
+    If there are several candidates, the figures are those of the candidate with the largest possible loss.
+    """
 
     row: MetricRow
     could_be: str
@@ -417,7 +420,10 @@ def units(total: int, known: float) -> str:
 
 
 def own_control(row: MetricRow, shown: MetricRow) -> str:
-    """Return control's value for this row if it differs from the `shown` row, as when candidates ran at other times."""
+    """Return a note with control's value in `row`, if the `shown` row has a different value for control.
+
+    This happens if candidates ran at different times, and so were compared with different units of control.
+    """
     control_value = format_value(row.control_value, row)
     return "" if control_value == format_value(shown.control_value, shown) else f"against {control_value}"
 
@@ -455,7 +461,7 @@ def how_chosen(readout: FullReadout, row: MetricRow) -> str:
 
 
 def of_trace(trace: TraceRow, row: MetricRow) -> str:
-    """Return the value of a trace's unit; nothing for a ratio."""
+    """Format the metric value of the unit that an example trace belongs to; empty for a ratio."""
     if trace.value is None:
         return ""
     if row.kind == "proportion" and trace.value in {0, 1}:

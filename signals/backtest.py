@@ -37,7 +37,9 @@ from unit_metrics.warehouse.observations import add_table_rows
 Json = dict[str, Any]
 
 _BATCH_ROWS: Final = 250_000  # events that are in memory with all their columns
-_SEARCH_LOOKS: Final = 100  # looks per alternative margin; a few are enough, since each look tests all open cohorts
+# How often the rule is evaluated for each alternative margin. A few evaluations are enough, because each evaluation
+# tests all cohorts whose values may still change.
+_SEARCH_LOOKS: Final = 100
 _MAX_CHART_POINTS: Final = 240
 
 _FLAG_EVENTS_SQL: Final = """
@@ -59,7 +61,7 @@ class BacktestEvents:
     since: int
     """When the first event happened, in µs."""
     until: int
-    """The end of the last window: the last event or the last evaluation of the rules, whichever is later."""
+    """When the backtest ends: at the last event or at the workers' last evaluation of rules, whichever is later."""
     event_count: int
     observations: Mapping[str, EventArrays]
     """The observations that each rule needs, by rule name."""
@@ -138,7 +140,8 @@ def read_history(
             observations[detector.name], known_until[detector.name] = add_table_rows(
                 str(lake), detector.metric, observations[detector.name], until
             )
-    evaluated = SignalStore(storage).evaluated_through() or 0  # silence continues after the last event
+    # Include the time after the last event, so that a rule on missing telemetry can fire in it.
+    evaluated = SignalStore(storage).evaluated_through() or 0
     return BacktestEvents(first, max(last + STEP, min(evaluated, until)), events, observations, known_until)
 
 

@@ -44,7 +44,10 @@ def kind_of_rule(rule: RollbackRule) -> RuleGroup:
 
 
 def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: int) -> None:
-    """Record the progress of all flags. The previous record stays for readers that have just listed it."""
+    """Write the rule progress of all flags to a new file.
+
+    The previous file is kept, because another process may have listed the directory and be about to read that file.
+    """
     storage.create_once(f"{_DIRECTORY}/{now:016d}.json", msgspec.json.encode([*progress]))
     storage.delete(*storage.list(_DIRECTORY)[:-2])
 

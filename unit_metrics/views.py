@@ -188,7 +188,8 @@ def _open_database(location: str, snapshot: LakeSnapshot) -> duckdb.DuckDBPyConn
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
         files = BucketFiles(location, snapshot.files)
-        if snapshot.flag is not None:  # its queries read nearly all of these files
+        # Queries of a single flag read nearly all files of its snapshot, so download the small files in advance.
+        if snapshot.flag is not None:
             files.fetch_small()
         connection.register_filesystem(files)
     else:
@@ -244,7 +245,8 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     for table, view in views.items():
         connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
 
-    # Nearly all queries of a flag need the decided offsets. During a query, reading them takes twice as long.
+    # Nearly all queries of a flag need the offsets of the events that are no longer open. Load these offsets now,
+    # because loading them during another query takes twice as long.
     if snapshot.flag is not None and snapshot.segments:
         open_events.preload_decided(read_decided(connection, snapshot))
 
@@ -274,7 +276,7 @@ def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: LakeSnap
     manifests = snapshot.manifests
     flagless: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
     if unit_events and any(file.table == "unit_events" for file in snapshot.files):
-        # Looking up the names of these events is only worthwhile if retention has deleted the events of some facts.
+        # Looking up which event names occur without a flag is worthwhile only if retention has deleted events.
         has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
         flagless = {*connection.sql(flagless_event_names_sql(f"({unit_events})")).fetchall()} if has_lost else None
     for statement in flag_views(snapshot.versions_by_flag, flagless):

@@ -39,10 +39,10 @@ def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
 
 
 def describe_past(contract: Contract, observed: ObservedRelease) -> Iterator[str]:
-    """Warn if a live release skipped the gate, or had traffic before its first live state.
+    """Warn if a live release skipped the offline gate, or had traffic before its first live state.
 
-    Early traffic is reported only if the first state is `offline`. Otherwise it belongs to an earlier start of the
-    test.
+    Such traffic is reported only if the flag file's first state is `offline`. Otherwise the test is assumed to have
+    been restarted, and the traffic to be from before the restart.
     """
     if to_microseconds(observed.as_of) < contract.live_since:
         return

@@ -37,9 +37,10 @@ def mean_difference(pairs: CasePairs) -> MeanDifference:
 def confidence_limit(
     pairs: CasePairs, extreme: tuple[float, float], quantile: float, *, copies: float = 1
 ) -> MeanDifference:
-    """Return a quantile of the difference, with the `extreme` pair as a further case.
+    """Return a confidence limit of the mean difference, as a quantile of its bootstrap distribution.
 
-    For planning, each case can count as several `copies`.
+    The `extreme` pair of values is added as one more case. To predict the limit for a larger evaluation, each real case
+    is counted `copies` times.
     """
     rng = np.random.default_rng(0)  # the same results always get the same verdict
     distinct, counts = np.unique(pairs, axis=0, return_counts=True)

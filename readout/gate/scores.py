@@ -113,7 +113,10 @@ class PairedScore:
 
     @cached_property
     def _deciding_limit(self) -> MeanDifference:
-        """The worse of the limits with and without penalties."""
+        """The confidence limit that decides a pass.
+
+        It is computed with and without penalties for missing results, and the less favourable limit is used.
+        """
         if not len(self._pairs) or not self._missing_shares.any():
             return self._worst_limit
         return max(self._worst_limit, self._limit(self._penalised_pairs(), -self._sign), key=self._loss)
@@ -133,12 +136,14 @@ class PairedScore:
         return pairs
 
     def _limit(self, pairs: CasePairs, side: int, copies: float = 1) -> MeanDifference:
-        """Return the upper confidence limit for the `side` 1, and the lower limit for -1.
+        """Return the upper confidence limit if `side` is 1, and the lower limit if it is -1.
 
-        The extreme case pairs the lowest value with the highest value. That is too strict for an expense, which has no
-        upper limit. Once there are enough cases for a sign test, an expense's extreme case has the largest observed
-        difference towards `side` instead. That difference is at least the mean expense, multiplied by the share of
-        cases that do not favour the other side.
+        The interval includes one artificial extreme case, in which one variation has the lowest value and the other
+        variation has the highest value. That is too strict for an expense (a cost or a time), which has no maximum.
+
+        So once there are enough cases for a sign test, an expense's extreme case uses the largest observed difference
+        in the direction of `side`. As a minimum, it uses the mean expense multiplied by the share of cases whose
+        difference is 0 or in that direction.
         """
         if not len(pairs):
             return _UNKNOWN

@@ -39,7 +39,7 @@ _ROW: Final = np.dtype(
         *((name, float) for name in _FIELDS),
     ]
 )
-"""An exposure or outcome, with hashes for its texts. Rows with the same `copy` are one event."""
+"""An exposure or outcome, with hashes in place of texts. Rows with the same hash in `copy` are duplicates."""
 
 _Rows = npt.NDArray[np.void]
 

@@ -22,7 +22,7 @@ from unit_metrics.unit_values.requests import shares_of_requests
 def read_calls(
     population: ExperimentPopulation, cohort: Cohort, dominance: InfluenceFinder, recent: Mapping[str, Cohort]
 ) -> RequestStats:
-    """Summarise the calls of the compared phase and of recent traffic. `recent` has its shortest scope first."""
+    """Summarise the calls of the compared phase and of recent traffic. `recent` starts with its shortest time span."""
     group = cohort.groups.candidate
     weights = cohort.request_weights.candidate
     rates = {

@@ -58,7 +58,7 @@ def _distinct_hours(times: Iterable[Integers]) -> Integers:
 def _hours_of_both(cohort: Cohort) -> Integers:
     """Return the hours in which both variations had calls.
 
-    This ignores an uptime probe, which always gets the same variation.
+    An uptime probe always gets the same variation, so hours with only the probe's calls are left out.
     """
     traffic = cohort.history.traffic
     control, candidate = (_distinct_hours([traffic.first[traffic.is_variation(name)]]) for name in cohort.names)
@@ -76,6 +76,6 @@ def _idle_hours(busy: Integers, phase: TimeSpan, hours_with_values: Integers) ->
         is_near = np.searchsorted(hours_with_values, before - _HOURS_PER_DAY) < np.searchsorted(
             hours_with_values, after + _HOURS_PER_DAY
         )
-        # The night before and the night after belong to a holiday.
+        # Allow one extra day, because the pause also includes the nights before and after the holiday.
         if is_near and after - before <= (MAX_HOLIDAY.days + 1) * _HOURS_PER_DAY:
             yield np.arange(before + 1, after)

@@ -25,7 +25,8 @@ def read_difference(population: ExperimentPopulation, candidate: str) -> RouteDi
     if "model_route" in stated:
         new_models = _shares_of_new_models(route, control, answers)
 
-    # A new route name for the same models as control's is no visible difference, unless exposures report that name.
+    # The candidate may use the same models as control under another route name. That difference can be checked only if
+    # exposures report the route name.
     is_relabelled = parts == ["model_route"] and bool(route.models) and not new_models
     is_named = bool(parts or new_models)
     if is_relabelled and not _share_of(route.model_route, answers):

@@ -67,7 +67,8 @@ def _foreign_shares(sampler: MetricSampler, metric: Metric | RatioMetric) -> Con
         percentages = 100 - percentages if is_candidate else percentages
         if values.is_per_call and values.size is not None:
             shares.append(mean_share(percentages, weights * values.size, values.is_due))
-        else:  # one call may decide a unit's value
+        else:
+            # A single call on another route may determine a unit's value, so the whole unit counts as affected.
             shares.append(mean_share(np.where(percentages > 0, np.uint8(100), np.uint8(0)), weights, values.is_due))
     return ControlAndCandidate(*shares)
 

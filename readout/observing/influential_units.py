@@ -29,10 +29,10 @@ _ID_NAME: Final = re.compile(
 )
 
 _MAX_VALUES_PER_ATTRIBUTE: Final = 3
-"""The limit is low, because each value takes another pass over all units."""
+"""How many IDs of one attribute are checked. The limit is low, because each ID takes another pass over all units."""
 
 _SAMPLE_SIZE: Final = 10_000
-"""A sample of this size is sure to reveal every influential value."""
+"""The size of the random sample in which influential IDs are searched. It is large enough not to miss any."""
 
 _ID_BY_HASH: Final = """
     SELECT name
@@ -193,7 +193,7 @@ def _sums(
 def _find_large_values(
     columns: Sequence[npt.NDArray[np.integer]], amounts: ControlAndCandidate[Floats]
 ) -> Iterator[tuple[int, ControlAndCandidate[Booleans]]]:
-    """Yield the values that have a dominant share of one variation's amounts, with their rows; the largest first."""
+    """Yield the ID codes that have a dominant share of a variation's total, with their units; the largest first."""
     sampled: dict[int, float] = {}
     for column, unit_amounts in zip(columns, amounts, strict=True):
         if np.isfinite(total := _total(unit_amounts)):
@@ -212,14 +212,17 @@ def _find_large_values(
 
 
 def _share(amounts: ControlAndCandidate[Floats], rows: ControlAndCandidate[Booleans]) -> float:
-    """Return these rows' share of the amounts, in the variation where that share is largest."""
+    """Return the selected units' share of a variation's total, in the variation where that share is largest."""
     return max(
         float(column[is_counted].sum()) / _total(column) for column, is_counted in zip(amounts, rows, strict=True)
     )
 
 
 def _total(amounts: Floats) -> float:
-    """Return the sum, or infinity if so few units contribute that a large share is normal."""
+    """Return the sum of the amounts, as the denominator for shares.
+
+    If only a few units contribute, large shares are normal. The result is then infinity, so that every share is 0.
+    """
     return float(amounts.sum()) if np.count_nonzero(amounts) >= MIN_UNITS_FOR_ABSENCE else np.inf
 
 

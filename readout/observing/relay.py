@@ -37,7 +37,7 @@ _UNREADABLE: Final = f"""
 def with_relay_losses(
     losses: RecordLosses, relay: RelayLosses, population: ExperimentPopulation, entered: TimeSpan
 ) -> RecordLosses:
-    """Add the relay's losses from the time of these entries and their metric windows."""
+    """Add the records that the relay lost between the first entry and the end of the last unit's metric windows."""
     contract = population.history.contract
     metrics = _metrics_of_events(contract)
     until = entered.until + max((metric.window_us for metric in metrics), default=0)
@@ -46,11 +46,13 @@ def with_relay_losses(
     exposures = 0
     by_metric = Counter[str]()
     for letter in relay.letters:
-        if letter.timestamp * 1000 < entered.since:  # an event is not later than its record
+        # An event happens before its record is written, so a record from before the first entry is irrelevant.
+        if letter.timestamp * 1000 < entered.since:
             continue
         lost = [event for event in letter.lost if may_affect_flag(event, contract)]
         lost = [event for event in lost if event.hour is None or entered.since - HOUR < event.hour <= until]
-        lost = [event for event in lost if not event.is_published]  # counted below, by their marks
+        # Events that were published with an unreadable value carry a marker, and are counted below.
+        lost = [event for event in lost if not event.is_published]
         if lost:
             records += letter.records
         if any(event.kind in {None, "exposure"} for event in lost):

@@ -135,7 +135,10 @@ def _filter(column: Floats, is_kept: Booleans) -> Floats:
 def _with_lacking(
     sample: MetricSample, values: GroupValues, rows: Rows, has_value: Booleans, is_read: Booleans
 ) -> MetricSample:
-    """Add the events that lack the field, among the units that have a value and any event."""
+    """Return the sample with the share of events that lack the metric's field.
+
+    The share is averaged over the units that have a value and at least one event.
+    """
     if values.share_without_field is None or values.failures is None:
         return sample
     is_lacking = has_value & (values.share_without_field[rows] > 0)
@@ -150,7 +153,7 @@ def _with_lacking(
 
 
 def _with_unreported(sample: MetricSample, values: GroupValues, rows: Rows, is_read: Booleans) -> MetricSample:
-    """Add the answered calls that have no event, among the units that have any event."""
+    """Return the sample with the share of answered calls that have no event, averaged over the units with events."""
     if values.reports is None:
         return sample
     has_returned = np.flatnonzero(is_read & (values.reports.answers[rows] > 1))
@@ -236,7 +239,7 @@ def _distribution_of_calls(
 
 
 def _quantile_arm(ladder: list[float], weights: Floats) -> ArmStats:
-    """Return a quantile with a symmetric variance, for planning."""
+    """Return a quantile with an approximate variance, so that its sample size can be planned like that of a mean."""
     bounds = quantile_bounds(ladder, 2)
     count = max(round(_effective_size(weights)), 1)
     return ArmStats(count, bounds.value, float(np.nan_to_num(count * np.square(max(bounds.down, bounds.up) / 2))))

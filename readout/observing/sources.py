@@ -69,7 +69,8 @@ def coverage_of(
         until = max(last_due, measured.uncovered[-1].until if has_tail else 0) + part.window_us
         delivered = _read_delivered(population, part, since, until)
 
-        # With `missing`, the field may simply be rare. Then only a gap up to the newest unit shows that it is gone.
+        # If the metric has a default value (`missing`), its field may simply be rare. The field then counts as no
+        # longer sent only if the newest units lack it too.
         lacks_field |= (
             delivered.after_last_field > MIN_EXPECTED_HITS and part.table is None and (has_tail or part.missing is None)
         )

@@ -22,7 +22,10 @@ _PRIOR_VARIANCE: Final = 0.2
 """The variance of the log odds ratios that the balance test looks for."""
 
 _MIN_VARIANCE: Final = 1.0
-"""The variance that a value's count needs for the normal approximation: four units at an even split."""
+"""An attribute value is tested only if its unit count has this variance, which takes four units at an even split.
+
+With less variance, the normal approximation is unreliable.
+"""
 
 
 def period_rows(
@@ -68,7 +71,9 @@ def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> CovariateImbala
 
 
 def _unit_counts(period: Period, entry_times: Sequence[Integers]) -> Iterator[list[int]]:
-    """Yield both variations' unit counts in a period, then the counts without the seconds in which either was off.
+    """Yield both variations' unit counts in a period, in up to two versions.
+
+    The first version has all units. The second leaves out the seconds in which either variation was switched off.
 
     Periods consist of whole minutes. After a rollback at 10:01:30, control's units of the next 30 seconds would
     otherwise look like units that the candidate has lost.
@@ -106,7 +111,9 @@ def _declared_splits(
 
 
 def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float]:
-    """Return for each value the log Bayes factor that its units are split differently from their periods.
+    """Return a log Bayes factor for each value of an attribute.
+
+    It measures the evidence that the units with this value are split differently from all units of the same periods.
 
     The sum of these logarithms is a sequential form of Pearson's chi-squared test, so small imbalances in many values
     add up.

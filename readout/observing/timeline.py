@@ -37,7 +37,7 @@ _STEPS: Final = {
     DAY: 120 * DAY,
     7 * DAY: ALL_TIME.until,
 }
-"""Each step of a timeline, with the length of the longest release that uses it."""
+"""Maps each possible time step of a timeline to the maximum duration of a release that is shown with that step."""
 
 _MIN_UNITS_PER_DAY: Final = 10
 """A day with fewer units gets no value, because its noise would only stretch the chart."""
@@ -130,7 +130,7 @@ def _days(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> Iterat
     def add(
         days: list[_ByName], name: str, cohort: Cohort, values: Iterable[GroupValues], quantile: float | None
     ) -> None:
-        """Add values to the last steps of the timeline, as many as `days` has."""
+        """Store each variation's values in `days`, which stands for the last `len(days)` time steps of the timeline."""
         arms = cohort.map(partial(_arms_by_day, spans[len(spans) - len(days) :], quantile), cohort.groups, values)
         for variation, daily_arms in zip(cohort.names, arms, strict=True):
             for arm, of_day in zip(daily_arms, days, strict=True):
@@ -171,7 +171,7 @@ def _count_calls(population: ExperimentPopulation, spans: Sequence[TimeSpan]) ->
             for span in spans
         ]
 
-    # The traffic's slots are too long for so short a release.
+    # For a very short release, the time slots of `TrafficCounts` are too coarse, so count the calls again.
     parameters = {"flag_key": history.contract.flag_key, "step": step, **history.span._asdict()}
     rows = population.connection.execute(_CALLS_BY_STEP, parameters).fetchall()
     calls = {(name, number * step): count for name, number, count in rows}
@@ -234,7 +234,8 @@ def _model_changes(history: ExperimentHistory) -> Iterator[TimelineMilestone]:
 
         in_order = sorted((family, *first) for (family, _), first in first_calls.items())
         for (old_family, _, old), (family, time, new) in pairwise(in_order):
-            if family == old_family:  # an agent runs several models side by side
+            # Compare only versions of the same model, because an agent may run several different models.
+            if family == old_family:
                 yield TimelineMilestone(
                     to_second(to_datetime(time)), "model", f"New model version in {name}: {new}, was {old}"
                 )

@@ -41,7 +41,8 @@ ARRIVAL_RATE_WINDOW: Final = 7 * DAY
 """The rate of new units is measured over this time before the last unit."""
 
 _TREND_POINTS: Final = 24
-_TREND_POINTS_OF_LARGE_TEST: Final = 2  # each point reads all units before it
+# A large test gets fewer points, because each point is computed from all units that entered before it.
+_TREND_POINTS_OF_LARGE_TEST: Final = 2
 _LARGE_TEST_UNITS: Final = 2_000_000
 
 
@@ -173,7 +174,10 @@ class TrialReader:
     def _sample_final_analysis(
         self, sampler: MetricSampler, metric: Metric | RatioMetric, coverage: SourceCoverage
     ) -> SamplePair | None:
-        """Return the units that entered by the planned end, once all their values have come."""
+        """Return the samples for the final analysis: the units that entered by the planned end of the test.
+
+        Returns None until all their values have arrived.
+        """
         horizon = self.population.horizon
         if self.final_at is None:
             return None

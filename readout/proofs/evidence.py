@@ -131,7 +131,7 @@ def _missing_records(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
 
 
 def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: PLR0911 - one per cause
-    """Return the objection for the cause of a metric's verdict, if that is a fault of its values."""
+    """Return an objection if a metric's verdict was caused by a problem with its data, such as missing values."""
     judgement = assessment.judgements[metric.name]
     ruling = judgement.ruling
     comparison = judgement.comparison

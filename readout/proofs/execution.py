@@ -100,7 +100,10 @@ def _summarise_route(assessment: CandidateAssessment) -> str:
 
 
 def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    """Yield the faults of the candidate's last day. Comparisons miss them once control has few units or none."""
+    """Yield objections if many requests failed or used a fallback in the candidate's last day of traffic.
+
+    A comparison with control would miss this after a rollout, when control has few units or none.
+    """
     calls = assessment.trial.calls
     if not assessment.is_comparable:
         return
@@ -115,7 +118,10 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
 
 
 def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    """Yield at most one objection. Failures of one customer or bot in control do not excuse the candidate."""
+    """Yield at most one objection if the candidate's requests fail too often.
+
+    The check is repeated without each dominant unit, because one customer or bot may inflate control's failure rate.
+    """
     stats = assessment.trial.calls.unanswered
     for dominant, pair in [(None, stats.overall), *((dominant, dominant.others) for dominant in stats.dominants)]:
         control, candidate = map(_value, pair)

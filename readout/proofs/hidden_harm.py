@@ -136,7 +136,7 @@ def _find_harmed_segments(parts: Sequence[_JudgedSegment], *, is_worse_overall: 
 def _in_recent_traffic(
     assessment: CandidateAssessment, metric: Metric | RatioMetric, stats: MetricStats
 ) -> Iterator[ReleaseObjection]:
-    """Yield at most one objection, for the shortest time that shows harm."""
+    """Yield at most one objection, for the shortest span of recent days in which the metric shows harm."""
     if stats.coverage.problem or assessment.subgroup_context.is_guessed:
         return
 

@@ -31,5 +31,5 @@ class Proof:
 
 
 def share_metric(name: str, margin: Margin | None = None) -> Metric:
-    """Return a proportion that should be low, to compare something that the flag file does not define."""
+    """Define a guardrail metric for a built-in rate that should be low, such as the failure rate."""
     return Metric(name, "", None, "proportion", "mean", 0, "decrease", role="guardrail", margin=margin)

@@ -1,4 +1,8 @@
-"""Safety (`control` in the JSON): no signal holds the candidate, and no threshold, segment or recent day shows harm."""
+"""The safety proof, which is called `control` in the JSON.
+
+It requires that no rollback signal blocks the candidate, that no rule's threshold is exceeded, and that neither a
+segment nor recent traffic shows harm.
+"""
 
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -73,7 +73,7 @@ class UnitEntry:
 
     @property
     def assigned_id(self) -> str:
-        """The assigned unit with which a customer, or another such unit, has entered."""
+        """For a customer or a similar unit: the ID of the assigned unit, such as a conversation, at its entry."""
         return str(self._group["assigned_id"][0].as_py())
 
     @property
@@ -131,7 +131,10 @@ class UnitEntry:
 
     @cached_property
     def _cohorts(self) -> Callable[[str | None], list[Cohort]]:
-        """Gives the variation's comparisons for a kind of unit, so that their weights and stops are computed once."""
+        """A function that returns the cohorts of this unit's variation, given a metric's `unit`.
+
+        It is cached, so that each cohort's weights and traffic stops are computed once.
+        """
         population = self.population
         candidates = [name for name in population.candidates if self.variation in {population.control, name}]
         return cache(lambda unit: [population.cohort(name, PHASE_SCOPE, unit) for name in candidates])

@@ -106,7 +106,8 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
     value, is_known, left_out = entry.value(metric)
     exposed = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
     read = [row for row in rows if row["variation"] in {None, *exposed} and _reads(metric, row, entry)]
-    if metric.unit != entry.attribute:  # it reads the records of the unit's customer, for example
+    # List no records if the metric is about another kind of unit, such as this unit's customer.
+    if metric.unit != entry.attribute:
         read = []
     horizon = entry.population.horizon
     return MetricOfUnit(

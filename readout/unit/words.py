@@ -38,7 +38,7 @@ _EXCLUDING: Final[Mapping[str, str]] = {
     "excluded_unit": "it is in an excluded segment, or not in the eligible segment",
     "assignment_unit_mismatch": "its exposure names another kind of unit than the flag file",
 }
-"""Marks that keep a unit out of the test: both were decided before a variation ran."""
+"""The marks that keep a unit out of the test. They do not depend on the variation, so they cause no bias."""
 
 CAVEATS: Final[Mapping[str, str]] = {
     "fallback": "a fallback ran in place of the assigned route",
@@ -59,7 +59,7 @@ _LEFT_OUT: Final[Mapping[LeftOut, str]] = {
 
 
 def headline(under: UnitUnderFlag) -> str:
-    """Return the answer for a unit under a flag."""
+    """Say whether the unit counts in a flag's readout: for which variation, or why not."""
     if under.counts_as is not None:
         return f"Counts in the readout as {under.counts_as}"
     return f"Does not count in the readout: {under.why}"
@@ -87,7 +87,7 @@ def _why_none(metric: MetricOfUnit) -> str:
 
 
 def numbers(under: UnitUnderFlag, metric: MetricOfUnit) -> str:
-    """Return the timeline's numbers of the records that a value comes from."""
+    """List the records that a metric's value comes from, by their numbers in the unit's timeline."""
     places = {record.place: number for number, record in enumerate(under.records, 1)}
     return ", ".join(str(places[place]) for place in metric.records)
 
@@ -170,7 +170,10 @@ def timeline(under: UnitUnderFlag) -> Iterator[TimelineLine]:
 def _brackets(
     entries: Sequence[tuple[datetime, RecordOfUnit | UnitWindow]], windows: Sequence[UnitWindow]
 ) -> Iterator[str]:
-    """Yield the brackets beside each entry. Windows that overlap are side by side."""
+    """Yield for each line of the timeline the bracket characters that show the extent of the metric windows.
+
+    Overlapping windows are drawn in separate columns, called lanes.
+    """
     lanes: list[list[tuple[int, int]]] = []
     for window in windows:
         begin = next(number for number, (time, _) in enumerate(entries) if time >= window.start)
@@ -185,7 +188,7 @@ def _brackets(
 
 
 def _bracket_at(number: int, lane: Sequence[tuple[int, int]]) -> str:
-    """Return a lane's character on a line, given the first and last line of each window in the lane."""
+    """Return the character for one line of a column of brackets. `lane` has each bracket's first and last line."""
     for begin, end in lane:
         if number == begin:
             return "┌"

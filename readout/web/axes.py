@@ -70,7 +70,7 @@ class TimeMarker(NamedTuple):
     text: str
     x: float
     number: int
-    """The number of the marker's pin. Markers that are close together share a pin."""
+    """The number on the pin that shows this marker in the chart. Markers that are close together share a pin."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +121,7 @@ class TimeAxis:
 
     @property
     def ticks(self) -> list[AxisTick]:
-        """Labels at the coarsest unit of time that begins at least twice: days, hours, minutes or steps."""
+        """The axis labels, at whole days, hours or minutes: the coarsest choice that gives at least two labels."""
         times = [time for time in self._starts if self.x(time) <= _LAST_TICK]
         for unit_s in (60, 300, 3_600, 86_400):
             whole = [time for time in times if not time.timestamp() % unit_s]
@@ -139,7 +139,7 @@ class TimeAxis:
     def lines(
         self, steps: Sequence[Mapping[str, float]], axis: ValueAxis, write: Callable[[float], str]
     ) -> Iterator[PlotLine]:
-        """Yield a line for each variation and run of steps with a value."""
+        """Yield the chart lines of each variation. A time step without a value interrupts the line."""
         for variation, color in self.colors.items():
             values = [(start, step.get(variation)) for start, step in zip(self._starts, steps, strict=True)]
             for _, run in groupby(values, key=lambda pair: pair[1] is None):

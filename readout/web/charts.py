@@ -40,7 +40,7 @@ class MarginScale:
         return IntervalBar(low, middle, high, (places[0] < 0, places[-1] > 1))
 
     def _in_margins(self, row: EffectRow) -> Sequence[float]:
-        """Return interval and middle in units of the margin, the worse end first."""
+        """Return the worst case, the estimate and the best case of an effect, as multiples of the metric's margin."""
         margin = self._margins[row.name, row.variation]
         values = [row.low, row.effect, row.high]
         size = margin.amount

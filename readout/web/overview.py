@@ -89,7 +89,10 @@ def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> 
 
 
 def by_urgency(rows: Iterable[FlagRow], signals: Iterable[Signal]) -> list[FlagRow]:
-    """Return the rows with these signals, which may be newer than their readouts; the most urgent row is first."""
+    """Add each flag's signals to its row, and sort the rows with the most urgent first.
+
+    The signals are passed separately, because they may be newer than the readouts behind the rows.
+    """
     links: dict[str, list[SignalLink]] = {}
     for signal in signals:
         links.setdefault(signal.flag_key, []).append(

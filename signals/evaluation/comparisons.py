@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 _DIRECTORY: Final = "comparisons"
 
 _MAX_GAP: Final = 10 * MINUTE
-"""If more event time than this passes between two calls, another worker may have evaluated the rules meanwhile."""
+"""If two evaluations are further apart in event time, another worker may have evaluated the rules in between."""
 
 
 class _Record(msgspec.Struct, frozen=True):
@@ -48,7 +48,7 @@ class _Record(msgspec.Struct, frozen=True):
     routes: str
     """The routes of both variations. Units from before a change say nothing about the new routes."""
     question: str
-    """The metric and the margin. After a change, the units in memory are evaluated again."""
+    """The rule's metric and margin. If either changes, the test restarts from the events that are still in memory."""
     state: SavedState = msgspec.field(name="carried")
     version: str = ""
     """The version of the flag file; empty in records of 0.3.0 and earlier."""

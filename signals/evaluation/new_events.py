@@ -21,7 +21,7 @@ from sinks.storage import Storage
 
 SEGMENTS_SOURCE: Final = "segments"
 UNIT_EVENTS_SOURCE: Final = "unit_events"
-"""The names of two sources of events. The other sources are the tables of closed windows."""
+"""The names of two places in the lake from which events are read. Events of closed windows are in other tables."""
 
 _TABLES: Final = ("events", "unjoined", UNIT_EVENTS_SOURCE)
 
@@ -41,7 +41,7 @@ class EventFilter(NamedTuple):
     columns: Collection[str]
     flags: Collection[str]
     windows: Mapping[str, int]
-    """The metric window in µs of each flag that also needs the events in tables."""
+    """The flags whose events are also read from the lake's tables, each with the length of its metric window in µs."""
 
     def may_match(self, segment: SegmentRef) -> bool:
         recent_flags = {flag for flag, latest in segment.flags.items() if latest >= self.since}
@@ -54,7 +54,7 @@ class ReadPosition:
 
     manifest: Manifest | None = None
     archived: Sequence[FileRef] = ()
-    """The recent table files in the manifest's archives."""
+    """The recent table files that the manifest lists indirectly, through its archive files."""
 
     @property
     def files(self) -> list[FileRef]:

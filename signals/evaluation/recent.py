@@ -129,7 +129,7 @@ class RecentEvents:
             largest.parts = [sample_units(observations, largest.one_in)]
 
     def _is_sparse(self, buffer: _RuleBuffer) -> bool:
-        """Return whether a sample has become so small that more units would fit again."""
+        """Return whether a rule's sample of units uses so little memory that its sampling rate can be raised again."""
         allowed = min(self._max_events, _MAX_TOTAL / len(self._buffers))
         return buffer.one_in > 1 and len(buffer) < allowed / 8
 

@@ -86,7 +86,7 @@ class ExposureSample:
 
 
 def _is_latest(variations: Integers) -> Booleans:
-    """Return which rows are among the last of their variation."""
+    """Return which rows are among the last `_MAX_ROWS_PER_VARIATION` rows of their variation."""
     is_latest = np.zeros(len(variations), bool)
     for variation in np.flatnonzero(np.bincount(variations)):
         is_latest[np.flatnonzero(variations == variation)[-_MAX_ROWS_PER_VARIATION:]] = True

@@ -1,4 +1,4 @@
-"""Evaluates window rules on the events that all workers have written to the lake: raises signals, and ends them.
+"""Evaluates the rules with a sliding window on the events of all workers in the lake, and raises and ends signals.
 
 The worker that owns partition 0 evaluates the rules. A second evaluation, by another worker or after a crash, is
 harmless: the result depends only on the events, and a signal is created only once. A window is evaluated when all its
@@ -40,22 +40,22 @@ _OUTAGE_PATIENCE: Final = 8_000_000
 """How long a window with a suspected outage waits for slow partitions after it has ended, in µs."""
 
 _INITIAL_LOOKBACK: Final = HOUR
-"""How far back windows are evaluated on a lake that is older than its rules, in µs."""
+"""How far back the first evaluation goes, in µs, if the lake already has data but rules were never evaluated on it."""
 
 _MAX_AGE: Final = DAY
-"""The age up to which windows are evaluated, in µs; `evidence backtest` evaluates older ones."""
+"""Workers skip sliding windows that are older than this, in µs. `evidence backtest` can still evaluate them."""
 
 _MAX_EVENTS: Final = 250_000
 """The maximum events in memory per rule. A sample of this size still has thousands of units per window."""
 
 
 def last_window_end(read_through: int) -> int:
-    """Return the end of the last window that can be evaluated once all events up to a time are read, in µs."""
+    """Return the end of the last sliding window that can be evaluated once all events up to a time are read, in µs."""
     return (read_through - _GRACE_PERIOD) // STEP * STEP
 
 
 class WindowEvaluator:
-    """Evaluates all windows that have ended, once all partitions are read up to their end."""
+    """Evaluates the rules in each sliding window, once all partitions are read up to the end of that window."""
 
     def __init__(  # noqa: PLR0913 - what it depends on, one argument each
         self,
@@ -68,10 +68,10 @@ class WindowEvaluator:
         is_backfill: bool = False,
         relay_backlog: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`topics` returns the state of the three topics, and `clock` wall-clock µs.
+        """`topics` returns the offsets of the three event topics, and `clock` returns the wall-clock time in µs.
 
-        In a backfill, the end of the topics is not missing telemetry: later windows are left to the next worker.
-        `relay_backlog` returns how many records are overdue in the sources of the relay.
+        A backfill does not evaluate the time after its last event, which would look like missing telemetry. That time
+        is left to the next worker. `relay_backlog` returns how many records are overdue in the sources of the relay.
         """
         self._storage = storage
         self._signals = signals
@@ -128,13 +128,12 @@ class WindowEvaluator:
         failed_flags = yield from self._evaluate_windows(detectors, since, until)
         self.read_through = until
         self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed_flags}
-        if (
-            evaluated_through is None or until >= evaluated_through + SLOW_STEP
-        ):  # later windows are evaluated again, with late events
+        # Progress is saved rounded down. Sliding windows after that time are evaluated again, with any late events.
+        if evaluated_through is None or until >= evaluated_through + SLOW_STEP:
             self._signals.mark_evaluated(until // SLOW_STEP * SLOW_STEP)
 
     def _raise_outages(self, detectors: Sequence[Detector[Any]], window: int, since: int) -> Iterator[Signal]:
-        """Evaluate the rules on requests in a window that some partitions have not reached.
+        """Evaluate the failure and fallback rules early, in a sliding window that some partitions have not reached.
 
         The partitions that have reached the window are a random sample of the units. That is enough to raise a signal,
         but a signal is never ended on this partial data.

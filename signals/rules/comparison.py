@@ -147,14 +147,14 @@ class _Look(NamedTuple):
     """What is known of a candidate at one time."""
 
     evidence: float
-    """The log of the e-value."""
+    """The logarithm of the e-value, which measures the evidence that the candidate is worse than the margin allows."""
     onset: int
     """When the harm began, if there is any, in µs."""
     units: int = 0
     loss: float = math.nan
     """How much worse the latest units are, for a chart."""
     recovered_since: int = 0
-    """The latest time since which the units are within the margin, in µs."""
+    """The latest time, in µs, such that the units that entered after it are within the margin."""
 
 
 @dataclass(slots=True)
@@ -170,7 +170,10 @@ class _SequentialTest:
     _lasting_errors: dict[int, float] = field(default_factory=dict)
 
     def look(self, at: int) -> _Look:
-        """Test the open cohorts, and move the cohorts that are older than the horizon into the saved state."""
+        """Evaluate the sequential test at the time `at`.
+
+        Cohorts older than the detector's `horizon` can no longer change, so their evidence moves into the saved state.
+        """
         detector = self.detector
         at = min(at, self.time_range.known_until)
         sample = self._sample(max(self.state.through, at - detector.lookback), at)
@@ -195,7 +198,10 @@ class _SequentialTest:
         )
 
     def describe(self, onsets: Integers, looks: Integers, number: int) -> SignalNumbers:
-        """Return the numbers of a look. Each unit counts once, from its first exposure since the onset."""
+        """Return the measurements for a signal that is raised at the evaluation with the index `number`.
+
+        Each unit counts once, from its first exposure after the harm began.
+        """
         since = int(onsets[number])
         at = int(looks[number])
         entered_until = min(at, self.time_range.known_until) - self.timeline.settling_time

@@ -44,11 +44,11 @@ class SavedState(NamedTuple):
     through: int
     """An event time in µs."""
     wealth: list[list[float]] | None = None
-    """The log wealth of `signals.statistics.e_detector`; None if the test starts at `through`."""
+    """The evidence so far, as `e_detector.log_wealth` returns it; None if the test starts at `through`."""
 
 
 class TimeRange(NamedTuple):
-    """The windows that end after `since` and not after `until`; times are µs."""
+    """The sliding windows to evaluate: all that end after `since`, up to and including `until`. Times are in µs."""
 
     since: int
     until: int
@@ -69,11 +69,11 @@ class TimeRange(NamedTuple):
         return SavedState(restart) if restart > state.through else state
 
     def window_ends(self, step: int = STEP) -> Integers:
-        """Return the ends of the windows."""
+        """Return the ends of the sliding windows."""
         return np.arange(self.since // step + 1, self.until // step + 1) * step
 
     def scale_up(self, numbers: SignalNumbers) -> SignalNumbers:
-        """Return the numbers of a sample as estimates for all units."""
+        """Scale the counts that were measured on a sample of the units up to estimates for all units."""
         if self.one_in == 1:
             return numbers
         counts = {name: numbers[name] * self.one_in for name in numbers.keys() & _COUNTS}
@@ -106,15 +106,15 @@ class RuleSeries:
     since: Integers
     """The start of the time span that each window's numbers cover, in µs."""
     until: Integers
-    """Where each window ends, in µs; it excludes its end."""
+    """The exclusive end of each sliding window, in µs."""
     fires: Booleans
     units: Floats
     curve: Floats
     """The measured value, as described by the detector's `scale`; NaN with too few units."""
     describe: Callable[[int], SignalNumbers]
-    """Returns the evidence of the window with this number."""
+    """Takes the index of a sliding window, and returns the measurements for a signal in that window."""
     is_over: Callable[[Signal], Booleans]
-    """Returns in which windows the harm of a signal is over."""
+    """Takes a signal, and returns for each sliding window whether the signal's harm is over."""
     segment: str | None = None
     state: SavedState | None = None
     """The state from which a later evaluation can continue."""
@@ -124,7 +124,7 @@ class RuleSeries:
         return self.detector.scope(self.variation, self.segment)
 
     def signal(self, window: int) -> Signal:
-        """Return the signal that the rule raises if it fires in the window with this number."""
+        """Return the signal that the rule raises if it fires in the sliding window with this number."""
         since = int(self.since[window])
         until = int(self.until[window])
         numbers = {name: value for name, value in self.describe(window).items() if math.isfinite(value)}
@@ -140,7 +140,7 @@ class Detector(ABC, Generic[Rule]):
     """The rule's name in the flag file."""
     rule: Rule
     other_tests: frozenset[str] = field(default=frozenset(), compare=False)
-    """The versions of the flag file that tested something else."""
+    """The versions of the flag file that belong to a different test, for example because they had other routes."""
 
     kind: ClassVar[RuleKind]
     reads_tables: ClassVar[bool] = False
@@ -172,7 +172,7 @@ class Detector(ABC, Generic[Rule]):
         """The event columns that the detector needs, in addition to `BASIC_COLUMNS`."""
 
     def variation_number(self, variation: str | None) -> int:
-        """Return the number of a variation in observations."""
+        """Return the index that stands for a variation in `EventArrays.variation`."""
         return sorted(self.contract.variations).index(str(variation))
 
     def shrink(self, observations: EventArrays, now: int) -> EventArrays:  # noqa: ARG002
@@ -185,7 +185,7 @@ class Detector(ABC, Generic[Rule]):
     @property
     @abstractmethod
     def lookback(self) -> int:
-        """How far before the end of a window the rule needs events, in µs."""
+        """How far before the end of a sliding window the rule needs events, in µs."""
 
     @abstractmethod
     def observe(self, events: pa.Table) -> EventArrays:
@@ -262,7 +262,7 @@ def wait_of(signal: Signal) -> int:
 
 
 def wait_as_numbers(length: int) -> SignalNumbers:
-    """Return the entry of a signal's numbers for a wait of `length` µs; empty if there was no wait."""
+    """Return the `WAITED_MINUTES` item of a signal's measurements, for a wait of `length` µs; empty for no wait."""
     return {WAITED_MINUTES: length / MINUTE} if length else {}
 
 

@@ -52,9 +52,10 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
 
     @property
     def lengths(self) -> Integers:
-        """The span lengths.
+        """The lengths of the time spans that the rule tests, in µs.
 
-        Units count as healthy until their event arrives, so the longest span must cover that delay.
+        With some default values, a unit looks healthy until a harmful event such as a refund arrives. The longest span
+        is then extended to cover that delay.
         """
         if self.metric.missing is None or self._is_bad_without_event:
             return super().lengths
@@ -158,6 +159,6 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
 
     @property
     def _lead_time(self) -> int:
-        """How far before a span its units' events may begin, in µs."""
+        """How far before a tested time span events must be read to compute its units' values, in µs."""
         may_wait = self._is_bad_without_event or self._improves_with_events
         return LOOKBACK + may_wait * self.metric.window_us

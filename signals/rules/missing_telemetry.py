@@ -141,7 +141,10 @@ def _shift_to_arrival(observations: EventArrays) -> EventArrays:
 def _count_by_step(
     observations: EventArrays, variations: int, windows: Integers, span: int
 ) -> tuple[Integers, Integers]:
-    """Return the number of events and of units by kind, variation and step. A unit counts once in each span."""
+    """Count the events and the units, by kind of event, variation and time step.
+
+    A unit is counted only once in each block of `span` steps.
+    """
     start = int(windows[0]) // STEP - SPANS_NEEDED * span
     shape = (len(_KINDS), variations, int(windows[-1]) // STEP - start)
     observations = observations.at((observations.time >= start * STEP) & (observations.time < windows[-1]))
@@ -162,13 +165,13 @@ def _describe(silence: SilenceSeries, window: int) -> SignalNumbers:
 
 
 def _missing_kinds(numbers: Mapping[str, float]) -> list[str]:
-    """Return which kinds were missing, given the numbers of a signal; none if the pipeline had stopped."""
+    """Return the kinds of event that a signal reports as missing; empty if the signal reports a stopped pipeline."""
     expected = [name for name in _KINDS if numbers.get(f"usual_{name}")]
     return [name for name in expected if is_negligible(numbers.get(name, 0), numbers[f"usual_{name}"])]
 
 
 def _is_over(silence: SilenceSeries, is_unused: Booleans, windows: Integers, signal: Signal) -> Booleans:
-    """Return in which windows the events are back, or are no longer expected."""
+    """Return in which sliding windows the events are back, or are no longer expected."""
     numbers = signal.evidence.numbers
     are_back = np.ones(len(windows), bool)
     for name in _missing_kinds(numbers):

@@ -128,7 +128,10 @@ class RequestThresholdDetector(ThresholdDetector[_Rule]):
         return numbers | target.describe(window) if target else numbers
 
     def _by_arrival(self, requests: EventArrays, restarts: Mapping[SignalScope, int]) -> SlidingUnits:
-        """Time each request by its arrival. Requests that began before the last signal ended count as healthy."""
+        """Assign requests to sliding windows by the time when they were published, instead of when they began.
+
+        Requests that began before the previous signal ended count as healthy.
+        """
         is_new = requests.time >= self._restart_times(restarts)[requests.variation]
         arrived = replace(
             requests,
@@ -200,5 +203,8 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
 
 
 def _earliest_start(observations: EventArrays, since: int) -> int:
-    """Return the earliest start of the requests that arrived at or after `since`, but no later than `since`."""
+    """Return the earliest start of the requests that were published at or after `since`.
+
+    Returns `since` if none of these requests began earlier.
+    """
     return int(observations.time[attempts.arrival_times(observations) >= since].min(initial=since))

@@ -34,7 +34,7 @@ LOOK_INTERVAL: Final = HOUR
 
 _HISTORY: Final = 30 * DAY
 _SHORT_HISTORY: Final = 3 * DAY
-"""How far back workers compare units. The short history applies to a segment that does not fit into memory."""
+"""How far back workers compare units: `_HISTORY`, or `_SHORT_HISTORY` if the events do not fit into memory."""
 
 _ALPHA: Final = 0.01
 """The chance that a rule fires by mistake, over all looks, segments and variations, if nothing differs."""
@@ -55,7 +55,10 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
 
     @property
     def wait(self) -> int:
-        """How long after its entry a unit is compared, in µs. A value that still grows would depend on its age."""
+        """How long after its entry a unit is first compared, in µs.
+
+        A value such as a sum grows until the metric window ends. Before then, older and newer units are not comparable.
+        """
         growing = [
             part for part in self.metric.parts if part.missing is not None or aggregate_traits(part.aggregate).grows
         ]
@@ -80,9 +83,8 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
 
     def shrink(self, observations: EventArrays, now: int) -> EventArrays:
         """Drop the units of other segments. If that removes at most half of the events, drop the older days too."""
-        relevant = observations.at(
-            self._is_watched(observations) | (observations.time >= now - LOOK_INTERVAL)
-        )  # an exposure may still be on its way
+        # Keep all recent events, because the exposure that names their unit's segment may not have arrived yet.
+        relevant = observations.at(self._is_watched(observations) | (observations.time >= now - LOOK_INTERVAL))
         if len(relevant) < len(observations) / 2:
             return relevant
         return relevant.at(relevant.time >= now - _SHORT_HISTORY - self.wait)

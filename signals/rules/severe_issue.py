@@ -32,7 +32,7 @@ _MILLISECOND: Final = 1_000
 """The times of signals are stored in whole milliseconds."""
 
 _OUT_OF_ORDER: Final = 10 * MINUTE
-"""How much older than the report that raised a signal the signal's other reports may be."""
+"""Reports can arrive out of order, so a signal includes reports up to this much older than its first report."""
 
 _REPORTS: Final = """\
 SELECT DISTINCT ON (event_time, unit_id, guardrail)
@@ -177,7 +177,9 @@ def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch
 def _is_over(
     observations: EventArrays, variation: int, recent_reports: Floats, windows: Integers, signal: Signal
 ) -> Booleans:
-    """Return in which windows the reports have been quiet for long enough, or the variation was restarted.
+    """Return in which sliding windows a signal ends: after `QUIET_PERIOD` without a report, or at a restart.
+
+    A restart means that the variation gets traffic again after a pause.
 
     A rollback alone does not end the signal, since reviewers keep confirming earlier answers.
     """

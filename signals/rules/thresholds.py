@@ -41,7 +41,7 @@ class ThresholdDetector(Detector[_Rule]):
 
     @abstractmethod
     def units(self, observations: EventArrays, since: int) -> SlidingUnits:
-        """Return the units for all spans that begin at or after `since`, in µs."""
+        """Return the units and readings that are needed to test time spans that begin at or after `since`, in µs."""
 
     @abstractmethod
     def finding(self, signal: Signal) -> str:
@@ -62,7 +62,7 @@ class ThresholdDetector(Detector[_Rule]):
 
     @property
     def lengths(self) -> Integers:
-        """The lengths of the spans that the rule tests, in µs."""
+        """The lengths of the tested time spans, in µs: the rule's own window, and shorter and longer spans."""
         return span_lengths(self.rule.window)
 
     @property
@@ -201,10 +201,11 @@ class ThresholdDetector(Detector[_Rule]):
         return ThresholdTest(SpanShares.of_sums(sums), lengths, windows, self.allowed_share, minimum)
 
     def _sum_terms(self, units: SlidingUnits, windows: Integers, length: int, restarts: Integers) -> Floats:
-        """Return the sums of one span's terms, by term, variation and window.
+        """Sum the units' terms for the statistical test, by term, variation and sliding window of this `length`.
 
-        Harm before a variation's restart was already signalled. Means omit these units. Shares count them as
-        unaffected, so that the rule need not wait for `minimumUnits` again.
+        `restarts` has the time at which each variation's previous signal ended. Earlier harm must not raise another
+        signal. A mean therefore omits the earlier units. A share counts them as unaffected, so that the rule need not
+        wait for `minimumUnits` again.
         """
         ranges = units.constant_value_ranges(windows, length)
         unit = ranges.first_events.unit
@@ -240,10 +241,10 @@ def round_numbers(minimum: float, maximum: float) -> list[float]:
 def _is_over(
     test: ThresholdTest, units: SlidingUnits, variation: int, target: TargetComparison | None, signal: Signal
 ) -> Booleans:
-    """Return in which windows a signal ends.
+    """Return for each sliding window whether the signal ends in it.
 
-    If the rollback target shared the harm, the signal also ends when the target recovers, so that a new signal can
-    cause a rollback.
+    A signal causes no rollback if the rollback target was harmed too. Such a signal also ends when only the target
+    recovers, so that a new signal can be raised and cause the rollback.
     """
     # Units that have just entered look healthy until their events come, so a shorter span shows no recovery.
     is_provisional = units.enter_at_exposure and not units.delay

@@ -72,7 +72,8 @@ class CohortStatistics:
     def significance(self, critical_z: float) -> float:
         """Return the z-score of all cohorts divided by `critical_z`, so that 1 or more is significant.
 
-        The observed variance misses rare events that have not happened yet, so a few are added, as readouts do.
+        The observed variance is too low if a rare event has not happened yet. As in readouts, the variance of a few
+        such events is therefore added.
         """
         rare_event_variance = critical_z**2 / 3 * self.largest_step[0].max() ** 2
         width = critical_z * math.sqrt(self.variance[0].sum() + rare_event_variance)
@@ -222,7 +223,7 @@ class ComparisonSample:
 
     @cached_property
     def _mean_sizes(self) -> Floats:
-        """The mean size of control's units, and of the candidate's units."""
+        """The mean of `_sizes`, such as the calls per unit, for control and for the candidate."""
         if not self._has_sizes:
             return np.ones(2)
         totals = np.bincount(self.is_candidate, self._sizes, 2)
@@ -249,9 +250,8 @@ class ComparisonSample:
         if metric.quantile is not None:  # as in Mood's median test, count the readings beyond the pooled quantile
             level = metric.quantile if metric.goal == "decrease" else 1 - metric.quantile
             cutoff = np.quantile(losses, level, method="lower")
-            losses = (losses > cutoff if cutoff < losses.max() else losses >= cutoff).astype(
-                float
-            )  # many calls may end at one timeout
+            # If the quantile is the maximum, as when many calls hit the same timeout, count the readings equal to it.
+            losses = (losses > cutoff if cutoff < losses.max() else losses >= cutoff).astype(float)
 
         totals = np.asarray(np.bincount(unit, losses, len(is_known)), float)
         if self._has_sizes:
@@ -281,7 +281,10 @@ class ComparisonSample:
 
 
 def two_proportion_z(is_marked: Booleans, is_candidate: Booleans) -> float:
-    """Return the z-score of a pooled two-proportion test; positive if the candidate's marked share is higher."""
+    """Return the z-score of a pooled two-proportion test.
+
+    It is positive if `is_marked` is true for a larger share of the candidate's units than of control's units.
+    """
     units = np.bincount(is_candidate, minlength=2)
     if not units.all() or not is_marked.var():
         return 0.0
@@ -295,7 +298,7 @@ def _group_means(values: Floats, group: Integers) -> Floats:
 
 
 def _winsorize(values: Floats) -> Floats:
-    """Clip the extreme values. Zeros are left out, because most units may have none of a metric such as refunds."""
+    """Clip the extreme values. Zeros are ignored, because a metric such as refunds is 0 for most units."""
     amounts = values[values != 0]
     if not len(amounts):
         return values

@@ -25,7 +25,7 @@ _BETS: Final = np.array([0.1, 0.3, 0.9, 2.7])[:, np.newaxis]
 _STAKE_RATE: Final = 0.8 / (14 * DAY)
 
 FIRST_STAKE: Final = np.full((2, len(_BETS)), math.log(0.2))
-"""The log of the wealth before the first cohort, by imputation and bet."""
+"""The initial value for `log_wealth`, with a row per imputation of missing values and a column per bet size."""
 
 
 def log_wealth(cohorts: CohortStatistics, before: Floats) -> Floats:

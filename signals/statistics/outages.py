@@ -32,11 +32,14 @@ _NEIGHBOURS: Final = 25
 """How many requests before and after a failure show whether it is part of an outage."""
 
 _BACKLOG_SPEED: Final = 4
-"""Requests that arrive this many times faster than they began were published from a backlog."""
+"""The speed-up that shows that a service is publishing a backlog of old requests.
+
+For example, requests that began over four minutes all arrive within one minute.
+"""
 
 
 def is_outage(spans: SpanShares, threshold: float) -> Booleans:
-    """Return which shares are far above the threshold, by span, variation and window."""
+    """Return which shares are far above the threshold, by span, variation and sliding window."""
     is_significant = spans.surprise(threshold, is_above=True) >= _MIN_SURPRISE
     return is_significant & (spans.observed > threshold + _MARGIN)
 
@@ -73,7 +76,7 @@ class FailureClusters:
         return cls(requests.at(failed), is_clustered, is_backlog, variations)
 
     def are_majority(self, windows: Integers) -> Booleans:
-        """Return where most failures that arrive are part of an outage, by span, variation and window."""
+        """Return whether most newly published failures belong to an outage, by time span, variation and window."""
         arrived = replace(self.failures, time=arrival_times(self.failures))
 
         def count(failures: EventArrays) -> Integers:
@@ -83,7 +86,7 @@ class FailureClusters:
         return count(arrived.at(self.is_clustered)) > count(arrived.at(~self.is_clustered))
 
     def may_continue(self, windows: Integers) -> Booleans:
-        """Return where more failures of an outage may be under way, by variation and window.
+        """Return where more failures of an outage may be under way, by variation and sliding window.
 
         If requests take five minutes to fail, more failures can arrive for five minutes after the latest failure.
         """

@@ -20,7 +20,7 @@ _BASELINE: Final = 10 * MINUTE
 """The time before a pause that shows the usual traffic."""
 
 ROLLBACK_LOOKBACK: Final = _PAUSES[-1] + _BASELINE + STEP
-"""How far before the end of a window events are needed to recognise a rollback, in µs."""
+"""How far before the end of a sliding window events are needed to recognise a rollback, in µs."""
 
 _SWITCH_OFF_PAUSE: Final = 3 * MINUTE
 """A pause of this length counts as a rollback even if no other variation has units."""
@@ -37,7 +37,7 @@ _MIN_RESTART_UNITS: Final = 3
 
 
 def is_rolled_back(observations: EventArrays, variation: int, windows: Integers) -> Booleans:
-    """Return at the end of which windows the variation has stopped getting units."""
+    """Return at the end of which sliding windows the variation has stopped getting units."""
     observations = (
         observations.at((observations.time >= windows[0] - ROLLBACK_LOOKBACK) & (observations.time < windows[-1]))
         .by_unit()
@@ -73,7 +73,7 @@ def find_restarts(observations: EventArrays, variation: int, since: int, until: 
 
 
 def _is_reassigned(observations: EventArrays, variation: int, windows: Integers) -> Booleans:
-    """Return in which windows the flag has units, but the variation lacks its usual share of them."""
+    """Return in which sliding windows the flag has units, but the variation lacks its usual share of them."""
     is_reassigned = np.zeros(len(windows), bool)
     for pause in _PAUSES:
         before = _count_units(observations, variation, _BASELINE, windows - pause)

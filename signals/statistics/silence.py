@@ -17,7 +17,10 @@ _BASELINE_SPANS: Final = 3
 """How many spans before the silence must have events. This prevents alarms when traffic fades in the evening."""
 
 SPANS_NEEDED: Final = _BASELINE_SPANS + 2
-"""The spans needed up to the end of a window: the baseline, and two more. A longer silence was already signalled."""
+"""How much history an evaluation needs, as a multiple of the rule's `for`.
+
+It covers the baseline traffic, and a silence of twice that duration. A longer silence has already raised a signal.
+"""
 
 RESUMED_SHARE: Final = 0.05
 """The share of the usual events that ends a silence. It is low because a silence may begin at noon and end at night."""
@@ -33,7 +36,7 @@ the units were just reassigned to other variations.
 
 
 class SilenceSeries(NamedTuple):
-    """The silence of a variation or a flag, at the end of each window."""
+    """The silence of a variation or a flag, at the end of each sliding window."""
 
     steps: Integers
     """For how long any kind of event has been missing."""
@@ -62,12 +65,15 @@ class _Counts:
         return self._running.take(last + 1, mode="clip") - self._running.take(last + 1 - steps, mode="clip")
 
     def usual(self, last: Integers) -> Integers:
-        """Return the lowest count of any baseline span, for baselines that end at each step in `last`."""
+        """Return the usual count per span: the lowest count of the `_BASELINE_SPANS` spans up to each `last` step."""
         totals = [self.total(last - earlier * self.span, self.span) for earlier in range(_BASELINE_SPANS)]
         return np.asarray(np.min(totals, axis=0))
 
     def last_active(self, end: Integers) -> Integers:
-        """Return the last step with events, up to each end. A span with only a few stray events counts as empty."""
+        """Return for each time step in `end` the latest step up to it that had events.
+
+        A few stray events in an otherwise silent span are ignored.
+        """
         active = np.where(self.by_step > 0, np.arange(len(self.by_step)), 0)
         last = np.maximum.accumulate(active)[end]
         has_only_strays = is_negligible(self.total(end, self.span), self.usual(end - self.span))
@@ -115,7 +121,8 @@ def find_silence(events: Integers, units: Integers, span: int, variation: int | 
 
 def _is_unassigned(variation: _Counts, flag: _Counts, last: Integers, end: Integers) -> Booleans:
     """Return whether a variation lacks exposures after the step `last`, while the flag has about as many as before."""
-    # Only the middle of a span counts: exposures still come after the last outcome, and may be back at its end.
+    # Check only the middle of the silence. At its start, exposures may continue briefly after the last outcome. At its
+    # end, exposures may already have resumed.
     steps = math.ceil(variation.span * 3 / 5)
     until = np.minimum(last + variation.span * 4 // 5, end)
     variation_expected = variation.usual(last) * steps / variation.span

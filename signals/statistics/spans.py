@@ -1,4 +1,6 @@
-"""The share or the mean of a metric in the spans of time that end with each window, and how unlikely it is. Pure.
+"""Computes a metric's share or mean in recent time spans, and tests it against a threshold. Pure.
+
+For each sliding window, several spans of different lengths are tested, which all end when the window ends.
 
 Arrays are indexed by span, variation and window. *Surprise* is -log10 of a p-value: 6 means one in a million.
 """
@@ -15,7 +17,7 @@ MAX_UNIT_WEIGHT: Final = 20
 """A unit weighs at most this many calls, so that a single script can neither hide harm nor fake it."""
 
 _FEW_UNITS: Final = 5
-"""Up to this many units count as one trial each, however similar their shares are."""
+"""With this many units or fewer, each unit is only one trial of the binomial test, however many calls it made."""
 
 _OUTLIER_FACTOR: Final = 10
 """A value above this multiple of the threshold is an outlier."""
@@ -45,7 +47,10 @@ class SpanShares:
 
     @staticmethod
     def terms(affected: Floats, size: Floats) -> list[Floats]:
-        """Return what each unit adds to the sums, given its size and how much of it is affected."""
+        """Return each unit's terms of the sums that `of_sums` needs.
+
+        `size` is the unit's number of values, such as calls, and `affected` is how many of these values show harm.
+        """
         weight = np.minimum(size, MAX_UNIT_WEIGHT)
         hits = affected / np.maximum(size, 1) * weight
         return [np.sign(size), size, affected, weight, hits, weight**2, hits * weight, hits**2]
@@ -78,7 +83,10 @@ class SpanShares:
         return binomial_surprise(self.trials, self.trials - self.hits, 1 - null_value)
 
     def drop(self) -> Floats:
-        """Return the surprise of each span's share being this far below the next longer span's (Chernoff bound)."""
+        """Test whether the share has dropped: whether it is lower in each time span than in the next longer span.
+
+        Returns -log10 of the p-value, by the Chernoff bound.
+        """
         shares = np.clip(self.hits / np.maximum(self.trials, 1), 1e-9, 1 - 1e-9)
         short = shares[:-1]
         long = shares[1:]
@@ -87,7 +95,7 @@ class SpanShares:
         return drop
 
     def difference(self, variation: int, other: int) -> tuple[Floats, Floats]:
-        """Return the difference between two variations and its variance, by span and window."""
+        """Return the difference between two variations and its variance, by span and sliding window."""
         hits = self.hits[:, [variation, other]]
         trials = np.maximum(self.trials[:, [variation, other]], 1)
         shares = hits / trials
@@ -184,7 +192,7 @@ def find_onset(sizes: Floats, affected: Floats, threshold: float) -> int:
 
 
 def _divergence(observed: Floats, null_value: Floats | float) -> Floats:
-    """Return the Kullback-Leibler divergence of a share above 0."""
+    """Return the Kullback-Leibler divergence of the `observed` share, which must be above 0, from `null_value`."""
     of_misses = np.where(observed < 1, (1 - observed) * np.log((1 - observed) / (1 - null_value)), 0)
     divergence: Floats = observed * np.log(observed / null_value) + of_misses
     return divergence

@@ -16,7 +16,7 @@ from sinks.formats.arrays import Booleans
 from unit_metrics.unit_values.observations import Floats
 
 _HEALTHIER_Z: Final = 3.5
-"""The z-score from which a target is healthier although it breaks the threshold too."""
+"""If the rollback target also breaks the threshold, it counts as healthier only if it is better by this z-score."""
 
 _REPEATED_HEALTHIER_Z: Final = 4.5
 """The z-score that applies while a signal is open. It is higher because the test is repeated in every window."""
@@ -46,7 +46,7 @@ class TargetComparison:
     target: int
 
     def describe(self, window: int) -> dict[str, float]:
-        """Return the target's numbers in the span that shows the harm, if it has units."""
+        """Return the rollback target's measurements in the time span that shows the harm; empty if it had no units."""
         span = self.test.clearest_span[self.variation, window]
         units = self.test.spans.units[span, self.target, window]
         rate = self.test.spans.observed[span, self.target, window]
@@ -59,7 +59,7 @@ class TargetComparison:
         return np.logical_and(is_healthier.any(axis=0), not signal.rollback_helps)
 
     def _advantage_z(self) -> Floats:
-        """Return the z-score by which the target is better, by span and window."""
+        """Return the z-score by which the target is better, by span and sliding window."""
         difference, variance = self.test.spans.difference(self.variation, self.target)
         z_score = difference / np.sqrt(np.maximum(variance, 1e-300))
         both_have_units = self.test.spans.units[:, [self.variation, self.target]].all(axis=1)

@@ -33,7 +33,10 @@ Longer spans amount to fewer independent tests, so their limit grows in proporti
 """
 
 _HYSTERESIS: Final = 2.0
-"""How much more surprise a recovery needs, so that a signal does not end and begin again while its harm lasts."""
+"""Ending a signal needs a p-value that is this many powers of ten smaller than for raising it.
+
+This keeps a signal from ending and being raised again while its harm lasts.
+"""
 
 
 def span_lengths(window: int, longest: int = LONGEST_SPAN) -> Integers:
@@ -46,7 +49,7 @@ def span_lengths(window: int, longest: int = LONGEST_SPAN) -> Integers:
 
 @dataclass(frozen=True)
 class ThresholdTest:
-    """The test of all variations in all windows."""
+    """The test of all variations in all sliding windows."""
 
     spans: SpanShares | SpanMeans
     lengths: Integers
@@ -57,7 +60,7 @@ class ThresholdTest:
 
     @cached_property
     def is_tested(self) -> Booleans:
-        """Which spans are tested in which windows.
+        """Which spans are tested in which sliding windows.
 
         Means and long spans change slowly, so they are tested less often.
         """
@@ -66,12 +69,12 @@ class ThresholdTest:
 
     @cached_property
     def clearest_span(self) -> Integers:
-        """By variation and window: the span that shows harm most clearly."""
+        """By variation and sliding window: the span that shows harm most clearly."""
         return np.asarray(self._significance.argmax(axis=0))
 
     @cached_property
     def reported_span(self) -> Integers:
-        """The span that a signal reports, by variation and window.
+        """The span that a signal reports, by variation and sliding window.
 
         It is the shortest span that covers the rule's window and has enough units, unless a longer span shows the harm
         more clearly.
@@ -98,7 +101,7 @@ class ThresholdTest:
         return rate > self.threshold if self.is_upper else rate < self.threshold
 
     def is_after(self, signal: Signal) -> Booleans:
-        """Return which spans begin after a signal, by span and window."""
+        """Return which spans begin after a signal, by span and sliding window."""
         return self.windows - self.lengths[:, np.newaxis] >= signal.time
 
     def describe(self, variation: int, window: int) -> dict[str, float]:
@@ -114,7 +117,7 @@ class ThresholdTest:
         return numbers | {"affected": rates[span] * units, "share": rates[span], "allowed": self.threshold}
 
     def has_recovered(self, variation: int, signal: Signal, shortest: int) -> Booleans:
-        """Return in which windows a span of at least `shortest` µs is within the threshold, and clearly better.
+        """Return in which sliding windows a span of at least `shortest` µs is within the threshold, and clearly better.
 
         A signal records only the rate at which it fired, and the harm may have grown since. So a clear drop compared
         with the next longer span also counts as better.
@@ -129,7 +132,7 @@ class ThresholdTest:
         return np.asarray((is_better[:, variation] & is_eligible).any(axis=0))
 
     def is_unused(self, variation: int) -> Booleans:
-        """Return in which windows the variation has stopped getting units.
+        """Return in which sliding windows the variation has stopped getting units.
 
         Either a span has almost none of the units that the next longer span predicts, or the longest span is empty and
         lasts at least an hour.
@@ -143,7 +146,7 @@ class ThresholdTest:
 
     @property
     def _required_surprise(self) -> Floats:
-        """The surprise from which each span is significant."""
+        """The significance threshold of each time span, as -log10 of the p-value."""
         return _MIN_SURPRISE - np.log10(np.maximum(self.lengths / _SHORT_SPAN, 1))[:, np.newaxis, np.newaxis]
 
     @cached_property

@@ -52,7 +52,7 @@ def drawn(request, tmp_path_factory):
         yield drawn
 
 
-def test_the_model_and_generators_cover_every_metric_option(drawn):
+def test_the_reference_model_and_data_generators_cover_every_metric_option(drawn):
     without_effect_on_values = {"goal", "margin", "measured_in"}
     assert {*MetricDefinition.model_fields, *RatioDefinition.model_fields} - without_effect_on_values == model.FIELDS
     metrics = [metric for seed in range(5) for metric in draw_metrics(random.Random(seed)).values()]  # noqa: S311
@@ -77,14 +77,14 @@ def names(drawn):
     return [name for name in drawn.metrics if name != "ratio"]
 
 
-def test_facts_match_the_model(drawn):
+def test_facts_match_the_reference_model(drawn):
     rows = ask(drawn, "FROM metrics_route QUALIFY row_number() OVER (PARTITION BY unit_id ORDER BY window_start) = 1")
     for metric in drawn.play.contract().fact_metrics:
         filled = [row | {metric.name: metric.missing} if row[metric.name] is None else row for row in rows]
         assert column(filled, metric.name) == expected(drawn, metric.name, model.FACTS), metric
 
 
-def test_the_units_view_matches_the_model(drawn):
+def test_the_units_view_matches_the_reference_model(drawn):
     rows = ask(drawn, "FROM units_route")
     for name in names(drawn):
         attribute = drawn.metrics[name].get("unit")
@@ -92,13 +92,13 @@ def test_the_units_view_matches_the_model(drawn):
         assert values == expected(drawn, name, model.UNITS_VIEW), drawn.metrics[name]
 
 
-def test_the_comparison_view_and_the_export_match_the_model(drawn):
+def test_the_comparison_view_and_the_export_match_the_reference_model(drawn):
     for rows in (ask(drawn, "FROM comparison_route"), open_lake(drawn.play.root).units("route").to_pylist()):
         for name in names(drawn):
             assert column(rows, name) == expected(drawn, name, model.READOUT), drawn.metrics[name]
 
 
-def test_the_readout_matches_the_model(drawn):
+def test_the_readout_matches_the_reference_model(drawn):
     for name, metric in drawn.metrics.items():
         own, shown = Model(drawn, name, model.READOUT), row(drawn.readout, name)
         for variation, value in zip(VARIATIONS, (shown.value, shown.control_value), strict=True):
@@ -106,7 +106,7 @@ def test_the_readout_matches_the_model(drawn):
             assert units < 2 or value == pytest.approx(figure), metric
 
 
-def test_evidence_unit_matches_the_model(drawn):
+def test_the_unit_command_matches_the_reference_model(drawn):
     counts = Model(drawn, "events", model.READOUT).values()
     unit, variation = max(counts, key=counts.get)
     [under] = read_unit_path(drawn.play.root, unit).flags
@@ -145,7 +145,7 @@ def seconds(signal):
 
 
 @pytest.mark.parametrize(("kind", "plan"), [("worse", None), ("segment", "team")])
-def test_worse_by_rules_and_their_queries_match_the_model(drawn, kind, plan):
+def test_worse_by_rules_and_their_queries_match_the_reference_model(drawn, kind, plan):
     for name, metric in drawn.metrics.items():
         signal = signal_of(drawn, f"{kind}_{name}")
         own = Model(drawn, name, model.WORSE_BY, (0, LOOK - seconds(signal)[1], LOOK))
@@ -158,7 +158,7 @@ def test_worse_by_rules_and_their_queries_match_the_model(drawn, kind, plan):
         assert seen_by_query(drawn, signal) == pytest.approx((units, value)), metric
 
 
-def test_threshold_rules_and_their_queries_match_the_model(drawn):
+def test_threshold_rules_and_their_queries_match_the_reference_model(drawn):
     for name in (name for name in drawn.metrics if f"threshold_{name}" in drawn.rules):
         signal, metric = signal_of(drawn, f"threshold_{name}"), drawn.metrics[name]
         since, wait = seconds(signal)
@@ -190,7 +190,7 @@ def of_candidate(drawn, source):
 
 
 @pytest.mark.parametrize("rule", ["failures", "fallbacks"])
-def test_request_rules_and_their_queries_match_the_model(drawn, rule):
+def test_request_rules_and_their_queries_match_the_reference_model(drawn, rule):
     requests = [exposure for exposure in of_candidate(drawn, "exposure") if not exposure.fields["segments"]]
     marks, aggregate = ["fallbackUsed"], max
     if rule == "failures":

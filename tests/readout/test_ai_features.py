@@ -166,7 +166,7 @@ def test_an_optional_metric_has_the_same_verdict_as_a_mean_and_as_a_ratio(start,
 
 
 @pytest.mark.parametrize("days", [3, 10])
-def test_no_date_is_forecast_once_all_accounts_have_entered(start, days):
+def test_no_verdict_date_is_forecast_once_no_new_accounts_enter_the_test(start, days):
     play = start()
     for day, unit, variation in play.units(0, 1, 40):
         for later in range(days):

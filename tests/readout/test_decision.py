@@ -71,7 +71,7 @@ def test_each_state_has_its_own_next_step(state, candidate, calls, step, proposa
     assert steps(in_state(state, candidate, calls=calls)) == (step, proposal)
 
 
-def test_a_canary_waits_while_it_looks_harmful():
+def test_a_canary_does_not_advance_while_it_looks_harmful():
     assert steps(in_state("canary", {"solved": 0.38}, units=110)) == ("continue", "continue")
     assert steps(in_state("canary", EQUAL, units=110)) == ("start_test", None)
     assert steps(in_state("canary", EQUAL, units=90)) == ("continue", "continue")
@@ -162,7 +162,7 @@ def test_the_forecast_uses_the_final_analysis_if_it_will_have_enough_units(days_
     assert (ready_at == end + timedelta(days=1)) == is_known_at_end
 
 
-def test_the_final_analysis_ends_a_test_that_is_only_as_good():
+def test_the_final_analysis_ends_the_test_if_the_candidate_is_only_as_good_as_control():
     observed = in_state("ab", EQUAL, margins={"solved": 0.05})
     final = observed.trials["candidate"].metrics["solved"].overall
     assert steps(with_metric(observed, "solved", final=final)) == ("keep_control", None)
@@ -202,7 +202,7 @@ def test_harm_to_a_subgroup_blocks_a_winner_unless_it_is_probably_within_the_mar
     assert ((rule, "solved") in rules(observed)) == (step != "expand")
 
 
-def test_no_date_is_forecast_if_more_units_cannot_help():
+def test_no_verdict_date_is_forecast_if_more_units_cannot_help():
     running = in_state("ab", EQUAL, units=1_000)
     assert row(readout(running), "refunds").ready_at
     assert not row(readout(with_metric(running, "refunds", contrast=0.4)), "refunds").ready_at
@@ -233,7 +233,7 @@ def test_route_drift_in_control_prevents_a_win():
     assert rules(replace(observed, marks={"route_drift": {"control": 90_000}})) == [("route", None)]
 
 
-def test_a_dropped_candidate_keeps_its_result_but_not_the_headline():
+def test_a_dropped_candidate_keeps_its_result_but_is_left_out_of_the_headline():
     observed = observation({"fast": WORSE, "large": BETTER}, units=100_000)
     assert readout(observed).proposal == "roll_back"
     result = readout(with_trial(observed, "fast", calls=ROLLED_BACK))
@@ -251,5 +251,5 @@ def test_refused_records_matter_from_one_percent_of_units(records, expected):
     ("failed", "grade"),
     [([], "clean"), (["fallback"], "contaminated"), (["fallback", "split"], "blocked"), (["accounted"], "blocked")],
 )
-def test_the_worst_failed_check_sets_the_grade(failed, grade):
+def test_the_worst_failed_check_sets_the_evidence_grade(failed, grade):
     assert grade_evidence(failed) == grade

@@ -44,7 +44,7 @@ def test_a_candidate_at_its_margin_rarely_passes(situation):
 
 
 @pytest.mark.parametrize(("value", "gate"), [(1, QUALITY), (0, QUALITY), (0.9, QUALITY), (0.002, COST)])
-def test_few_equal_cases_do_not_pass_but_the_suggested_number_does(value, gate):
+def test_equal_scores_pass_the_gate_with_the_suggested_number_of_cases_but_not_with_few_cases(value, gate):
     few = row([value] * 15, [value] * 15, gate)
     assert few.verdict == "open"
     assert row([value] * few.cases_needed, [value] * few.cases_needed, gate).verdict == "as_good"
@@ -121,7 +121,7 @@ def test_internal_traffic_is_proposed_only_after_the_current_route_passes_the_ga
 
 @pytest.mark.slow
 @pytest.mark.parametrize("states", [[("offline", 0), ("ab", 5)], [("ab", 5)], [("offline", 0)]])
-def test_candidate_traffic_before_the_first_live_state_pauses_until_it_has_stopped(tmp_path, states):
+def test_the_release_pauses_while_a_candidate_has_traffic_before_the_first_live_state(tmp_path, states):
     play = Play(tmp_path, states=states)
     play.traffic(0, 1, 20, {"control": 1})
     assert play.read().next_step is None

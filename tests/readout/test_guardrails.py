@@ -27,7 +27,7 @@ def with_final_analysis(observed):
 
 @pytest.mark.parametrize("where", ["segments", "recent_segments", "recent"])
 @pytest.mark.parametrize(("candidate", "is_held"), [(0.426, False), (0.54, True)], ids=["+42%", "+80%"])
-def test_a_subgroup_is_blamed_for_an_accepted_loss_only_if_it_is_worse_than_overall(where, candidate, is_held):
+def test_a_subgroup_blocks_a_win_only_if_its_loss_exceeds_the_accepted_overall_loss(where, candidate, is_held):
     observed = in_state("ab", BETTER | {"reopened": 0.13}, margins={"reopened": "40%"})
     pair = reopened(0.3, candidate, 1_000)
     subgroups = {"last day": pair} if where == "recent" else [SegmentSamples("locale", "de", pair)]
@@ -68,7 +68,7 @@ def test_a_guardrail_that_depends_on_one_customer_offers_a_choice_unless_other_u
     assert "'acme'" in words.summary(result)
 
 
-def test_no_choice_is_offered_without_a_gain_or_with_another_objection():
+def test_accepting_an_open_guardrail_is_offered_only_with_a_gain_and_no_other_objection():
     assert words.headline(readout(in_state("decision", EQUAL, units=10_000, margins=NARROW))) == "Keep control"
     observed = in_state("decision", BETTER, units=10_000, margins=NARROW)
     too_short = replace(observed, contract=observed.contract + "  minimumDays: 30\n")

@@ -156,7 +156,9 @@ def test_contradictory_metric_options_are_refused(tmp_path, definition, rule, me
 
 
 @pytest.mark.slow
-def test_the_audit_accepts_facts_of_earlier_releases_for_quoted_numbers_and_thumbs(tmp_path, monkeypatch) -> None:
+def test_the_audit_accepts_old_facts_that_counted_quoted_numbers_and_negative_ratings_differently(
+    tmp_path, monkeypatch
+) -> None:
     play = play_of(tmp_path, {"liked": metric("thumb", "proportion", "each", "increase", where={"release": "1.1"})})
     play.lab.storage = play.storage
     play.expose(0, "a", "control")

@@ -103,7 +103,7 @@ def test_failures_of_control_do_not_make_ratings_mandatory(tmp_path):
     assert row(play.read(), "stars").verdict == "as_good"
 
 
-def test_a_sampled_check_with_a_condition_must_run_for_the_candidate(tmp_path):
+def test_the_release_pauses_if_a_sampled_guardrail_with_a_where_filter_reports_only_for_control(tmp_path):
     play = guarded(tmp_path, unsafe=UNSAFE | {"where": {"severity": "info"}})
     for number, (day, unit, variation, rate) in enumerate(better(play, count=600)):
         play.call(day, unit, variation, rate)

@@ -55,7 +55,7 @@ def test_the_first_screen_has_the_action_and_the_metrics_and_no_label_is_cut_off
     shown.close()
 
 
-def test_the_first_chart_shows_the_cause(slow):
+def test_the_first_chart_shows_the_reason_for_the_next_step(slow):
     def titles(observed):
         return [plot.title for plot in ReleasePlots(readout(observed)).in_order()][:2]
 
@@ -70,7 +70,7 @@ def test_the_first_chart_shows_the_cause(slow):
     assert signal.summary not in first_screen, "a second rate would only confuse"
 
 
-def test_a_burst_of_signals_has_one_line_and_one_pin(browser, slow):
+def test_a_burst_of_signals_is_shown_as_one_line_of_text_and_one_chart_marker(browser, slow):
     signal = ObservedSignal("a" * 32, at(5), "candidate", "severe", "23% got a fallback", holds=True)
     signals = [replace(signal, id=str(number) * 32, time=at(5 + number / 100)) for number in range(5)]
     shown = browser.new_page(viewport={"width": 390, "height": 800})
@@ -141,7 +141,7 @@ def test_a_score_links_to_the_trace_of_the_scored_call(tmp_path):
         (metric("latencyMs", "mean", "count", "decrease"), "2"),
     ],
 )
-def test_values_have_the_unit_that_the_flag_file_or_the_field_names(tmp_path, slow, definition, written):
+def test_the_unit_of_measurement_comes_from_the_flag_file_or_the_field_name(tmp_path, slow, definition, written):
     contract = Play(tmp_path).contract(metrics={"solved": SOLVED, "latency": definition}, guardrailMetrics=["latency"])
     assert format_value(2, row(readout(replace(slow, contract=contract.text)), "latency")) == written
 

@@ -81,7 +81,9 @@ def test_the_slowest_metric_accounts_for_the_metric_window() -> None:
 
 
 @pytest.mark.parametrize(("lately", "times"), [(0.1, 1), (0.05, 2), (0, None)])
-def test_customers_who_only_return_add_no_values(lately: float, times: int | None) -> None:
+def test_returning_customers_do_not_increase_the_sample_size_of_a_metric_per_customer(
+    lately: float, times: int | None
+) -> None:
     def units(gives: ValuesPerUnit) -> int | None:
         figures = PlanningInputs(
             {"resolved": ArmStats(50, 0.6, 0.24)}, {"control": 500, "candidate": 500}, 100, {"resolved": gives}

@@ -157,7 +157,7 @@ def test_days_without_rows_inside_long_windows_do_not_count_as_zeros(tmp_path, m
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("rows", "proposal"), [(0, "expand"), (3, "expand"), (200, "continue")])
-def test_rare_rows_are_accepted_but_many_unjoined_rows_are_a_problem(tmp_path, rows, proposal):
+def test_events_that_match_no_unit_prevent_a_win_only_if_there_are_many(tmp_path, rows, proposal):
     play = guarded(tmp_path, refunded=REFUNDED)
     for number, (day, unit, variation, rate) in enumerate(better(play)):
         play.call(day, unit, variation, rate)
@@ -202,7 +202,7 @@ def test_refused_records_count_against_their_own_phase_until_they_are_replayed(t
 
 @pytest.mark.slow
 @pytest.mark.parametrize("attributes", [None, ["plan"]])
-def test_harm_to_a_segment_proposes_the_scoped_action_and_excluding_it_keeps_the_result(tmp_path, attributes):
+def test_a_harmed_segment_gets_a_segment_rollback_and_excluding_it_keeps_the_other_results(tmp_path, attributes):
     play = Play(tmp_path, attributes=attributes, rollbackAction={"scoped": "take the plan out"})
     for day, unit, variation, rate in better(play, count=3_000):
         plan = "pro" if play.rng.random() < 0.1 else "free"
@@ -228,7 +228,7 @@ def test_a_threshold_that_is_exceeded_over_the_whole_phase_is_harm(tmp_path, sta
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["acknowledge", "change the route"])
-def test_a_severe_issue_holds_the_release_long_after_its_signal(tmp_path, remedy):
+def test_a_severe_issue_blocks_the_release_long_after_its_signal(tmp_path, remedy):
     play = Play(tmp_path)
     play.traffic(0, 5, 1_500, gain=0.2)
     store = SignalStore(play.storage)

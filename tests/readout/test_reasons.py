@@ -143,7 +143,7 @@ def test_sentences_use_the_actual_name_of_control(shown):
     assert "control" not in text.partition("Each unit counts once")[0]
 
 
-def test_a_change_from_zero_is_drawn_in_its_own_unit():
+def test_an_interval_is_drawn_on_an_absolute_scale_if_control_is_zero():
     found = a_readout({"control": {"reopened": 0}, "candidate": {"reopened": 0.05}})
     row = next(row for row in found.metrics if row.name == "reopened")
     assert (row.relative, row.margin) == (None, "0")

@@ -148,7 +148,7 @@ def test_a_guardrail_shares_its_error_rate_with_a_planned_final_analysis() -> No
 
 
 @pytest.mark.slow
-def test_a_final_analysis_needs_little_more_than_a_fixed_horizon_test() -> None:
+def test_a_final_analysis_needs_only_slightly_more_units_than_a_fixed_horizon_test() -> None:
     assert 1 < units_for_power(0.6, 0.05, experiments=400, has_final=True) < 1.25
 
 

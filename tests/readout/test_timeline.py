@@ -37,7 +37,7 @@ def test_the_result_is_unchanged_after_expanding_as_advised(tmp_path, share, ste
 
 
 @pytest.mark.slow
-def test_a_short_rollback_has_no_weight(tmp_path):
+def test_the_period_of_a_short_rollback_is_left_out_of_the_comparison(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 3, 1_500)
     play.traffic(3, 3.2, 100, {"control": 1}, base=0)
@@ -80,7 +80,7 @@ def test_a_flag_file_that_is_edited_days_later_can_still_declare_the_split(tmp_p
 
 
 @pytest.mark.slow
-def test_a_later_allocation_can_declare_a_missed_ramp_despite_a_rollback(tmp_path):
+def test_a_split_can_be_declared_afterwards_even_if_a_rollback_came_in_between(tmp_path):
     play = Play(tmp_path, allocation=split(0.2))
     play.traffic(0, 2, 600, split(0.2))
     play.traffic(2, 3, 400)
@@ -158,7 +158,7 @@ def test_a_canary_shows_harm_in_events_with_a_long_window(tmp_path, goal):
 
 
 @pytest.mark.slow
-def test_corrected_states_apply_to_the_past_and_are_marked(tmp_path):
+def test_editing_past_states_applies_retroactively_and_the_readout_reports_the_edit(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 2, 800, gain=0.2)
     play.traffic(2, 2.5, 400, gain=-0.6, cost=20)

@@ -166,7 +166,7 @@ def test_a_bot_in_the_denominator_of_a_ratio_does_not_hide_harm(tmp_path):
 
 
 @pytest.mark.slow
-def test_units_whose_events_have_their_own_id_are_not_copies_of_each_other(tmp_path):
+def test_events_whose_id_equals_their_unit_id_are_not_mistaken_for_duplicates(tmp_path):
     play = Play(tmp_path)
     for day, unit, variation in play.units(0, 0.02, 50):
         play.call(day, unit, variation, ran={"eventId": unit}, eventId=unit)
@@ -194,7 +194,7 @@ def test_routes_that_fall_back_to_each_other_get_a_verdict_on_a_quantile(tmp_pat
 
 
 @pytest.mark.slow
-def test_no_date_is_promised_if_fallbacks_may_hide_the_whole_margin(tmp_path):
+def test_no_verdict_date_is_forecast_if_fallbacks_may_hide_a_loss_beyond_the_margin(tmp_path):
     play = guarded(tmp_path, latency=metric("ms", "quantile", "max", "decrease", quantile=0.95, margin="5%"))
     for day, unit, variation, rate in better(play, count=1_500):
         ran = {"fallbackUsed": True, "modelRoute": "backup"} if play.rng.random() < 0.4 else {}
@@ -231,7 +231,7 @@ def test_a_quantile_is_judged_by_its_worst_case_if_fallbacks_dilute_it(tmp_path,
         ),
     ],
 )
-def test_routes_that_accept_the_same_answer_are_told_apart(tmp_path, routes, answers, contrast):
+def test_routes_are_told_apart_even_if_the_reported_model_matches_both(tmp_path, routes, answers, contrast):
     names = ("control", "candidate")
     play = Play(tmp_path, routes={name: {"modelRoute": model} for name, model in zip(names, routes, strict=True)})
     for day, unit, variation, rate in better(play, count=100):

@@ -189,7 +189,7 @@ def test_dilution_shrinks_the_margin_but_does_not_prevent_a_gain(
 
 
 @pytest.mark.parametrize(("contrast", "verdict"), [(0.96, "as_good"), (0.9, "open")])
-def test_a_quantile_that_was_saved_without_its_worst_case_needs_nearly_full_contrast(
+def test_a_quantile_from_an_old_saved_readout_without_dilution_bounds_needs_nearly_full_contrast(
     contrast: float, verdict: Verdict
 ) -> None:
     latency = p95(np.linspace(1, 2, 5_000))

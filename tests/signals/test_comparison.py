@@ -86,7 +86,7 @@ def purchases(candidate_delay, candidate_share=0.5):
     return concatenate([EventArrays(time, unit, variation, np.full(len(unit), EXPOSED)), bought.at(buys)])
 
 
-def test_a_rule_waits_for_the_window_if_an_absent_event_means_harm():
+def test_a_rule_waits_for_the_end_of_the_metric_window_if_an_absent_event_means_harm():
     metric = "    bought: {event: done, kind: proportion, aggregate: happened, window: 6h, goal: increase}\n"
     text = FLAG.replace("  rollbackWhen:", f"{metric}  rollbackWhen:") + "    r: {metric: bought, worseBy: 10%}"
     [detector] = detectors_of(load_contract(text, "f"))
@@ -113,7 +113,7 @@ def test_a_signal_ends_when_the_candidate_has_recovered():
     assert signal.time < 6 * HOUR < signal.ended
 
 
-def test_a_unit_has_the_value_of_its_own_readings_once_they_have_settled():
+def test_a_unit_gets_its_value_from_its_own_readings_once_no_more_are_arriving():
     rows = [
         (5 * MINUTE, 1, 0, EXPOSED),
         (5 * MINUTE - 2_000_000, 1, 0, 1),  # from a clock that is behind
@@ -251,7 +251,7 @@ def test_the_order_of_simultaneous_outcomes_does_not_favour_the_greater_value():
     assert 0.45 < values_at(2 * DAY, seen, detector_of("solved").metric).mean() < 0.55
 
 
-def test_evidence_survives_a_fix_that_both_variations_get(tmp_path):
+def test_a_rule_keeps_its_evidence_if_both_routes_change_in_the_same_way(tmp_path):
     workers = Workers(tmp_path, names_flag=True)
     workers.serve(12, 200, 42)
     assert workers.evaluate(13) == workers.evaluate(38) == []
@@ -272,7 +272,7 @@ def test_a_segment_rule_ignores_harm_from_the_previous_route(tmp_path, route, si
 
 
 @pytest.mark.parametrize("columns", ["unit: customer, columns: {unit: id, time: at", "columns: {trace: id"])
-def test_a_rule_on_a_table_is_behind_until_it_can_be_read(tmp_path, caplog, columns):
+def test_a_rule_makes_no_progress_until_its_warehouse_table_can_be_read(tmp_path, caplog, columns):
     workers = Workers(tmp_path)
     workers.serve(12, 100, 0)
     workers.contract = lab.contract(

@@ -125,7 +125,7 @@ def test_an_ended_experiment_raises_no_missing_telemetry_signal() -> None:
     assert signals_of(ended, found, 70) == []
 
 
-def test_units_without_an_event_count_for_an_upper_bound() -> None:
+def test_a_rule_with_an_upper_threshold_includes_units_without_an_event_in_its_rate() -> None:
     """Of 140 units a minute, one in ten is escalated, and one in three after an hour."""
     found, metric = (
         traffic(minutes=90),

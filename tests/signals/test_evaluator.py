@@ -140,7 +140,7 @@ def test_events_that_a_close_moves_to_another_segment_count_once() -> None:
     assert counts[1] == len(RecentEvents(lake.storage).read(lake.manifests(), DETECTORS, START)[FALLBACKS])
 
 
-def test_a_backfill_without_events_has_evaluated_nothing() -> None:
+def test_a_backfill_of_empty_topics_reports_no_rule_evaluation_progress() -> None:
     lake = Lake(EVENTS, flag_key=CONTRACT.flag_key)
     evaluator = WindowEvaluator(
         lake.storage,
@@ -172,7 +172,7 @@ def test_missing_telemetry_names_a_relay_that_is_behind() -> None:
     assert signal.summary.endswith("; the relay is behind by 1,200 records, see: evidence status")
 
 
-def test_a_suspected_outage_waits_only_briefly_for_a_partition_that_is_behind():
+def test_a_lagging_partition_delays_the_signal_of_a_suspected_outage_only_briefly():
     lake = Lake(outages.requests(1))
     window = START + (outages.ONSET + 20) * outages.SECOND
     now = window + 5 * outages.SECOND

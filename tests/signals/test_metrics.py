@@ -136,7 +136,7 @@ def test_flag_evaluations_do_not_dilute_failures():
     assert fired("", FAILURES, *evaluations, requests) == ["failures"]
 
 
-def test_failures_of_twenty_large_accounts_fire():
+def test_failures_of_twenty_large_accounts_raise_a_signal():
     requests = sent("exposure", unit_id=(UNITS % 40).astype(str), failed=IS_CANDIDATE & (LUCK[0] < 0.3))
     assert fired("", FAILURES, requests) == ["failures"]
 

@@ -35,7 +35,7 @@ def calls(contract, before, after, **columns):
         (LISTED, "support_model_a", "support_model_a"),
     ],
 )
-def test_a_silent_fallback_fires_and_the_query_counts_the_same(contract, before, after):
+def test_an_unreported_fallback_raises_a_signal_whose_query_reproduces_its_counts(contract, before, after):
     exposures = calls(contract, before, after)
     [signal] = signals_of(contract, exposures, 10)
     assert "another model answered" in signal.summary

@@ -71,6 +71,6 @@ def test_background_timeouts_are_not_an_outage_when_traffic_stops():
     assert not follow(requests(0.04, hang=300, rollback=600, usual=0), [800, 1_000])
 
 
-def test_an_outage_waits_for_the_minimum_of_units():
+def test_an_outage_raises_no_signal_until_the_rule_has_its_minimum_units():
     events = requests(1, per_second=2).slice(2 * ONSET)
     assert [*follow(events, [20, 40, 60])] == [60]

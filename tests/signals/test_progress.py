@@ -30,7 +30,7 @@ def test_an_empty_partition_does_not_hold_back_the_others() -> None:
     assert progress.read_through({0: read(0, 5, 90 * SECOND)}) == 100 * SECOND
 
 
-def test_partition_progress_is_the_last_evaluation_time_that_it_covers() -> None:
+def test_a_partition_counts_as_read_up_to_the_last_offset_snapshot_that_its_checkpoint_includes() -> None:
     progress = ReadProgress(out_of_orderness=0)
     progress.record_offsets(100 * SECOND, topics(5, 0))
     progress.record_offsets(120 * SECOND, topics(9, 0))

@@ -37,7 +37,7 @@ def signals(*reports: bytes) -> list[Signal]:
     return [*severe_issues([CONTRACT], writer.partition.freeze(0).events, 0)]
 
 
-def test_the_first_report_of_a_variation_and_day_is_the_evidence() -> None:
+def test_a_severe_issue_signal_cites_the_first_confirmed_report_of_its_variation() -> None:
     reports = [
         report("a", confirmed=False),
         report("b", value=False),

@@ -51,7 +51,7 @@ def test_a_rule_on_a_mean_also_compares_the_rollback_target():
     assert (shared.rollback_helps, own.rollback_helps) == (False, True)
 
 
-def test_control_does_not_stand_in_for_a_target_with_another_model():
+def test_the_health_of_a_rollback_target_is_not_inferred_from_control_if_their_models_differ():
     before, _, after = FAILURES.text.rpartition("support_model_a")
     [signal] = signals_of(load_contract(f"{before}another_provider{after}", "flag.yaml"), failing(0.4, 0.4))
     assert signal.rollback_helps

@@ -175,7 +175,7 @@ def rows_of(entries, contract, scope):
 
 
 @pytest.mark.parametrize(("seed", "calls_per_slice", "single_calls"), [(0, 10**6, 0), (1, 100, 0), (2, 1_000, 2_000)])
-def test_entries_equal_the_model(tmp_path, monkeypatch, seed, calls_per_slice, single_calls):
+def test_entries_match_the_reference_model(tmp_path, monkeypatch, seed, calls_per_slice, single_calls):
     monkeypatch.setattr(entry_query, "CALLS_PER_SLICE", calls_per_slice)
     rng = np.random.default_rng(seed)
     play = Play(

@@ -103,7 +103,7 @@ def test_units_without_events_get_the_default_value_of_the_metric(tmp_path):
     assert lake.ask("SELECT refund, rating FROM units_route ORDER BY unit_id") == [(4, 4), (0, None)]
 
 
-def test_a_longer_window_is_unknown_for_facts_that_closed_before_its_end(tmp_path):
+def test_a_metric_with_a_lengthened_window_has_no_value_for_facts_that_closed_before_its_end(tmp_path):
     lake = Lake(tmp_path, flag(metric("x", "max", "1h")))
     lake.publish([exposure("u", 0)], [outcome("u", 0.5, x=4)], close=True)
     lake.use(flag(metric("x", "max", "24h")))
@@ -198,7 +198,7 @@ def test_a_metric_may_have_the_name_of_a_column_in_the_query(tmp_path, alone):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("closed", [True, False])
-def test_a_metric_may_count_by_a_unit_that_exposures_name(tmp_path, closed):
+def test_a_metric_may_use_an_exposure_attribute_as_its_unit(tmp_path, closed):
     """A customer counts once, with its first conversation. Its other conversations have no value."""
     lake = Lake(
         tmp_path,

@@ -251,7 +251,7 @@ def test_equal_offsets_of_two_partitions_are_different_events(lake: _Lake) -> No
     assert lake.ask('SELECT "partition", "offset" FROM open_events') == [(11, 5)]
 
 
-def test_exposures_open_leaves_out_decided_exposures(lake: _Lake) -> None:
+def test_the_view_exposures_open_leaves_out_exposures_that_are_no_longer_open(lake: _Lake) -> None:
     a_lake_in_use(lake)
     found = lake.ask('SELECT unit_id, variation, event_time::VARCHAR, "offset" FROM exposures_open')
     assert found == [("u", "a", "2026-06-07 13:00:00+00", 18)]

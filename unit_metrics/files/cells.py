@@ -73,9 +73,10 @@ def trim_sql(column: str) -> str:
 
 
 def values_and_words(cells: pa.Array, *, has_nulls: bool) -> tuple[pa.Array, pa.Array]:
-    """Return the cells with null for "no value", as `as_value` does, and the nulled cells that may be real words.
+    """Return two arrays: the cells with every spelling of "no value" replaced by null, and the ambiguous spellings.
 
-    In CSV, only texts such as `NA` may be words. In a format with real nulls, any non-empty text may be a word.
+    The second array keeps replaced texts that may be meant literally, such as `NA` for North America. If the file
+    format has real nulls (`has_nulls`), it keeps every replaced text that is not empty.
     """
     texts = pc.utf8_trim(cells, _SPACES)
     lower = pc.ascii_lower(texts)

@@ -167,7 +167,7 @@ def read_sheets(
     keep_others: bool = False,
     reject: BadRowHandler = refuse,
 ) -> list[DataSheet]:
-    """Read files that must have columns with these titles. Their other columns are only kept on request."""
+    """Read files that must have columns with these titles. Pass `keep_others` to keep their other columns too."""
     is_parquet = dict(zip(files, parallel_map(DataFile.is_parquet, files), strict=True))
     parquet = [file for file in files if is_parquet[file]]
     texts = [file for file in files if not is_parquet[file]]

@@ -91,7 +91,10 @@ def describe_calls(
 
 
 def _count_all_answers(entering: FirstExposures, roles: _AttemptRoles) -> npt.NDArray[np.uint8]:
-    """Return the answered requests of each entry's unit in the first scope, inside and outside of metric windows."""
+    """Count the answered requests of each entry's unit, including requests after its metric windows have ended.
+
+    Only requests in the first of `EntryQuery.scopes` count.
+    """
     calls = entering.calls
     is_counted = roles.is_answered & roles.is_last & (calls["scopes"] & 1 > 0)
     counts = np.bincount(calls.unit[is_counted], minlength=calls.unit_count)
@@ -103,7 +106,7 @@ def _small_counts(pairs: EntryEventPairs) -> npt.NDArray[np.uint8]:
 
 
 def _prefer_marked(pairs: EntryEventPairs, is_marked: Booleans) -> EntryEventPairs:
-    """Return each entry's marked events, or all of its events if none is marked."""
+    """Keep only the events for which `is_marked` is true. An entry without any such event keeps all its events."""
     marked = pairs.having(is_marked)
     if marked.counts.all():
         return marked

@@ -151,7 +151,10 @@ class Cohort:
         return CohortMeasurement(values, uncovered, uncovered_units, pending_units, stopped_since, interrupted)
 
     def _find_interrupted(self, metric: Metric) -> list[TimeSpan]:
-        """Return the entry times of windows that a traffic stop cuts short. Both variations drop these units."""
+        """Return the entry times of the units that may still have been active when a variation's traffic stopped.
+
+        Their values may be incomplete, so these units are left out of both variations.
+        """
         active_time = min(metric.window.minimum, self._active_duration)
         times = [self.history.span.until, *(stop.since for stops in self.stops for stop in stops)]
         return [TimeSpan(time - active_time, time) for time in times]
@@ -193,7 +196,8 @@ class Cohort:
                 stopped_since[side] = int(starts[own_runs[-1].start])
         spans = [TimeSpan(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
 
-        # A long window may overlap missing days. Its value is unknown if they make up over a quarter of it.
+        # A long metric window may include days on which the source delivered nothing. A unit's value is unknown if
+        # these days make up over a quarter of its window.
         quarter = metric.window_us // 4
         for days in self.horizon.missing_days.get(metric.name, ()) if len(starts) else ():
             span = TimeSpan(days.since - 3 * quarter, days.until - quarter).intersection(

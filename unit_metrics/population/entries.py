@@ -154,7 +154,8 @@ def _sort_columns(unordered: dict[str, pa.ChunkedArray], order: Integers) -> dic
     def sort(name: str) -> Any:  # noqa: ANN401 - the type depends on the column
         column = _as_array(unordered.pop(name))
         if isinstance(column, np.ndarray) and len(column) and column.min() == column.max():
-            return np.broadcast_to(column[:1].copy(), len(column))  # most incidents never occur
+            # Store a constant column as a single value. This is common, because most kinds of incident never occur.
+            return np.broadcast_to(column[:1].copy(), len(column))
         column = _take(column, order)
         _release_memory(pa.default_memory_pool(), len(order))
         return column

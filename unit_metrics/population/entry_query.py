@@ -1,4 +1,4 @@
-"""Reads calls and readings from the lake once, and reduces them to entries slice by slice."""
+"""Reads calls and readings from the lake once, and computes the entries for one subset (slice) of units at a time."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -65,7 +65,7 @@ class EntryQuery:
 
     @property
     def scope_bits(self) -> Iterator[tuple[int, int]]:
-        """Each time at which a scope begins or ends, with a bit for each scope that lasts until then."""
+        """Each time at which a scope begins or ends, with a bit mask of the scopes active just before it."""
         for time in sorted({time for spans in self.scopes.values() for span in spans for time in span}):
             lasts = (any(span.since < time <= span.until for span in spans) for spans in self.scopes.values())
             yield time, sum(1 << number for number, is_lasting in enumerate(lasts) if is_lasting)
@@ -153,7 +153,7 @@ class EntryReader:
 
     @cached_property
     def _sources(self) -> list[MetricGroup]:
-        """The sources of the unit's metrics; the first source has the lake's events."""
+        """The metrics of the query's kind of unit, grouped by source. The first group reads the lake's events."""
         unit = self.query.unit
         metrics = {
             metric.name: metric
@@ -175,7 +175,10 @@ class EntryReader:
 
     @cached_property
     def _routes_and_windows(self) -> list[tuple[int, MetricWindow]]:
-        """The route and window of each `ran_…` column. Control needs only the window of the flag."""
+        """The variation index and the metric window of each `ran_…` column, which says how often a route ran.
+
+        Control's route is counted only in the flag's overall metric window.
+        """
         return [(0, self.history.contract.window), *product(range(1, len(self.query.variations)), self._windows)]
 
     @cached_property

@@ -125,7 +125,10 @@ class ExperimentHistory:
         return [time for time in times if time is not None]
 
     def planned_routes(self, variation: str) -> list[Route]:
-        """Return the routes that a variation had before each shared change, followed by its current route."""
+        """Return all routes that a variation has had in this test, ending with its current route.
+
+        There are several routes if control and the candidate were changed in the same way, which continues the test.
+        """
         candidates = [*self.candidates()] if variation == self.contract.control else [variation]
         contracts = [contract for candidate in candidates for contract in self._contracts_of_same_test(candidate)]
         return [contract.variations[variation] for contract in (*contracts, self.contract)]
@@ -322,7 +325,10 @@ def _is_planned_route(contract: Contract, variation: str, report: tuple[str, str
 
 
 def _was_in_test(version: FlagVersion) -> bool:
-    """Return whether a version was in force during its own state `ab`. If not, its split may be that of a canary."""
+    """Return whether a version of the flag file was in use during the A/B test, according to that version's states.
+
+    If it was not, its allocation may have been meant for the canary.
+    """
     contract = version.contract
     used = version.used
     if used is None or not contract.states:

@@ -1,4 +1,7 @@
-"""Finds the time range in which each metric's rows are complete: after retention, and before the watermark."""
+"""Finds the time range in which each metric's data is complete.
+
+Earlier data was deleted by retention, and data after the watermark may still arrive.
+"""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -54,7 +57,10 @@ class DataHorizon:
     """The time range in which the data of a flag's metrics is complete. Times are in µs."""
 
     by_partition: Integers
-    """The time up to which all events are in the lake. The last element applies to removed partitions."""
+    """For each partition, the time up to which all its events are in the lake.
+
+    An extra last element applies to partitions that no longer exist.
+    """
     watermark: int
     """The watermark of the slowest partition. Windows that were closed early do not advance it."""
     by_table: Mapping[str, int]
@@ -128,7 +134,8 @@ def _complete_until(connection: duckdb.DuckDBPyConnection, history: ExperimentHi
     until = np.full(partitions.max() + 2, watermarks.min())
     until[partitions] = watermarks
 
-    # A worker with --close-windows closes windows ahead of the watermark. They count as complete until more calls come.
+    # A worker with --close-windows closes metric windows before the watermark reaches their end. The data of these
+    # windows counts as complete, unless newer calls have arrived since.
     if last_calls.max() >= history.traffic.last.max(initial=0):
         until = np.maximum(until, closed_until.max())
 

@@ -36,9 +36,10 @@ _SCHEMA: Final = pa.schema(
 
 
 def reported_routes(history: ExperimentHistory, variations: Sequence[str], numbered: Sequence[str]) -> pa.Table:
-    """Return a row for each variation and report in the traffic.
+    """Return a row for each combination of assigned variation and reported route in the flag's traffic.
 
-    Control is the first of the compared `variations`. `numbered` has all variations, in the order of their numbers.
+    `variations` lists the compared variations, with control first. `numbered` lists all variations; a variation's
+    number is its index in that list.
     """
     contract = history.contract
     traffic = history.traffic
@@ -75,7 +76,10 @@ def reported_routes(history: ExperimentHistory, variations: Sequence[str], numbe
 
 @dataclass(frozen=True, slots=True)
 class _ComparedRoutes:
-    """The routes that are compared. A dimension counts only if a route differs from control's route in it."""
+    """The routes of the compared variations.
+
+    Routes are told apart only by the parts (dimensions), such as the model, in which they differ from control's route.
+    """
 
     routes: Mapping[str, Route]
     control: str

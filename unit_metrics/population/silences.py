@@ -53,7 +53,10 @@ def find_silences(trials: Integers, hits: Integers) -> list[slice]:
 def find_one_sided_silences(
     trials: Integers, hits: Integers, other_trials: Integers, other_hits: Integers
 ) -> list[slice]:
-    """Return the silences of one variation during which the other variation's rate predicts many hits too."""
+    """Return the ranges of time slots in which only one variation is silent.
+
+    The other variation must have so many hits in the same slots that chance cannot explain the difference.
+    """
 
     def is_one_sided(run: slice) -> bool:
         share = trials[run].sum() / (trials[run].sum() + other_trials[run].sum())
@@ -90,7 +93,7 @@ def running_total(counts: Integers) -> Integers:
 
 
 def _surprisal(share: npt.NDArray[np.float64], hits: Integers | np.int64) -> npt.NDArray[np.float64]:
-    """Return -log of the probability that no hit falls into a share of the trials.
+    """Return -log of the probability that randomly placed hits all miss a given `share` of the trials.
 
     For a small share, this equals the expected number of hits.
     """

@@ -59,7 +59,7 @@ def drop_duplicates(rows: pa.Table, order: Iterable[str], within: int) -> pa.Tab
 
 
 def _divide(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
-    """Return a piece for each slice."""
+    """Split a batch into `count` batches by the hash of each row's unit."""
     numbers = ((batch["unit"].to_numpy() >> 32) * count >> 32).astype(np.min_scalar_type(count))
     order = np.argsort(numbers, kind="stable")
     ordered = pc.take(batch, order, boundscheck=False)

@@ -56,7 +56,7 @@ class TrafficCounts:
     version: DictionaryColumn
     variation: DictionaryColumn
     unit: DictionaryColumn
-    """The assignment unit that the calls name; None in formats 1 and 2."""
+    """The assignment unit that the calls name; None for data that was stored in the lake formats 1 and 2."""
     route: DictionaryColumn
     """The model, prompt version, retrieval profile and settings that ran; None for each unreported part."""
     settings: Sequence[str]
@@ -104,7 +104,9 @@ class TrafficCounts:
             route=route,
             settings=settings,
             event=event,
-            is_evaluation=is_evaluation & event.where(bool),  # a fact has the route of only its first exposure
+            # Rows from facts have no event name, and never count as flag evaluations. A fact stores only its first
+            # exposure's route, so its later exposures may have been real calls.
+            is_evaluation=is_evaluation & event.where(bool),
             is_incident=rows["is_incident"].to_numpy(),
             report=rows["report"].to_numpy(),
             has_segments=bool(rows["has_segments"].to_numpy().any()),

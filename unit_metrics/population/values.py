@@ -41,14 +41,14 @@ class GroupValues:
     total: Floats
     """NaN without a value."""
     size: Floats | None = None
-    """The denominator of a ratio, or the number of calls; None for 1."""
+    """Each unit's denominator of a ratio, or its number of calls; None if every unit has the size 1."""
     calls: pa.ListArray | None = None
     """The individual values of a per-call metric, if a quantile or a view needs them."""
     is_per_call: bool = False
     share_without_field: npt.NDArray[np.float32] | None = None
     """The share of the unit's events that lack the metric's field. None if that does not matter."""
     reports: ReportingCounts | None = None
-    """None unless the events may come once per request."""
+    """Each unit's counts of events and answered requests; None unless the metric may have an event per request."""
     failures: RequestFailures | None = None
     identified: tuple[int, int] = (0, 0)
     """For a metric per customer: the number of assigned units that name a customer, and of all assigned units."""

@@ -18,7 +18,7 @@ def in_map(column: str, name: str) -> str:
 
 
 def in_entries(column: str, name: str) -> str:
-    """Look a name up in a list of entries, as the view `source.records` has them."""
+    """Return SQL that looks up a key in a list of key-value pairs, which `source.records` uses instead of maps."""
     return f"source.value_of({column}, {name})"
 
 

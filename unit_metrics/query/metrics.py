@@ -53,12 +53,15 @@ class MetricColumn:
         return UNREADABLE_PREFIX + metric.field
 
     def meets(self, *, has_maps: bool) -> str:
-        """Return the SQL for whether an event meets the metric's conditions, in a view with maps or with entries."""
+        """Return the SQL for whether an event meets the metric's conditions.
+
+        `has_maps` says whether the view stores an event's fields as maps, or as lists of key-value pairs.
+        """
         return conditions_sql(self.metric, in_map if has_maps else in_entries)
 
     @property
     def counted(self) -> str:
-        """The SQL for a unit's aggregate as the metric counts it."""
+        """The SQL that converts a unit's aggregate to its metric value, for example by clipping a proportion."""
         return as_counted_sql(self.metric, self.name)
 
     @property
@@ -87,7 +90,9 @@ class MetricGroup:
 def group_by_source(
     metrics: Mapping[str, Metric], versions: Sequence[Contract], flagless_events: Collection[EventName] | None
 ) -> list[MetricGroup]:
-    """Group metrics, given by title. The first source has the events of the assigned unit, even without any metric.
+    """Group metrics by their kind of unit and the table that they read. The keys of `metrics` are column titles.
+
+    The first group is always for the lake's events of the assigned unit, even if it has no metrics.
 
     `flagless_events` are the events that may name no flag; None if any event may.
     """
@@ -109,7 +114,7 @@ def group_by_source(
 
 
 def is_expected_per_request(metric: Metric) -> bool:
-    """Return whether a request without an event may be a missing value: a term of a sum, or a safety check."""
+    """Return whether a metric may need an event for every request, as a sum of costs or a safety check does."""
     return metric.aggregate == "sum" or metric.reads == "guardrail"
 
 

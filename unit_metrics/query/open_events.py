@@ -46,8 +46,8 @@ _IS_OPEN: Final = pa.field("is_open", pa.bool_())
 
 
 def read_decided(connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot) -> pa.Table:
-    """Return the offsets of decided events, given a connection that has the `DECIDED_TABLES`."""
-    # No event before this offset or this time is open, so that no older files are read.
+    """Return the offsets of the events that are no longer open. The connection must have the `DECIDED_TABLES`."""
+    # The segments have no event before this offset or this time, so the query can skip older table files.
     segments = [segment for _, segment in snapshot.segments]
     offsets = [first for segment in segments for first, _ in segment.offsets.values()]
     first_offset = 0 if any(segment.has_carried for segment in segments) else min(offsets)
@@ -104,7 +104,10 @@ class OpenEvents:
 
     @cached_property
     def _decided(self) -> dict[_Log, tuple[Integers, npt.NDArray[np.uint64]]]:
-        """The blocks of offsets and their bits."""
+        """The offsets of the events that are no longer open, by topic, generation and partition.
+
+        Offsets are grouped into blocks, and each block has a bit mask with one bit per offset.
+        """
         rows = self._read_decided()
         logs = zip(*rows.select(["topic", "generation", "partition"]).to_pydict().values(), strict=True)
         blocks, bits = ([cell.values.to_numpy() for cell in rows[name]] for name in ("blocks", "bits"))

@@ -30,7 +30,10 @@ _RAW_COLUMNS: Final = {"value", "key", "headers"}
 
 
 def _as_list(field: pa.Field) -> pa.Field:
-    """Return a map as a list of entries: DuckDB looks for repeated keys in each map, which takes 0.6 µs per entry."""
+    """Change the type of a map field to a list of key-value pairs.
+
+    Lists are faster, because DuckDB checks each map for repeated keys, which takes 0.6 µs per key.
+    """
     kind = field.type
     return field.with_type(pa.list_(pa.struct([kind.key_field, kind.item_field]))) if pa.types.is_map(kind) else field
 

@@ -24,7 +24,7 @@ _END: Final = 2**62
 
 
 def manifest_tables(storage: Storage, snapshot: LakeSnapshot) -> dict[str, Rows]:
-    """Return the rows about partitions."""
+    """Return the rows that describe each partition's manifest, by the name of their SQL table."""
     manifests = snapshot.manifests
     unpublished = {file.name for file in snapshot.files if file.staged}
 
@@ -52,7 +52,7 @@ def manifest_tables(storage: Storage, snapshot: LakeSnapshot) -> dict[str, Rows]
 
 
 def range_table(storage: Storage, manifests: Sequence[Manifest], holds: RangeListName) -> pa.Table:
-    """Return the undelivered, removed or lost ranges of all partitions; there may be millions."""
+    """Return the offset ranges of undelivered, removed or lost records in all partitions; there may be millions."""
     return pa.concat_tables(parallel_map(partial(read_ranges, storage, holds=holds), manifests))
 
 

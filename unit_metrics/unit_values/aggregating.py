@@ -1,4 +1,8 @@
-"""Turns readings into the value of a metric: by group for facts and readouts, by range for rules, and in SQL."""
+"""Aggregates readings into the value of a metric.
+
+Facts and readouts aggregate groups of readings, and rollback rules aggregate ranges of consecutive readings. The same
+aggregates are also available as SQL.
+"""
 
 import numpy as np
 import numpy.typing as npt

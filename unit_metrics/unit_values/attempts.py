@@ -60,9 +60,10 @@ class _Mark(IntEnum):
 
 
 def observe_attempts(contract: Contract, exposures: pa.Table, values: Floats, keys: Integers | int = 0) -> EventArrays:
-    """Return the exposures that are not excluded.
+    """Return the exposures that the flag file does not exclude.
 
-    Three columns are reused: `label` holds the marks, `rank` the hash of the event name, and `version` the duration.
+    Three columns of `EventArrays` have a special meaning here: `label` has the `_Mark` bits, `rank` has the hash of the
+    event name, and `version` has the attempt's duration.
     """
     attempts = replace(observe_rows(contract, exposures), value=values, rank=hash_texts(exposures["event"]))
     attempts.key[:] = keys

@@ -35,7 +35,7 @@ class FirstExposures:
     calls: NumberedEvents
     rows: Integers
     scopes: npt.NDArray[np.uint8]
-    """A bit for each scope that the unit enters then."""
+    """For each entry, a bit mask of the scopes, such as the A/B test or the last day, in which it is the first call."""
 
     @classmethod
     def among(cls, calls: NumberedEvents) -> Self:
@@ -73,7 +73,7 @@ class FirstExposures:
 
 
 def count_members(entering: FirstExposures) -> Integers:
-    """Return how many assigned units each entry's unit has, such as the users of a customer."""
+    """For entries of customers or similar units, count each customer's assigned units, such as its users."""
     calls = entering.calls
     members = pa.table({"unit": calls.unit, "member": calls.table["assigned_id"]})
     distinct = members.group_by(["unit", "member"], use_threads=False).aggregate([])

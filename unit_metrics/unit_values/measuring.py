@@ -108,7 +108,10 @@ def _summarise(
 
 
 def _select_deciding_pairs(metric: Metric, pairs: EntryEventPairs, readings: NumberedEvents) -> EntryEventPairs:
-    """Return the pairs that an aggregate depends on. The checksum breaks ties in time, so the choice is unbiased."""
+    """Keep only each entry's first or last reading if the aggregate picks one, and otherwise keep all readings.
+
+    Simultaneous readings are ordered by checksum, so the choice favours neither high nor low values.
+    """
     if not aggregate_traits(metric.aggregate).is_ordered:
         return pairs
     order: list[npt.NDArray[np.integer]] = [pairs.age, readings["checksum"].take(pairs.event)]

@@ -18,7 +18,7 @@ UNIT_HASH_COUNT: Final = 2**31
 """The number of distinct unit hashes."""
 
 EXPOSED: Final = np.nan
-"""The value of an exposure."""
+"""The placeholder in `EventArrays.value` that identifies an event as an exposure."""
 
 IGNORED: Final = np.inf
 """The value of an event that a metric does not count. It may still make another event a duplicate."""
@@ -53,7 +53,11 @@ class EventArrays:
     value: Floats
     """The event's value. For a boolean, true is 1 and false is 0."""
     label: npt.NDArray[np.int16] = field(default_factory=lambda: np.empty(0, np.int16))
-    """For a reading, the index of its part of a ratio. For an exposure, its segment or why it is outside the test."""
+    """A code whose meaning depends on the kind of event.
+
+    A reading has 1 if it belongs to a ratio's denominator, and otherwise 0. An exposure has the index of its segment,
+    or a negative code such as `EXCLUDED` if it is outside the test.
+    """
     key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """A hash shared by the copies of an event, or by the attempts of a request; 0 if there are none."""
     rank: Integers = field(default_factory=lambda: np.empty(0, np.int64))

@@ -217,7 +217,7 @@ def _observe_readings(contract: Contract, metric: Metric | RatioMetric, events: 
 
 
 def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int) -> EventArrays:
-    """Turn the events that a part reads into readings, with the key, version and rank that deduplication needs."""
+    """Return the readings of a metric, or of one part of a ratio, with the columns that deduplication needs."""
     has_flag = _has_flag(events)
     rows = observe_rows(contract, events)
     rows.value = _read_values(part, events)
@@ -251,14 +251,16 @@ def _rank_latest_version_first(rows: EventArrays, events: pa.Table) -> EventArra
         rows,
         unit=np.where(is_deleted, ALWAYS_SAMPLED_UNIT, rows.unit),
         value=np.where(is_deleted, IGNORED, rows.value),
-        key=np.where(is_row_change, hash_texts(events["event_id"]), rows.key),  # a row keeps its ID across units
+        # The key of a database row omits the unit, because an update may move the row to another unit.
+        key=np.where(is_row_change, hash_texts(events["event_id"]), rows.key),
         rank=np.where(is_row_change, -_integers(sequence), arrival_rank),
     )
 
     # A change also replaces any copy that came without a version. Such a copy has the key that includes the unit.
     tombstones = replace(rows, value=np.full(len(rows), IGNORED)).at(is_row_change)
 
-    # Each table has its own IDs. Its changes also replace the row as version 0.4.0 relayed it, without a table.
+    # Row IDs are unique only within a database table, so the key includes the table. Version 0.4.0 relayed rows without
+    # their table, so each change also replaces any copy whose key lacks the table.
     table = _integers(map_lookup(events["values"], TABLE_MARKER))
     without_table = replace(versions, value=np.full(len(rows), IGNORED)).at(table != 0)
     versions = replace(versions, key=versions.key ^ table)

@@ -85,14 +85,14 @@ class EntryEventPairs:
         return self if is_kept.all() else self.at(np.flatnonzero(is_kept))
 
     def within(self, window: MetricWindow, events: NumberedEvents, grows_until: int) -> "EntryEventPairs":
-        """Return the pairs whose event is before the end of the entry's window."""
+        """Return the pairs whose event is before the end of the entry's metric window."""
         is_within = self.age < window.minimum
         if window.grows:
             is_within |= (self.age < window.maximum) & (events["time"].take(self.event) < grows_until)
         return self.where(is_within)
 
     def having(self, is_marked: Booleans) -> "EntryEventPairs":
-        """Return the pairs whose events have a mark. Most marks are on all events or on none."""
+        """Return the pairs for whose event `is_marked` is true. The common cases, all events or none, are fast."""
         if is_marked.all():
             return self
         return self.where(is_marked.take(self.event)) if is_marked.any() else self.at(self.event[:0])

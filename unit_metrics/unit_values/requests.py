@@ -28,8 +28,8 @@ def find_evaluations(
 ) -> Booleans:
     """Return which exposures are flag evaluations: they name no route, while other exposures of their variation do.
 
-    An evaluation cannot fail or fall back. If an exposure without a route did, all exposures with its `event` name are
-    requests.
+    A flag evaluation cannot fail or use a fallback. So if an exposure without a route reports a failure or a fallback,
+    all exposures with the same `event` name count as requests.
     """
     is_evaluation = np.zeros(len(variation), bool)
     for code in np.unique(variation[~names_route]):
@@ -57,7 +57,7 @@ def find_last_attempts(  # noqa: PLR0913 - columns
 
 
 def shares_of_requests(marked: Codes, requests: Codes) -> npt.NDArray[np.float64]:
-    """Return the share of each unit's requests that have a mark, such as `failed`; NaN for a unit without requests."""
+    """Divide each unit's count of certain requests, such as failed requests, by all its requests; NaN without any."""
     shares = np.full(len(requests), np.nan)
     np.divide(marked, requests, out=shares, where=requests > 0)
     return shares

@@ -20,7 +20,7 @@ _FILTER_SIZE: Final = 2**19
 
 
 class ConstantValueRanges(NamedTuple):
-    """A row is a range of consecutive windows in which a unit's value does not change."""
+    """Each row is a range of consecutive sliding windows in which one unit's value does not change."""
 
     first_events: EventArrays
     """The unit's first event in these windows."""
@@ -31,17 +31,17 @@ class ConstantValueRanges(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SlidingUnits:
-    """The events that put units into windows, and the readings that give their values."""
+    """The events that determine which units count in each sliding window, and the readings for the units' values."""
 
     events: EventArrays
     """In order of variation, unit and time."""
     readings: MetricReadings
     delay: int = 0
-    """How long after its event a unit enters the windows, in µs."""
+    """How long after its event a unit starts to count in the sliding windows, in µs."""
 
     @classmethod
     def of_readings(cls, metric: Metric, readings: EventArrays) -> Self:
-        """Return the units that have readings in a window.
+        """Count a unit in each sliding window in which it has a reading.
 
         The readings must have variations, and be in order of unit and time.
         """
@@ -53,9 +53,9 @@ class SlidingUnits:
 
     @classmethod
     def of_outcomes(cls, timeline: MetricTimeline) -> Self:
-        """Return the units that have a metric's events in a window.
+        """Count a unit in each sliding window in which it has one of the metric's events.
 
-        The exposure before an event decides whether the event counts, and for which variation.
+        The unit's last exposure before an event decides whether the event counts, and for which variation.
         """
         [metric] = timeline.metric.parts
         [readings] = timeline.distinct_readings
@@ -72,15 +72,16 @@ class SlidingUnits:
 
     @classmethod
     def of_exposures(cls, timeline: MetricTimeline) -> Self:
-        """Return the units that are exposed in a window, with their values so far."""
+        """Count a unit in each sliding window in which it has an exposure, with its provisional value."""
         exposures = timeline.exposures.at(timeline.exposures.label >= UNTESTED)
         return cls(exposures.by_variation(), timeline.readings[0])
 
     @classmethod
     def of_ended_windows(cls, timeline: MetricTimeline) -> Self:
-        """Return the units whose metric window ends in a sliding window.
+        """Count a unit in each sliding window that contains the end of its metric window.
 
-        Only an exposure after a pause begins a metric window.
+        An exposure starts a metric window only if the unit had no exposure during the preceding metric window length,
+        or during `LOOKBACK` if that is shorter.
         """
         window = timeline.metric.window_us
         exposures = timeline.exposures.at(timeline.exposures.label >= UNTESTED)
@@ -93,11 +94,14 @@ class SlidingUnits:
 
     @property
     def arrivals(self) -> EventArrays:
-        """The events at the times at which they enter the windows."""
+        """The events with `delay` added to their times, which is when they start to count in sliding windows."""
         return replace(self.events, time=self.events.time + self.delay)
 
     def constant_value_ranges(self, ends: Integers, length: int) -> ConstantValueRanges:
-        """Return the units of the windows with these evenly spaced ends and this length. A window excludes its end."""
+        """Return for each unit the ranges of consecutive sliding windows in which its value stays the same.
+
+        `ends` has the exclusive end of each window, and must be evenly spaced. All windows have the same `length`.
+        """
         limits = ends - self.delay
         events = self.events.at((self.events.time >= limits[0] - length) & (self.events.time < limits[-1]))
         is_new = is_run_start(events.variation, events.unit)
@@ -120,7 +124,7 @@ class SlidingUnits:
         return ConstantValueRanges(events.at(first[present]), slot[present] % slots, slot[present + 1] % slots)
 
     def values(self, unit: Integers, since: Integers, until: Integers) -> UnitValues:
-        """Return the values of units, given their first event in a window and the window's end."""
+        """Return each unit's value in a sliding window, from its first event (`since`) to the window's end."""
         metric = self.readings.metric
         if self.enter_at_exposure:
             return self.readings.after_entry(unit, since, until)
@@ -130,7 +134,7 @@ class SlidingUnits:
 
 
 def select_recent(metric: Metric, events: EventArrays, since: int) -> EventArrays:
-    """Return only the events that spans from `since` on need.
+    """Keep only the events that are needed to evaluate time spans that begin at or after `since`.
 
     Sorting all events of the `LOOKBACK` would take five times as long.
     """

@@ -55,7 +55,7 @@ class MetricTimeline:
 
     @cached_property
     def readings(self) -> Sequence[MetricReadings]:
-        """The readings that count for entries. A unit keeps the events of every variation that it was exposed to."""
+        """The readings that count for the units' values. After a crossover, the events of both variations count."""
         valid = [rows.at(~self._is_mismatched(rows) & ~self._is_from_outage(rows)) for rows in self.distinct_readings]
         return [*map(MetricReadings.of, self.metric.parts, valid)]
 
@@ -157,9 +157,10 @@ class TimelineEntries:
 
 
 def reentry_period(metric: Metric | RatioMetric) -> int:
-    """Return the length of time in which a unit enters at most once.
+    """Return the interval, in µs, at which rollback rules count a returning unit as a new entry.
 
-    A per-call metric need not wait for the end of its window.
+    This is the metric window, but at least a day. A per-call metric normally uses a day, because its values are final
+    before the window ends.
     """
     needs_window = not metric.per_call or any(part.after_us for part in metric.parts)
     return max(metric.window_us, DAY) if needs_window else DAY
@@ -177,7 +178,7 @@ def improves_with_events(metric: Metric, goal: Goal) -> bool:
 
 
 def _first_of_runs(exposures: EventArrays, *keys: Integers) -> EventArrays:
-    """Return the first exposure of each run of equal keys."""
+    """Return the first exposure of each group of consecutive rows with equal keys."""
     run = np.cumsum(is_run_start(*keys)) - 1
     return exposures.at(first_calls(run, exposures.time, exposures.variation, exposures.label))
 
@@ -188,6 +189,6 @@ def _is_bad_without_event(metric: Metric, goal: Goal) -> bool:
 
 
 def _with_goals(metric: Metric | RatioMetric) -> list[tuple[Metric, Goal]]:
-    """Return each part with the direction in which it improves the metric."""
+    """Return each part of a metric with its goal. A ratio's denominator has the opposite goal to the ratio."""
     opposite: Goal = "decrease" if metric.goal == "increase" else "increase"
     return [*zip(metric.parts, (metric.goal, opposite), strict=False)]
