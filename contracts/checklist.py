@@ -84,7 +84,7 @@ _MIN_WINDOW_BY_UNIT: Final = {"user": _HOUR, "account": _DAY, "organization": _D
 
 _MIN_RULE_WINDOW: Final = _HOUR // 60
 _TELEMETRY_LOOKBACK_FACTOR: Final = 4
-"""A rule for missing telemetry measures the usual traffic over this many times its `for` duration."""
+"""A rule for missing telemetry looks back this many times its `for`: the silence, and the usual traffic before it."""
 
 _LATENCY: Final = re.compile(r"(?i:latenc|duration|elapsed|response_?time|seconds|ttft)|(?:Ms|_ms)$")
 _COST: Final = re.compile(r"(?i:cost|price|spend|tokens|usd)")

@@ -71,7 +71,7 @@ class Condition:
 
     @property
     def needs_field(self) -> bool:
-        """Whether only events that have the field can meet the condition."""
+        """Whether the condition uses neither `null` nor `not`, and so assumes that events have the field."""
         return not (self.has_null or self.is_negated)
 
     def matches(self, value: object) -> bool:

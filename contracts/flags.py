@@ -191,7 +191,7 @@ class Metric:
     measured_in: str | None = None
     """The unit of measurement, such as `ms`; None if it is unknown."""
     minimum_window_us: int | None = dataclasses.field(default=None, repr=False)  # rollback rules do not depend on it
-    """The time from a unit's entry until readouts include the unit, using the events that it has by then.
+    """The time from a unit's entry until readouts include the unit. Its later events still update its value.
 
     None means that readouts wait for the end of the metric window.
     """

@@ -52,7 +52,7 @@ class MappedEvent(NamedTuple):
     given_id: str = ""
     """The event ID before any suffix is added."""
     unreadable: Sequence[tuple["MappedField", Absence]] = ()
-    """The fields that the event lacks because the record's value could not be converted, each with the reason."""
+    """The fields whose value in the record could not be converted, each with the reason. A default may replace it."""
 
     @property
     def name(self) -> str | None:
@@ -90,7 +90,7 @@ class MappedRecord(NamedTuple):
 
     events: list[MappedEvent]
     problem: str | None
-    """Why the record produced no event, although it matches an event definition of the source file."""
+    """Why a matching event definition of the source file produced no event. The record may still have other events."""
     lost: tuple[LostEvent, ...] = ()
 
 

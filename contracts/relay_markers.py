@@ -25,7 +25,7 @@ TABLE_MARKER: Final = "evidence.table"
 """A hash of a row's database and table. Each table has its own IDs. Version 0.4.0 did not write this marker."""
 
 INSERTED_MARKER: Final = "evidence.inserted"
-"""Marks the change that inserted a database row.
+"""Marks the first version of a database row: an insert, or a row from a snapshot of the table.
 
 An inserted row is new. So if an earlier outcome has the same ID, another unit and no `TABLE_MARKER`, that outcome is
 treated as a different row and is not replaced.

@@ -61,7 +61,7 @@ class TableIdentity:
         self._needs_tombstones = self._has_id_in_key and not (entry.changes and entry.changes.deleted_when)
 
     def markers(self, record: Fields, topic: str) -> dict[str, int]:
-        """Return the relay markers for a change record: its table's hash, and whether it is an insert.
+        """Return the relay markers for a change record: its table's hash, and whether it is a row's first version.
 
         The result is empty if the table is unknown.
         """

@@ -92,7 +92,7 @@ class SignalPublisher:
         for signal in severe_issues(self._contracts, [events], partition):
             with self._lock:
                 # Handle repeats of the same severe issue at most once a minute. A repeat needs a new signal only if the
-                # variation was restarted, and detecting a restart takes longer than a minute.
+                # last signal has ended, after a quiet period or a restart. Both take longer than a minute.
                 if signal.time - self._reported.get(signal.scope, 0) > MINUTE:
                     self._reported[signal.scope] = signal.time
                     self._unrecorded[signal.id] = _PendingIssue(signal, self._clock.mono())

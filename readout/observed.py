@@ -147,7 +147,7 @@ class SourceCoverage:
     problem: str | None = None
     """Why the source gives no usable value at all."""
     stray_id: str | None = None
-    """An example of an unmatched ID, if many rows arrived during the last of the `gaps` but matched no unit."""
+    """An example ID, if many rows arrived during the last of the `gaps` but matched no unit that entered in it."""
     pending_units: int = 0
     """Units whose window has not ended."""
     stop: SourceStop | None = None

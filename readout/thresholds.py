@@ -112,7 +112,7 @@ The observed loss is divided by the contrast, so a lower contrast would extrapol
 MAX_UNDECLARED_WEIGHT: Final = 0.1
 """The maximum total weight of the periods whose split matches no declared allocation.
 
-These periods do not count for a win, so the remaining periods must be representative of the whole test.
+A win must also hold without these periods, so the remaining periods must be representative of the whole test.
 """
 
 MAX_UNDECLARED_TIME: Final = timedelta(days=1)

@@ -128,7 +128,7 @@ class SignalStore:
         return self.add(signal) if signal.ended is None else self.end(signal)
 
     def unsent(self) -> list[Signal]:
-        """Return the signals whose start or end has yet to be published to Kafka, oldest first. Raises DamagedFile."""
+        """Return the signals whose start or end is not marked as published, oldest first. Raises DamagedFile."""
         names = self._storage.list(_DIRECTORY)
         self._read(names)
         sent = {name.removesuffix(_SENT) for name in names if name.endswith(_SENT)}

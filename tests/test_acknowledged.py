@@ -75,7 +75,7 @@ def test_acknowledged_records_are_in_the_topic(refusing: str, send: Callable[[st
     assert stored(refusing) == COUNT
 
 
-def test_librdkafka_with_default_settings_acknowledges_a_record_that_the_broker_refused(refusing: str) -> None:
+def test_librdkafka_with_several_requests_in_flight_acknowledges_a_refused_record(refusing: str) -> None:
     """If this fails, librdkafka is fixed and `max.in.flight` can be removed."""
     assert by_default(refusing) == COUNT
     assert stored(refusing) == COUNT - 1

@@ -113,7 +113,7 @@ class DeliveryLedger:
     def drop(self, reason: DropReason, why: str) -> bool:
         """Count an event that is dropped without being queued.
 
-        Return True if it is the first loss or skip since the last call of `report`.
+        Return True if no other loss or skip is waiting to be reported.
         """
         with self._lock:
             self._recorded += 1
@@ -123,7 +123,7 @@ class DeliveryLedger:
     def skip(self, reason: SkipReason, why: str) -> bool:
         """Count a call that should not publish an event.
 
-        Return True if it must be logged, and is the first loss or skip since the last call of `report`.
+        Return True if it must be logged, and no other loss or skip is waiting to be reported.
         """
         with self._lock:
             self._skipped[reason] += 1

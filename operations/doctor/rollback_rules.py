@@ -140,7 +140,7 @@ def _without_outliers(observations: EventArrays) -> EventArrays:
 
 
 def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
-    """Yield the rollback rules that cannot see their events, because these events name no flag or variation."""
+    """Yield the rules on severe issues that cannot see their events, because these events name no flag or variation."""
     unseen = {
         event.name
         for events in flag.topics.without_flag.values()

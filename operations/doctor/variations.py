@@ -244,7 +244,7 @@ def _has_whole_topic(flag: FlagSample) -> bool:
 def _test_entry_times(flag: FlagSample) -> defaultdict[str, list[int]]:
     """Return the times of units' first exposures, by variation.
 
-    Only exposures in the state `ab` count, because the allocation applies only to that state.
+    If the flag file has states, only first exposures in the state `ab` count, because the allocation is for that state.
     """
     contract = flag.contract
     entry_times = defaultdict[str, list[int]](list)

@@ -63,8 +63,7 @@ class SourcePartition:
     def advance(self, event_time: datetime, message: Message) -> None:
         """Advance the partition's progress to an event's time.
 
-        The progress never passes the record's Kafka timestamp, since the event time may come from a clock that is
-        ahead.
+        The record's Kafka timestamp is used if it is earlier, since the event time may come from a clock that is ahead.
         """
         self.through = max(self.through, min(to_microseconds(event_time), message.timestamp()[1] * 1000))
 

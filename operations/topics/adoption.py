@@ -43,7 +43,7 @@ class AdoptionPlan:
     open_events: int = 0
     """The number of open events that move to the next generation."""
     backlog: int = 0
-    """The number of unread records that were published before the partition count changed."""
+    """The number of unread records that may have been published before the partition count changed."""
     mirrored: int = 0
     """The number of records in the new topics that are skipped, because the lake has read them before."""
     new_topics: list[str] = field(default_factory=list)

@@ -57,7 +57,7 @@ _MAX_COMBINATIONS: Final = 4096  # cached across batches; only exceeded if a pro
 
 
 class NameCombinations(dict[tuple[Any, ...], int]):
-    """Numbers the distinct combinations of flag, variation, event name and route in one kind of event.
+    """Numbers the distinct combinations of names, such as flag, variation and event name, in one kind of event.
 
     Not thread-safe.
     """
@@ -70,7 +70,7 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         self._reset()
 
     def numbers(self, structs: Iterable[Any]) -> npt.NDArray[np.int32]:
-        """Return the number of each event's combination of flag, variation, event name and route.
+        """Return the number of each event's combination of names, such as flag, variation and event name.
 
         The numbers are valid until the next call.
         """
@@ -89,7 +89,7 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         return pa.DictionaryArray.from_arrays(indices, texts, mask=is_absent)
 
     def __missing__(self, combination: tuple[Any, ...]) -> int:
-        """Assign the next number to a combination of flag, variation, event name and route that is not cached yet."""
+        """Assign the next number to a combination of names, such as flag and variation, that is not cached yet."""
         number = self[combination] = len(self)
         self._arrays.clear()
         flag_key, experiment_key, variation, event, *others = combination

@@ -155,7 +155,7 @@ def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> Dict
 def kept_attributes(
     contract: DictionaryColumn, attributes: pa.ChunkedArray, is_result: Booleans | None = None
 ) -> pa.MapArray:
-    """Filter each row's attributes to the names that its contract lists.
+    """Filter each row's attributes to the names that its contract lists. A contract without a list keeps them all.
 
     Outcomes and guardrails (the rows where `is_result` is true) also keep the fields that `where` conditions use.
     """

@@ -131,7 +131,7 @@ def _select_units(inputs: CloseInput) -> _Selection:
 
 
 def _find_due_events(inputs: CloseInput) -> Booleans:
-    """Return a mask of the events that are old enough for this close to decide, judging only by flag and time."""
+    """Return a mask of the events that this close may be able to decide, judging only by flag and time."""
     shortest_window: dict[str, int] = {}
     for contract in inputs.contracts.values():
         shortest_window[contract.flag_key] = min(

@@ -135,7 +135,7 @@ def make_app(
 
 @dataclass(frozen=True, slots=True)
 class _Report:
-    """The last fetch of a partition that was passed to the worker: its next offset, and the response time (ms).
+    """The last fetch of a partition that was passed to the worker: its next offset, and when Kafka responded (ms).
 
     `state` is aiokafka's state of the partition. Each assignment creates a new state, which starts at the group's
     committed offset.

@@ -13,7 +13,7 @@ from signals.responses import ResponderMode, ResponderPresence, RollbackRecord
 from unit_metrics.population.traffic import TrafficCounts
 
 _MAX_SILENCE: Final = timedelta(minutes=3)
-"""A responder writes a heartbeat once a minute. After this time without a heartbeat, it counts as stopped."""
+"""A responder records its presence in the lake once a minute. After this time without that, it counts as stopped."""
 
 
 def rollbacks_in_effect(

@@ -38,7 +38,7 @@ _EXCLUDING: Final[Mapping[str, str]] = {
     "excluded_unit": "it is in an excluded segment, or not in the eligible segment",
     "assignment_unit_mismatch": "its exposure names another kind of unit than the flag file",
 }
-"""The marks that keep a unit out of the test. They do not depend on the variation, so they cause no bias."""
+"""The marks that keep a unit out of the test. Both describe the unit's assignment, not what its variation did."""
 
 CAVEATS: Final[Mapping[str, str]] = {
     "fallback": "a fallback ran in place of the assigned route",

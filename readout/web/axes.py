@@ -121,7 +121,10 @@ class TimeAxis:
 
     @property
     def ticks(self) -> list[AxisTick]:
-        """The axis labels, at whole days, hours or minutes: the coarsest choice that gives at least two labels."""
+        """The axis labels, at whole days, hours or minutes: the coarsest choice that gives at least two labels.
+
+        If no choice does, the labels are at the chart's time steps.
+        """
         times = [time for time in self._starts if self.x(time) <= _LAST_TICK]
         for unit_s in (60, 300, 3_600, 86_400):
             whole = [time for time in times if not time.timestamp() % unit_s]

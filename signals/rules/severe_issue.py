@@ -32,7 +32,7 @@ _MILLISECOND: Final = 1_000
 """The times of signals are stored in whole milliseconds."""
 
 _OUT_OF_ORDER: Final = 10 * MINUTE
-"""Reports can arrive out of order, so a signal includes reports up to this much older than its first report."""
+"""Reports can arrive out of order, so a signal includes reports up to this much older than the one that raised it."""
 
 _REPORTS: Final = """\
 SELECT DISTINCT ON (event_time, unit_id, guardrail)

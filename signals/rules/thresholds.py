@@ -243,8 +243,8 @@ def _is_over(
 ) -> Booleans:
     """Return for each sliding window whether the signal ends in it.
 
-    A signal causes no rollback if the rollback target was harmed too. Such a signal also ends when only the target
-    recovers, so that a new signal can be raised and cause the rollback.
+    A signal causes no rollback if the rollback target was harmed too, and was not clearly healthier. Such a signal also
+    ends when the target becomes clearly healthier, so that a new signal can be raised and cause the rollback.
     """
     # Units that have just entered look healthy until their events come, so a shorter span shows no recovery.
     is_provisional = units.enter_at_exposure and not units.delay

@@ -17,7 +17,7 @@ MAX_UNIT_WEIGHT: Final = 20
 """A unit weighs at most this many calls, so that a single script can neither hide harm nor fake it."""
 
 _FEW_UNITS: Final = 5
-"""With this many units or fewer, each unit is only one trial of the binomial test, however many calls it made."""
+"""With this many units or fewer, each unit is at most one trial of the binomial test, however many calls it made."""
 
 _OUTLIER_FACTOR: Final = 10
 """A value above this multiple of the threshold is an outlier."""

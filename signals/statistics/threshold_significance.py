@@ -33,7 +33,7 @@ Longer spans amount to fewer independent tests, so their limit grows in proporti
 """
 
 _HYSTERESIS: Final = 2.0
-"""Ending a signal needs a p-value that is this many powers of ten smaller than for raising it.
+"""Showing a recovery needs a p-value that is this many powers of ten smaller than for raising a signal.
 
 This keeps a signal from ending and being raised again while its harm lasts.
 """

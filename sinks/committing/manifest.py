@@ -75,7 +75,7 @@ class TopicState(_Part):
 
 
 class LogSpan(_Part):
-    """The range of offsets that the lake has read from one topic partition in one generation."""
+    """The range of offsets that the lake accounts for, read or lost, in one topic partition of one generation."""
 
     generation: int
     topic: str
@@ -167,7 +167,7 @@ class Close(_Part):
     allowed_earliness: int = 0
     """How long before a window's start an event could still join it, in µs. It is 0 in lake format 1."""
     everything: bool = False
-    """Whether the close ignored the watermark and closed all windows, as it does at the end of the input."""
+    """Whether the close ignored the watermark and closed all windows, as with `--close-windows`."""
     next_offsets: dict[str, NonNegativeInt]
     """By topic: all records below this offset had been read when the close ran."""
 

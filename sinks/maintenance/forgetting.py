@@ -92,7 +92,7 @@ class UnitRemover:
     rename: Callable[[str], str] | None = None
     """Returns a unit's pseudonym. If it is set, table rows are kept under the pseudonym instead of being deleted."""
     mentions: MentionEraser | None = None
-    """Replaces the forgotten IDs with pseudonyms in the rows of other units."""
+    """Replaces the forgotten IDs with pseudonyms in all rows that stay in the lake."""
     unjoined: OffsetsByLog = field(default_factory=dict)
     """The offsets of individual records to remove from the table `unjoined`, in addition to the units' rows."""
     rule: str = "forget"

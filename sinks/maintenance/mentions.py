@@ -201,7 +201,7 @@ class MentionEraser:
 
 
 def possible_ids(text: str) -> set[str]:
-    """Return all substrings of a text that could be an ID.
+    """Return the parts of a text that could be an ID: whole values, and sequences of up to `_MAX_ID_WORDS` words.
 
     Tombstones store only hashes of forgotten IDs, so each substring has to be hashed and looked up.
     """

@@ -202,7 +202,7 @@ def test_refused_records_count_against_their_own_phase_until_they_are_replayed(t
 
 @pytest.mark.slow
 @pytest.mark.parametrize("attributes", [None, ["plan"]])
-def test_a_harmed_segment_gets_a_segment_rollback_and_excluding_it_keeps_the_other_results(tmp_path, attributes):
+def test_the_readout_proposes_to_exclude_a_harmed_segment_and_then_to_expand(tmp_path, attributes):
     play = Play(tmp_path, attributes=attributes, rollbackAction={"scoped": "take the plan out"})
     for day, unit, variation, rate in better(play, count=3_000):
         plan = "pro" if play.rng.random() < 0.1 else "free"

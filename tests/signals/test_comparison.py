@@ -113,7 +113,7 @@ def test_a_signal_ends_when_the_candidate_has_recovered():
     assert signal.time < 6 * HOUR < signal.ended
 
 
-def test_a_unit_gets_its_value_from_its_own_readings_once_no_more_are_arriving():
+def test_a_unit_gets_its_value_from_its_own_readings_in_its_metric_window():
     rows = [
         (5 * MINUTE, 1, 0, EXPOSED),
         (5 * MINUTE - 2_000_000, 1, 0, 1),  # from a clock that is behind

@@ -114,7 +114,7 @@ def test_pseudonymised_rows_are_a_delta_data_change_even_after_a_compaction(tmp_
         facts.read(ignore_deletes=True)
 
 
-def test_a_delta_streaming_reader_fails_if_unread_rows_were_compacted(tmp_path: Path) -> None:
+def test_a_delta_streaming_reader_fails_if_read_and_unread_rows_were_compacted_together(tmp_path: Path) -> None:
     lab = local_lab(tmp_path)
     update_logs(str(tmp_path), NOON)
     unjoined = Stream(tmp_path / "tables" / "unjoined")

@@ -81,7 +81,7 @@ def test_events_are_stored_with_the_day_of_their_fact() -> None:
     assert day == date(2026, 6, 7)
 
 
-def test_records_without_a_timestamp_are_stored_under_the_day_before_1970() -> None:
+def test_a_negative_record_time_belongs_to_a_day_before_1970() -> None:
     """Kafka's value for a missing time is -1 ms."""
     ((day, _),) = partition_by_day(table("refused", {"record_time": -1_000}), TABLE_ORDERS["refused"])
     assert day == date(1969, 12, 31)

@@ -49,7 +49,7 @@ Decoding this much takes 0.1 s if each record has 2 KB and 40 metrics.
 MAX_UNPACKED_BYTES: Final = MAX_VALUE_BYTES
 """The maximum uncompressed bytes that are unpacked at once.
 
-An ordinary batch fits: 1 MB of compressed JSON, which is Kafka's default limit, expands to at most 13 MB.
+An ordinary batch fits: 1 MB of compressed JSON, which is Kafka's default limit, usually expands to 13 MB or less.
 """
 
 _MAX_RECORDS: Final = 100_000  # unpacked at a time; as Python objects, small records take ten times their size

@@ -7,7 +7,7 @@ from typing import Final, Literal
 from contracts.dead_letters import DLQ_SUFFIX
 
 DLQ_RETENTION_FACTOR: Final = 2
-"""A dead-letter topic's retention is this multiple of the retention of its event topic."""
+"""A dead-letter topic is created with this multiple of the retention of its event topic."""
 
 ENVELOPE_BYTES: Final = 65_536
 """The headers of a dead letter may make it this much larger than its record."""
