@@ -209,9 +209,9 @@ class MetricDefinition(_Block):
         None, description="Which quantile, such as 0.95. Required for `kind: quantile`, and only allowed there."
     )
     aggregate: Literal[Aggregate, "each"] = Field(
-        description=f"Which value counts when a unit has several events: {_quote(AGGREGATES)}. `happened` is yes "
+        description=f"Which value counts when a unit has several events: {_quote(AGGREGATES)}. `happened` is true "
         "for units with an event. `each` compares calls rather than units, such as p95 latency per call. "
-        "A `proportion` takes `each`, "
+        "A `proportion` allows only `each`, "
         f"{_quote(name for name in AGGREGATES if aggregate_traits(name).allows_proportion)}."
     )
     missing: float | None = Field(

@@ -90,8 +90,8 @@ class Conversion(_Block):
     )
     map: dict[str, Constant | None] | None = Field(
         None,
-        description="A lookup table of replacement values. If a value is not listed, the field gets its default "
-        "from `set`, or else is left out of the event.",
+        description="A lookup table of replacement values. An unlisted value is replaced by `otherwise`, or else by "
+        "the field's default in `set`. Without either, the field is left out of the event.",
     )
     otherwise: Constant | None = Field(None, description="Replaces the values that `map` lacks.")
     times: float | None = Field(None, description="Multiplies a number, such as 0.01 for cents.")
@@ -286,7 +286,7 @@ def _check_lists_and_changes(entry: EventEntry) -> Iterator[FieldProblem]:
     if entry.changes is None:
         return
     if entry.kind != "outcome" or "variation" in entry.set.keys() | entry.fields.keys():
-        yield ("changes",), "is only for outcomes without a flag; remove it, or the flag and the variation"
+        yield ("changes",), "is only for outcomes without a flag; remove it, or remove the flag and the variation"
     if "eventId" not in entry.fields:
         yield ("changes",), "needs eventId; add it to fields, with the path of the row's primary key"
     if "event" in entry.fields:

@@ -19,7 +19,7 @@ class RepartitionBacklog:
 
     storage: Storage
     topic_offsets: Callable[[], Mapping[str, TopicOffsets]]
-    _ends: Mapping[str, TopicOffsets] | None = None  # the topics' end offsets, once all copies are written
+    _ends: Mapping[str, TopicOffsets] | None = None  # the topics' end offsets, once rerouting has finished
 
     def refresh(self) -> None:
         """Check whether all workers have copied their part. Blocks, and raises the errors of the lake and of Kafka."""

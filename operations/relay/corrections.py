@@ -34,7 +34,7 @@ _NUMBERED: Final = re.compile(r"#\d+$")
 
 
 class RetryCorrections:
-    """Corrects the events that were published before a retry. It keeps them in an anonymous temporary database."""
+    """Corrects published events that `evidence relay --retry` maps differently. Uses a temporary database."""
 
     def __init__(self, now: int) -> None:
         self.uncorrected = 0

@@ -66,7 +66,10 @@ def _hours_of_both(cohort: Cohort) -> Integers:
 
 
 def _idle_hours(busy: Integers, phase: TimeSpan, hours_with_values: Integers) -> Iterator[Integers]:
-    """Yield the hours of each pause between busy hours, if the pause is within a day of an hour with values."""
+    """Yield the hours of each pause in the traffic. `busy` has the hours that have traffic.
+
+    Pauses that are more than a day away from any metric value are skipped.
+    """
     since = phase.since // HOUR if phase.since else busy[0]
     until = phase.until // HOUR
     limits = np.concatenate([[since - 1], busy[(busy >= since) & (busy < until)], [until]])

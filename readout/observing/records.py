@@ -157,7 +157,7 @@ def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> I
     until = max(old.until if old else 0, population.horizon.events_since)
     if until > entered.since:
         yield (
-            f"Until {day(to_datetime(min(until, entered.until)))}, the lake did not store the exposures' segments. "
+            f"Until {day(to_datetime(min(until, entered.until)))}, the lake lacks the exposures' segments. "
             "For that time, exclusions and attributes are taken from the facts."
         )
 

@@ -157,7 +157,7 @@ class _Look(NamedTuple):
     loss: float
     """How much worse the variation is than control; NaN with too few units."""
     harm: float = 0.0
-    """1 or more if the loss is both too large and significant."""
+    """A score that reaches 1 when `loss` exceeds the margin and is statistically significant."""
 
 
 @dataclass(frozen=True, slots=True)

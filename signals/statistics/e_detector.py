@@ -20,7 +20,10 @@ from signals.statistics.cohorts import CohortStatistics
 from unit_metrics.unit_values.observations import Floats
 
 _BETS: Final = np.array([0.1, 0.3, 0.9, 2.7])[:, np.newaxis]
-"""The bet sizes. Small bets detect slight harm in large samples, and large bets detect severe harm in small samples."""
+"""The tuning parameters of the test, which the literature on e-values calls bet sizes.
+
+Small bets detect slight harm in large samples, and large bets detect severe harm in small samples.
+"""
 
 _STAKE_RATE: Final = 0.8 / (14 * DAY)
 

@@ -70,7 +70,7 @@ def test_the_only_dependency_is_the_kafka_client(project: dict[str, Any]) -> Non
     }
 
 
-def test_the_tested_versions_satisfy_the_client(checkout: Path, project: dict[str, Any]) -> None:
+def test_the_tested_dependency_versions_meet_the_client_requirements(checkout: Path, project: dict[str, Any]) -> None:
     """If this fails, run `make lock`."""
     locked = pins(checkout / "requirements-dev.txt")
     wanted = [

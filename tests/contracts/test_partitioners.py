@@ -28,7 +28,7 @@ def test_murmur2_equals_that_of_java_clients(key: str, hashed: int) -> None:
 
 
 @given(st.lists(st.text(max_size=40), max_size=20), st.integers(1, 1000))
-def test_a_unit_gets_the_same_partition_in_a_column_as_alone(units: list[str], partitions: int) -> None:
+def test_vectorised_and_scalar_partitioning_agree(units: list[str], partitions: int) -> None:
     expected = [(murmur2(unit.encode()) & 0x7FFFFFFF) % partitions for unit in units]
     assert murmur2_partition(units, partitions).tolist() == expected
     column = pa.array(["before", *units, "after"], pa.string()).slice(1, len(units))

@@ -70,7 +70,7 @@ def test_a_wrong_password_stops_the_worker_with_a_one_line_error(
     assert "Traceback" not in ended.stderr
 
 
-def test_a_private_authority_is_accepted_with_the_defaults_of_python_3_13(
+def test_a_private_ca_is_accepted_with_the_tls_defaults_of_python_3_13(
     apache: ApacheKafka, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     context = ssl.create_default_context(cafile=apache.certificates.ca)

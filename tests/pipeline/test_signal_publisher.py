@@ -101,7 +101,7 @@ def test_an_issue_is_published_once_during_an_outage_and_recorded_afterwards(fle
     assert len(fleet.published) == 1
 
 
-def test_a_duplicate_signal_that_the_lake_refuses_is_ended(fleet, recover):
+def test_a_signal_is_ended_if_it_duplicates_a_signal_in_the_lake(fleet, recover):
     for minute, worker in enumerate(fleet.workers):
         worker.detect_severe_issues(reported(minute), minute)
     fleet.run_until(lambda: len(fleet.published) == 2)

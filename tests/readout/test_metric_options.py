@@ -156,7 +156,7 @@ def test_contradictory_metric_options_are_refused(tmp_path, definition, rule, me
 
 
 @pytest.mark.slow
-def test_the_audit_accepts_old_facts_that_counted_quoted_numbers_and_negative_ratings_differently(
+def test_the_audit_accepts_how_earlier_versions_counted_quoted_numbers_and_negative_ratings(
     tmp_path, monkeypatch
 ) -> None:
     play = play_of(tmp_path, {"liked": metric("thumb", "proportion", "each", "increase", where={"release": "1.1"})})

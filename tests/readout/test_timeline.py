@@ -336,7 +336,7 @@ def test_a_decision_date_before_the_first_unit_gives_no_final_analysis(tmp_path,
 
 
 @pytest.mark.slow
-def test_the_final_analysis_does_not_wait_for_windows_that_a_full_rollout_has_dropped(tmp_path):
+def test_the_final_analysis_does_not_wait_for_windows_that_a_full_rollout_has_cut_short(tmp_path):
     play = Play(tmp_path, metrics=BY_USER, decisionDate=str(at(6).date()))
     for day, user, bucket in play.visits(600, 0, 7.5, per_day=0.7):
         play.call(day, user, "candidate" if bucket < 0.5 or day >= 6 else "control")

@@ -74,7 +74,7 @@ def test_a_kafka_tombstone_deletes_the_row_with_its_key_and_changes_of_other_tab
 
 
 @pytest.mark.parametrize(("field", "condition"), [("v: details.v", ""), ("v: details", ""), ("", "details.v: 1")])
-def test_an_update_with_an_omitted_column_keeps_the_old_version_if_the_row_still_matches(field, condition):
+def test_an_update_with_an_omitted_column_keeps_the_earlier_event_if_the_row_still_passes_the_filter(field, condition):
     rows = outcomes(f"unitId: u, eventId: id, {field}", more=f"changes: {{}}, where: {{paid: true, {condition}}}")
     update = {"id": 1, "u": "a", "paid": True, "details": "__debezium_unavailable_value"}
     mapped = rows.read(message(update))
