@@ -30,8 +30,8 @@ def _main() -> None:
                 color_scheme=scheme, viewport={"width": _WIDTH, "height": 0}, device_scale_factor=1.5
             )
             shown.set_content(text)
-            below = shown.evaluate("document.querySelector('.milestones').getBoundingClientRect().bottom")
-            shown.set_viewport_size({"width": _WIDTH, "height": round(below) + 12})
+            bottom = shown.get_by_role("heading", name="Right now").bounding_box()["y"]
+            shown.set_viewport_size({"width": _WIDTH, "height": round(bottom)})
             picture = (
                 Image.open(BytesIO(shown.screenshot())).convert("RGB").quantize(_COLORS, Image.Quantize.MAXCOVERAGE)
             )
