@@ -30,7 +30,7 @@ TWICE: Final = """\
 twice  route
 
 Counts in the readout as control
-It met another variation later. It counts all the same.
+It was exposed to another variation later. It counts all the same.
 
    time (UTC)           record    fate
 ────────────────────────────────────────────────────────────────
