@@ -143,8 +143,8 @@ class _Analysis:
         ruling = next(
             filter(None, (guard() for guard in guards)), ExplainedVerdict(self._comparison.finding, "interval")
         )
-        if ruling.cause == "dominant" and ruling.dominant:
-            others = compare(ruling.dominant.others, self.metric, self.criteria)
+        if ruling.cause == "dominant":
+            others = next(others for dominant, others in self._without_dominants if dominant is ruling.dominant)
             return MetricJudgement(ruling, self._comparison, without_dominant=others)
         return MetricJudgement(ruling, self._comparison)
 
@@ -226,7 +226,8 @@ class _Analysis:
     def _not_robust(self) -> ExplainedVerdict | None:
         """Downgrade a good finding that depends on an undeclared split, on one unit or customer, or on attrition."""
         rulings = [
-            ExplainedVerdict(finding, "dominant", dominant=dominant) for dominant, finding in self._without_dominants
+            ExplainedVerdict(others.finding, "dominant", dominant=dominant)
+            for dominant, others in self._without_dominants
         ]
         if self.stats.declared is not None:
             rulings.append(
@@ -245,8 +246,8 @@ class _Analysis:
 
         If leaving out one dominant unit or customer would give a good verdict, the result names that unit or customer.
         """
-        dominant = next((dominant for dominant, without in self._without_dominants if without in GOOD_VERDICTS), None)
-        return ExplainedVerdict(finding, "interval", dominant=dominant)
+        decisive = (dominant for dominant, others in self._without_dominants if others.finding in GOOD_VERDICTS)
+        return ExplainedVerdict(finding, "interval", dominant=next(decisive, None))
 
     @cached_property
     def _comparison(self) -> MetricComparison:
@@ -257,9 +258,9 @@ class _Analysis:
         return compare(self.stats.per_unit, self.metric, self.criteria).finding if self.stats.per_unit else None
 
     @cached_property
-    def _without_dominants(self) -> list[tuple[InfluentialUnit, IntervalFinding]]:
-        """The finding without each influential unit or customer, where enough units remain for a finding."""
+    def _without_dominants(self) -> list[tuple[InfluentialUnit, MetricComparison]]:
+        """The comparison without each influential unit or customer, where enough units remain for a finding."""
         comparisons = (
             (dominant, compare(dominant.others, self.metric, self.criteria)) for dominant in self.stats.dominants
         )
-        return [(dominant, comparison.finding) for dominant, comparison in comparisons if comparison.has_enough]
+        return [(dominant, comparison) for dominant, comparison in comparisons if comparison.has_enough]
