@@ -82,8 +82,9 @@ class _RowFinder:
                     nested += below
 
         # If only one member of an object has a score, that member is a summary and not a row.
-        is_table = scored > len(nested) and (isinstance(node, list) or scored > 1)
-        return rows if is_table else nested
+        is_summary = scored == 1 and not isinstance(node, list)
+        outnumbers_nested_rows = scored > len(nested)
+        return rows if outnumbers_nested_rows and not is_summary else nested
 
 
 def _largest_collection(document: object, score: str) -> list[_Row]:
