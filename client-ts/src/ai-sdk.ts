@@ -8,6 +8,9 @@ import type { Request } from "./request.ts";
 interface Part {
   type?: string;
   delta?: string;
+  text?: string;
+  content?: Part[];
+  providerExecuted?: boolean;
   modelId?: string;
   response?: { modelId?: string };
   finishReason?: { unified?: string; raw?: string };
@@ -157,7 +160,15 @@ function observe(stream: ReadableStream, request: Request, reply: Reply, onEnd: 
   });
 }
 
-function read({ type, delta, modelId, response, finishReason, usage, providerMetadata }: Part, reply: Reply): void {
+function readContent({ type, text, delta, providerExecuted }: Part, reply: Reply): void {
+  if (type === "text" || type === "text-delta") reply.noteContent(text ?? delta);
+  else reply.noteContent(type === "file");
+  reply.callsTool ||= (type === "tool-call" && !providerExecuted) || type === "tool-approval-request";
+}
+
+function read(part: Part, reply: Reply): void {
+  const { type, delta, modelId, response, finishReason, usage, providerMetadata } = part;
+  for (const block of Array.isArray(part.content) ? [part, ...part.content] : [part]) readContent(block, reply);
   reply.usage.model = modelId || response?.modelId || reply.usage.model;
   reply.isIntermediate ||= type === "tool-input-start";
   reply.failed ||= type === "error";
@@ -170,7 +181,9 @@ function read({ type, delta, modelId, response, finishReason, usage, providerMet
   const wasCut = finishReason.unified === "interrupted" || (finishReason.unified === "other" && !finishReason.raw);
   if (!wasCut) {
     reply.isIntermediate = false; // the provider itself may have run the tool
-    reply.finish(finishReason.raw === "refusal" ? "refusal" : finishReason.unified);
+    // The SDK calls an abort `other`, and a refusal `content-filter`.
+    const isRawClearer = finishReason.unified === "other" || finishReason.raw === "refusal";
+    reply.finish((isRawClearer && finishReason.raw) || finishReason.unified);
   }
   Object.assign(reply.usage, {
     inputTokens: usage?.inputTokens?.total,

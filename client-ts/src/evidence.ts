@@ -22,6 +22,12 @@ export interface EvidenceOptions {
   idleMs?: number;
 }
 
+export interface RunOptions {
+  traceId?: string;
+  /** Whether an empty answer is normal, as in code completion. By default, a request without output has failed. */
+  allowEmpty?: boolean;
+}
+
 /** An assignment, or a unit ID where the flag is not known. Without either, nothing is recorded. */
 type Unit = Assignment | string | null | undefined;
 
@@ -44,9 +50,9 @@ export class Evidence {
   }
 
   /** Calls the handler of one request, and passes on its result or error. The run lasts until its streams end. */
-  run<T>(assignment: Assignment | null | undefined, handler: (run: Run) => T, options?: { traceId?: string }): T {
-    checkOptions("evidence.run()", options, ["traceId"]);
-    const request: Request = new Request({ ...assignment?.promised }, () => {
+  run<T>(assignment: Assignment | null | undefined, handler: (run: Run) => T, options?: RunOptions): T {
+    checkOptions("evidence.run()", options, ["traceId", "allowEmpty"]);
+    const request: Request = new Request({ ...assignment?.promised }, Boolean(options?.allowEmpty), () => {
       this.#open.delete(request);
       this.#record(assignment, request, options?.traceId);
     });

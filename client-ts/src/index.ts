@@ -1,6 +1,6 @@
 export { type Assignment, assignmentOf, type FlagOptions, type Route } from "./assignments.ts";
 export type { Guardrail, Metrics } from "./events.ts";
-export { Evidence, type EvidenceOptions } from "./evidence.ts";
+export { Evidence, type EvidenceOptions, type RunOptions } from "./evidence.ts";
 export { type KafkaOptions, kafkaPublisher, type Producer } from "./kafka.ts";
 export type { Prices } from "./prices.ts";
 export { type Counts, MemoryPublisher, type Message, Publisher } from "./publisher.ts";

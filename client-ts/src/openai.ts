@@ -6,6 +6,12 @@ import type { Request } from "./request.ts";
 // biome-ignore lint/suspicious/noExplicitAny: the package is optional, and gateways deviate from its types
 type Json = any;
 
+/** Calls of tools that the service runs itself, before it calls the model again. */
+const OWN_TOOL = /^((function|custom_tool|computer|local_shell|shell|apply_patch)_call|mcp_approval_request)$/;
+/** What the model and its provider do on the way to an answer. */
+const PREPARATION =
+  /^(reasoning|thinking|compaction|mcp_list_tools|(mcp|web_search|file_search|code_interpreter)_call)$/;
+
 /** Measures a response, a stream, or a promise of either. The service keeps using the original object. */
 export function measure(result: Json, request: Request, role: Role): void {
   if (isApiPromise(result)) followApiPromise(result, request, role);
@@ -199,6 +205,9 @@ function read(item: Json, reply: Reply): void {
     reply.usage.serviceTier = body.service_tier ?? reply.usage.serviceTier;
     reply.failed ||= Boolean(body.error) || item.type === "error";
     if (item.delta) reply.noteOutput();
+    if (body.choices || body.object === "chat.completion") reply.noteContent(false);
+    if (/^response\.(output_text|audio)\.delta$/.test(item.type)) reply.noteContent(item.delta);
+    if (item.type === "response.output_item.done") readBlock(item.item, reply);
     for (const choice of body.choices ?? []) readChoice(choice, reply);
     if (body.object === "response") readOutput(body, reply);
     if (body.usage) readUsage(body.usage, reply);
@@ -207,21 +216,37 @@ function read(item: Json, reply: Reply): void {
   }
 }
 
-function readChoice({ delta, message, finish_reason }: Json, reply: Reply): void {
-  const { content, refusal, tool_calls } = delta ?? message ?? {};
+function readChoice({ delta, message, text, error, finish_reason }: Json, reply: Reply): void {
+  const { content, refusal, tool_calls, function_call, audio, images } = delta ?? message ?? {};
   if (delta && (content || refusal || tool_calls)) reply.noteOutput();
   if (refusal) reply.ending = "refused";
-  reply.isIntermediate ||= tool_calls?.length > 0;
+  readContent(content ?? text, reply);
+  reply.noteContent(audio ?? images?.length);
+  if (tool_calls?.length || function_call) reply.noteToolCall();
+  reply.failed ||= Boolean(error);
   if (finish_reason) reply.finish(finish_reason);
 }
 
 function readOutput({ status, output, incomplete_details }: Json, reply: Reply): void {
   if (status === "queued" || status === "in_progress") return;
-  for (const { type, content } of output ?? []) {
-    reply.isIntermediate ||= /^(function|custom_tool|computer|local_shell|apply_patch)_call$/.test(type);
-    if (content?.some((part: Json) => part.type === "refusal")) reply.ending = "refused";
-  }
+  readContent(output, reply);
   reply.finish(incomplete_details?.reason ?? status);
+}
+
+/** Reads a text, or a list of typed blocks. */
+function readContent(content: Json, reply: Reply): void {
+  const isList = Array.isArray(content);
+  reply.noteContent(!isList && content);
+  if (isList) for (const block of content) readBlock(block, reply);
+}
+
+/** A block of an unknown type counts as an answer, so that new media do not fail requests. */
+function readBlock({ type, text, content }: Json, reply: Reply): void {
+  if (type === "text" || type === "output_text") reply.noteContent(text);
+  else if (type === "message") readContent(content, reply);
+  else if (type === "refusal") reply.ending = "refused";
+  else if (OWN_TOOL.test(type)) reply.noteToolCall();
+  else reply.noteContent(!PREPARATION.test(type));
 }
 
 function readUsage(usage: Json, reply: Reply): void {

@@ -17,17 +17,23 @@ export interface Usage {
 
 /** A `step` leads to the user's answer. A `helper`, such as a classifier, only adds tokens and cost. */
 export type Role = "step" | "helper";
-type Ending = "finished" | "refused" | "filtered" | "truncated";
+type Ending = "finished" | "refused" | "filtered" | "truncated" | "failed";
 
-const ENDINGS: Record<string, Ending> = {
-  stop: "finished",
-  completed: "finished",
-  tool_calls: "finished",
-  refusal: "refused",
-  content_filter: "filtered",
-  length: "truncated",
-  max_output_tokens: "truncated",
+const REASONS: Record<Ending, string> = {
+  finished: "stop end_turn stop_sequence eos eos_token complete completed",
+  refused: "refusal",
+  filtered: `content_filter content_filtered guardrail_intervened safety recitation blocklist prohibited_content
+    spii model_armor image_safety image_recitation image_prohibited_content language escalation`,
+  truncated: `length max_tokens max_output_tokens model_length model_context_window_exceeded context_exceeded
+    continuation`,
+  failed: `error failed server_timeout insufficient_system_resource malformed_function_call malformed_response
+    malformed_model_output malformed_tool_use abort aborted cancelled canceled timeout network_error other
+    image_other no_image unexpected_tool_call too_many_tool_calls missing_thought_signature pup_limited_disabled`,
 };
+const TOOL_REASON = /^(tool_calls?|tool_use|function_call|pause_turn)$/;
+const ENDINGS = new Map(
+  Object.entries(REASONS).flatMap(([ending, reasons]) => reasons.split(/\s+/).map((name) => [name, ending as Ending])),
+);
 
 export class Reply {
   usage: Usage = {};
@@ -40,6 +46,24 @@ export class Reply {
   isIntermediate = false;
   /** When a stream's first output arrived, by `performance.now()`. */
   firstTokenAt?: number;
+  /** Whether text or media for the user arrived; undefined if the client cannot see the content. */
+  hasContent?: boolean;
+  callsTool = false;
+
+  /** Whether the model finished without text, media, a tool call or a refusal, and no filter explains that. */
+  get isEmpty(): boolean {
+    if (!this.isComplete || this.failed || this.ending === "refused" || this.ending === "filtered") return false;
+    return this.hasContent === false && !this.callsTool;
+  }
+
+  /** Records text or media for the user, or its absence. White space alone is no answer. */
+  noteContent(content: unknown): void {
+    this.hasContent ||= typeof content === "string" ? /\S/.test(content) : Boolean(content);
+  }
+
+  noteToolCall(): void {
+    this.callsTool = this.isIntermediate = true;
+  }
 
   noteOutput(): void {
     this.firstTokenAt ??= performance.now();
@@ -48,6 +72,7 @@ export class Reply {
   /** Completes a reply whose format is unknown. The reply does not count as failed. */
   finishUnread(): void {
     this.isComplete = true;
+    this.hasContent = undefined;
     warnOnce(
       "a response has a format that the client cannot read, so its tokens and ending may be unknown; " +
         "use a supported SDK version and its parsed response, or report the call with run.executed()",
@@ -56,10 +81,17 @@ export class Reply {
 
   /** Records a finish reason. An unknown reason completes the reply, but its ending is unknown. */
   finish(reason: string): void {
-    const name = reason.replace("-", "_");
+    const name = reason.toLowerCase().replaceAll("-", "_");
+    const callsTool = TOOL_REASON.test(name);
+    const ending = callsTool ? "finished" : ENDINGS.get(name);
     this.isComplete = true;
-    this.isIntermediate ||= name === "tool_calls";
-    this.failed ||= name === "error" || name === "failed";
-    this.ending ??= ENDINGS[name]; // a refusal is followed by a normal stop
+    if (callsTool) this.noteToolCall();
+    this.failed ||= ending === "failed";
+    this.ending ??= ending; // a refusal is followed by a normal stop
+    if (this.ending) return;
+    warnOnce(
+      `the finish reason ${JSON.stringify(reason.slice(0, 60))} is unknown, so only the output decides whether ` +
+        "the request was answered; if it means an error, call run.failed()",
+    );
   }
 }

@@ -22,13 +22,15 @@ export class Request {
   /** Why the last attempt was interrupted, if it was. */
   #problem?: Interruption;
   readonly #promised: Route;
+  readonly #allowsEmpty: boolean;
   readonly #started = performance.now();
   #activeAt = this.#started;
   readonly #holds = new Set<{ isBusy: () => boolean }>();
   #idle?: NodeJS.Timeout;
   #onEnd?: () => void;
 
-  constructor(promised: Route, onEnd: () => void) {
+  constructor(promised: Route, allowsEmpty: boolean, onEnd: () => void) {
+    this.#allowsEmpty = allowsEmpty;
     this.route = this.#promised = promised;
     this.#onEnd = onEnd;
   }
@@ -124,7 +126,7 @@ export class Request {
   /** A request is cancelled if it was aborted before its answer was whole, or its reader left before any output. */
   get ending(): "answered" | "failed" | "cancelled" {
     const answer = this.#answer;
-    if (this.#problem === "error" || answer?.failed) return "failed";
+    if (this.#problem === "error" || answer?.failed || this.#isEmpty) return "failed";
     if (!answer) {
       const hasReportedAnswer = this.isReported && this.#problem !== "abort";
       return this.#problem && !hasReportedAnswer ? "cancelled" : "answered";
@@ -132,6 +134,14 @@ export class Request {
     if (answer.isComplete) return this.#problem && answer.isIntermediate ? "cancelled" : "answered";
     const hasOutput = answer.firstTokenAt !== undefined && !answer.isIntermediate;
     return hasOutput && this.#problem !== "abort" ? "answered" : "cancelled";
+  }
+
+  /** Whether the last reply is empty, and the tool-calling steps that led to it had no text or media either. */
+  get #isEmpty(): boolean {
+    if (this.#allowsEmpty || !this.#answer?.isEmpty) return false;
+    const earlier = this.replies.step.slice(0, -1);
+    const sameTurn = earlier.slice(earlier.findLastIndex((reply) => !reply.callsTool) + 1);
+    return !sameTurn.some((reply) => reply.hasContent);
   }
 
   exposure(): Exposure {
@@ -163,6 +173,7 @@ export class Request {
       refused: ending && ending === "refused",
       filtered: ending && ending === "filtered",
       truncated: ending && ending === "truncated",
+      empty: ending || this.#isEmpty ? this.#isEmpty : undefined,
     };
   }
 

@@ -13,6 +13,7 @@ export interface Scenario {
   helper?: string;
   fallback?: string;
   abandons?: boolean;
+  allow_empty?: boolean;
 }
 
 const PROMPT = "a secret question";
@@ -46,14 +47,18 @@ export async function withAiSdk(
   const tools = { search: tool({ inputSchema: z.object({}), execute: async () => "found" }) };
   const call = { prompt: PROMPT, tools, stopWhen: isStepCount(5), maxRetries: 1, abortSignal: deadline(baseURL) };
 
-  const response = await evidence.run(assignment, async (run) => {
-    if (scenario.helper) await generateText({ model: wrapped(scenario.helper, true), prompt: PROMPT });
-    return withFallback(run, scenario, async (name) => {
-      const model = wrapped(name);
-      if (!scenario.stream) return new Response((await generateText({ ...call, model })).text);
-      return streamText({ ...call, model, telemetry: { isEnabled }, onError() {} }).toTextStreamResponse();
-    });
-  });
+  const response = await evidence.run(
+    assignment,
+    async (run) => {
+      if (scenario.helper) await generateText({ model: wrapped(scenario.helper, true), prompt: PROMPT });
+      return withFallback(run, scenario, async (name) => {
+        const model = wrapped(name);
+        if (!scenario.stream) return new Response((await generateText({ ...call, model })).text);
+        return streamText({ ...call, model, telemetry: { isEnabled }, onError() {} }).toTextStreamResponse();
+      });
+    },
+    { allowEmpty: scenario.allow_empty },
+  );
   for await (const _ of response.body ?? []) if (scenario.abandons) break;
 }
 
@@ -82,12 +87,16 @@ async function withOpenAi(
     return reason;
   }
 
-  await evidence.run(assignment, async (run) => {
-    if (scenario.helper) await run.used(completions.create({ model: scenario.helper, messages }));
-    await withFallback(run, scenario, async (model) => {
-      while ((await step(run, model)) === "tool_calls");
-    });
-  });
+  await evidence.run(
+    assignment,
+    async (run) => {
+      if (scenario.helper) await run.used(completions.create({ model: scenario.helper, messages }));
+      await withFallback(run, scenario, async (model) => {
+        while ((await step(run, model)) === "tool_calls");
+      });
+    },
+    { allowEmpty: scenario.allow_empty },
+  );
 }
 
 const SERVICES: Record<string, typeof withOpenAi> = {

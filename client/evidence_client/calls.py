@@ -3,6 +3,7 @@
 import re
 import time
 from dataclasses import dataclass, field, replace
+from itertools import takewhile
 from typing import Any, Final
 
 from evidence_client.assignments import Route
@@ -22,6 +23,7 @@ class CallState:
     began_at: float
     """Seconds since the epoch."""
     trace_id: str | None
+    allows_empty: bool = False
     started: float = field(default_factory=time.perf_counter)
     reported: Route | None = None
     """The route that the service stated last."""
@@ -48,12 +50,19 @@ class CallState:
     def report(self, route: Route) -> None:
         """Record the route that the service reports.
 
-        An earlier failed or cancelled stream no longer counts as the answer.
+        An earlier failed or cancelled stream no longer counts as the answer. An empty answer does, because services
+        also report a route to name the model of the response that they have just passed.
         """
         self.reported = route
         self.names_model = True
-        if self.failed or self.cancelled:
+        if (self.failed or self.cancelled) and not self.is_empty:
             self.answer_reader = None
+
+    def report_fallback(self, route: Route) -> None:
+        if self.is_empty:
+            self.answer_reader = None
+        self.report(route)
+        self.fallback_used = True
 
     def add_cache_hit(self, promised: Route) -> None:
         self.report(replace(self.reported or promised, model_route=CACHE))
@@ -93,7 +102,16 @@ class CallState:
     def failed(self) -> bool:
         if self.raised is not None and issubclass(self.raised, Exception):
             return True
-        return self.answer is not None and self.answer.failed
+        return self.answer is not None and (self.answer.failed or self.is_empty)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the last reply is empty, and the tool-calling steps that led to it had no text or media either."""
+        if self.allows_empty or self.answer is None or not self.answer.is_empty:
+            return False
+        earlier_replies = (step.reply for step in reversed(self.steps[:-1]))
+        same_turn = takewhile(lambda reply: reply.calls_tool, earlier_replies)
+        return not any(reply.has_content for reply in same_turn)
 
     @property
     def cancelled(self) -> bool:
@@ -176,11 +194,14 @@ class CallState:
         }
 
     def _endings(self) -> dict[str, bool]:
-        """Return how the answer ended; nothing if that is unknown, or if the call failed."""
+        """Return how the answer ended, as far as that is known; nothing after an error."""
         answer = self.answer
-        if answer is None or answer.ending is None or answer.failed:
+        if answer is None or answer.failed:
             return {}
-        return {ending: ending == answer.ending for ending in ("refused", "filtered", "truncated")}
+        if answer.ending is None:
+            return {"empty": True} if self.is_empty else {}
+        endings = {ending: ending == answer.ending for ending in ("refused", "filtered", "truncated")}
+        return endings | {"empty": self.is_empty}
 
     def _milliseconds(self, until: float | None) -> float | None:
         return None if until is None else round((until - self.started) * 1000, 3)

@@ -68,14 +68,24 @@ class Evidence:
         load_list_prices()
         self.now = clock
 
-    def run(self, assignment: Assignment | None = None, *, trace_id: str | None = None, hedged: bool = False) -> Run:
+    def run(
+        self,
+        assignment: Assignment | None = None,
+        *,
+        trace_id: str | None = None,
+        hedged: bool = False,
+        allow_empty: bool = False,
+    ) -> Run:
         """Return a run for one request: `with evidence.run(assignment) as run:`, or `async with`.
 
         With None the block still runs, but records no exposure. An exposure names the trace of the request:
         `trace_id`, or else the current OpenTelemetry trace, if it is sampled. A `hedged` call is one of several calls
         that race for the same answer. It records nothing if it is cancelled before its answer is complete.
+
+        A request without text, media, a tool call or a refusal has failed. Pass `allow_empty` for a feature whose
+        answers may be empty, such as code completion.
         """
-        return Run(self, assignment, trace_id, hedged=hedged)
+        return Run(self, assignment, trace_id, hedged=hedged, allow_empty=allow_empty)
 
     @never_raises
     def outcome(

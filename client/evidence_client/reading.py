@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from evidence_client.fields import count, get, text
-from evidence_client.protocols import ModelProtocol, chat, pydantic_ai, recognise
+from evidence_client.protocols import ModelProtocol, chat, gemini, pydantic_ai, recognise
 from evidence_client.responses import ModelReply
 
 _SNAPSHOTS: Final = ("current_message_snapshot", "current_completion_snapshot")
@@ -91,6 +91,8 @@ class ReplyReader:
 
     def read_end(self) -> None:
         """Read what an SDK has accumulated of the stream. Never raises."""
+        if self.protocol is gemini and self.stream is None and not self.reply.has_output:
+            self.reply.is_complete = True  # a whole response without candidates has the shape of a chunk
         with suppress(Exception):
             if pydantic_ai.is_streaming(self.stream):
                 pydantic_ai.read_response(self.stream, self.reply)

@@ -10,13 +10,15 @@ Ending = Literal["finished", "refused", "filtered", "truncated", "failed"]
 PayloadKind = Literal["response", "first_chunk", "chunk"]
 
 _REASONS: Final[dict[Ending, str]] = {
-    "finished": "stop end_turn stop_sequence eos completed",
+    "finished": "stop end_turn stop_sequence eos eos_token complete completed",
     "refused": "refusal",
     "filtered": "content_filter content_filtered guardrail_intervened safety recitation blocklist prohibited_content "
-    "spii model_armor image_safety image_recitation image_prohibited_content",
-    "truncated": "length max_tokens max_output_tokens model_length model_context_window_exceeded context_exceeded",
+    "spii model_armor image_safety image_recitation image_prohibited_content language escalation",
+    "truncated": "length max_tokens max_output_tokens model_length model_context_window_exceeded context_exceeded "
+    "continuation",
     "failed": "error failed server_timeout insufficient_system_resource malformed_function_call malformed_response "
-    "malformed_model_output malformed_tool_use",
+    "malformed_model_output malformed_tool_use abort aborted cancelled canceled timeout network_error other "
+    "image_other no_image unexpected_tool_call too_many_tool_calls missing_thought_signature pup_limited_disabled",
 }
 _ENDINGS: Final = {reason: ending for ending, reasons in _REASONS.items() for reason in reasons.split()}
 _TOOL_REASONS: Final = ("tool_call", "tool_calls", "tool_use", "function_call", "pause_turn")
@@ -68,6 +70,8 @@ class ModelReply:
     """The cost that the caller passed."""
     stated_cost: SupportsFloat | None = None
     """The cost that the response reports."""
+    reason: str | None = None
+    """The last finish reason, as the API spells it."""
     ending: Ending | None = None
     expects_end: bool = False
     """Whether the API ends each stream with a finish reason. If so, a stream that lacks it was cut off."""
@@ -78,6 +82,9 @@ class ModelReply:
     """Whether the service was given an `ObservedStream` in place of the original stream, and still has it."""
     is_complete: bool = False
     has_output: bool = False
+    """Whether the model has begun to write, if only its reasoning."""
+    has_content: bool | None = None
+    """Whether text or media for the user arrived; None if the client cannot see the content."""
     calls_tool: bool = False
     """Whether the model asks for a tool call, which means that the final answer is still to come."""
     earlier_models: list[str | None] = field(default_factory=list)
@@ -89,14 +96,29 @@ class ModelReply:
     first_token_at: float | None = None
     ended_at: float | None = None
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the model finished without text, media, a tool call or a refusal, and no filter explains that."""
+        if not self.is_complete or self.failed or self.ending in ("refused", "filtered"):
+            return False
+        return self.has_content is False and not self.calls_tool
+
+    def note_content(self, *, is_present: bool) -> None:
+        self.has_content = self.has_content or is_present
+
+    def note_text(self, value: object) -> None:
+        """Record a text for the user, or its absence. White space alone is no answer."""
+        self.has_content = self.has_content or (bool(value) and not (isinstance(value, str) and value.isspace()))
+
     def set_model(self, name: object) -> None:
         self.usage.model = text(name) or self.usage.model
 
     def finish(self, reason: object) -> None:
         """Record a finish reason, if any. An unknown reason completes the reply, but leaves `ending` unchanged."""
         name = text(reason)
-        if name is None:
+        if name is None or name == "FINISH_REASON_UNSPECIFIED":
             return
+        self.reason = name
         self.is_complete = True
         is_tool_call = name.lower() in _TOOL_REASONS
         self.calls_tool |= is_tool_call

@@ -27,6 +27,10 @@ _NO_MODEL: Final = (
     "the response ({}) names no model, so the assigned model is recorded; pass the SDK's parsed response, "
     "or call run.executed()"
 )
+_UNKNOWN_ENDING: Final = (
+    "the finish reason {!r:.60} is unknown, so only the output decides whether the request was answered; "
+    "if it means an error, raise an exception in the run"
+)
 
 
 @final
@@ -47,13 +51,20 @@ class Run:
     """
 
     def __init__(
-        self, evidence: "Evidence", assignment: Assignment | None, trace_id: str | None = None, *, hedged: bool = False
+        self,
+        evidence: "Evidence",
+        assignment: Assignment | None,
+        trace_id: str | None = None,
+        *,
+        hedged: bool = False,
+        allow_empty: bool = False,
     ) -> None:
         """Without an assignment, the run records no exposure. `trace_id` defaults to the current trace."""
         self.assignment = assignment
         self._evidence = evidence
         self._given_trace = trace_id
         self._hedged = hedged
+        self._allow_empty = allow_empty
         self._lock = threading.RLock()
         self._entered = 0  # blocks that are open now
         self._overlapping = False
@@ -118,8 +129,7 @@ class Run:
     ) -> None:
         """Report the fallback that ran instead of the assigned route."""
         if self._is_open():
-            self._call.report(Route(model_route, prompt_version, retrieval_profile))
-            self._call.fallback_used = True
+            self._call.report_fallback(Route(model_route, prompt_version, retrieval_profile))
 
     def output_began(self) -> None:
         """Do nothing: a run that fails is recorded whether or not output began. Earlier versions needed the call."""
@@ -202,7 +212,7 @@ class Run:
             if self._entered > 1:
                 self._overlapping = True
                 return
-            self._call = CallState(self._evidence.now(), self._given_trace or _current_trace())
+            self._call = CallState(self._evidence.now(), self._given_trace or _current_trace(), self._allow_empty)
 
     def _measure(self, response: Response, cost: SupportsFloat | None, route: Route | None) -> Response:
         """Read a response, stream or coroutine; `route` is None for a helper call."""
@@ -248,6 +258,9 @@ class Run:
             if call.is_recorded:
                 return
             call.is_recorded = True
+
+        if call.answer is not None and call.answer.reason and call.answer.ending is None:
+            self._evidence.skip("odd_value", _UNKNOWN_ENDING.format(call.answer.reason))
 
         route = call.route(self.promised)
         if route is None:

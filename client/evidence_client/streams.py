@@ -112,6 +112,7 @@ class ObservedStream:
             self._reader.read_chunk(chunk)
         except Exception:  # noqa: BLE001 - a malformed chunk must not break the service's answer
             self._reply.has_output = True
+            self._reply.note_content(is_present=True)
 
     def _end(self, error: BaseException | None = None) -> None:
         reply = self._reply

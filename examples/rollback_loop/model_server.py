@@ -38,7 +38,8 @@ def responses(model: str) -> tuple[Json, list[Json]]:
     """Return the same for OpenAI's Responses API."""
     begun = {"id": "resp_1", "object": "response", "model": model, "status": "in_progress", "output": []}
     usage = {"input_tokens": 100, "output_tokens": 20, "input_tokens_details": {"cached_tokens": 40}}
-    whole = begun | {"status": "completed", "usage": usage}
+    message = {"type": "message", "role": "assistant", "content": [{"type": "output_text", "text": "".join(WORDS)}]}
+    whole = begun | {"status": "completed", "output": [message], "usage": usage}
     return whole, [
         {"type": "response.created", "response": begun},
         *({"type": "response.output_text.delta", "delta": word} for word in WORDS),

@@ -65,8 +65,8 @@ class Recorder:
         self.published = MemoryPublisher()
         self.evidence = Evidence(self.published)
 
-    def run(self, planned="planned"):
-        return self.evidence.run(assigned(promised=Route(planned)))
+    def run(self, planned="planned", **options):
+        return self.evidence.run(assigned(promised=Route(planned)), **options)
 
     @property
     def call(self):

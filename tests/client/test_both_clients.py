@@ -54,7 +54,7 @@ def played_in_typescript(node, url):
     return json.loads(run("node", "test/scenarios.ts", url, given=json.dumps(services)))
 
 
-async def answer_in_python(evidence, client, *, stream, helper=None, fallback=None, abandons=False):
+async def answer_in_python(evidence, client, *, stream, helper=None, fallback=None, abandons=False, **options):
     messages = [{"role": "user", "content": "a secret question"}]
 
     async def step(model):
@@ -69,7 +69,7 @@ async def answer_in_python(evidence, client, *, stream, helper=None, fallback=No
                 reason = reason or chunk.choices[0].finish_reason
         return reason
 
-    with evidence.run(Assignment("route", "u", "candidate", "user", promised=Route(MODEL, "p1"))) as request:
+    with evidence.run(Assignment("route", "u", "candidate", "user", promised=Route(MODEL, "p1")), **options) as request:
         if helper:
             request.used(await client.chat.completions.create(model=helper, messages=messages))
         try:

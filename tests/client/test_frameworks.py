@@ -130,7 +130,9 @@ def frame(name, body):
 @pytest.mark.parametrize("way", WAYS)
 def test_converse_is_priced_as_the_assigned_model(provider, bedrock, recorder, way):
     if way == "whole":
-        provider.answers_with({"output": {"message": {"content": []}}, "stopReason": "end_turn", **NOVA_USAGE})
+        provider.answers_with(
+            {"output": {"message": {"content": [{"text": "Yes."}]}}, "stopReason": "end_turn", **NOVA_USAGE}
+        )
     else:
         send_converse_stream(provider)
     with recorder.run(NOVA) as run:
@@ -302,6 +304,16 @@ async def test_pydantic_ai_keeps_the_service_tier(provider, agent_model, recorde
         else:
             await run.answered(agent.run("Hello"))
     assert recorder.call["estimatedCost"] == pytest.approx(1.75 * 300e-6)
+
+
+@pytest.mark.asyncio
+async def test_a_cut_stream_of_pydantic_ai_has_failed(provider, agent_model, recorder):
+    provider.answers_with(chat("gpt-4.1")[1][:3])
+    async with connect(provider) as sdk, recorder.run() as run:
+        agent = import_module("pydantic_ai").Agent(agent_model(sdk))
+        async with run.answered(agent.run_stream("Hello")) as result:
+            await result.get_output()
+    assert recorder.marks == {"failed"}
 
 
 @pytest.mark.asyncio

@@ -17,12 +17,12 @@ TOOL = [{"name": "order_status"}]
 
 def reply(model="gpt-4.1-2025-04-14", reason="stop", **message):
     usage = {"prompt_tokens": 100, "completion_tokens": 20}
-    choice = {"finish_reason": reason, "message": message}
+    choice = {"finish_reason": reason, "message": message or {"content": "Yes."}}
     return {"id": "answer", "object": "chat.completion", "model": model, "usage": usage, "choices": [choice]}
 
 
 TOOL_CALLS = {
-    "chat": reply(reason="tool_calls"),
+    "chat": reply(reason="tool_calls", content=None),
     "forced tool": reply(tool_calls=TOOL),
     "chat chunk": {"object": "chat.completion.chunk", "choices": [{"delta": {"tool_calls": TOOL}}]} | {"id": "step"},
     "responses": {"object": "response", "status": "completed", "output": [{"type": "function_call"}]},

@@ -1,11 +1,14 @@
 """OpenAI's Chat Completions and embeddings, and the many gateways and servers that imitate them."""
 
+from collections.abc import Iterable
 from typing import Final
 
+from evidence_client.content import read_content
 from evidence_client.fields import Json, as_json, count, get
 from evidence_client.responses import ModelReply, PayloadKind
 
-_CONTENT: Final = ("content", "tool_calls", "function_call", "refusal", "reasoning_content", "reasoning", "audio")
+_MEDIA: Final = ("audio", "images")
+_OUTPUT: Final = ("content", "tool_calls", "function_call", "refusal", "reasoning_content", "reasoning", *_MEDIA)
 _TICKS_PER_DOLLAR: Final = 1e10
 
 
@@ -24,12 +27,11 @@ def classify(payload: object) -> PayloadKind | None:
 
 def read_response(response: object, reply: ModelReply) -> None:
     _read_head(response, reply)
-    for choice in get(response, "choices") or ():
-        if get(get(choice, "message"), "refusal"):
-            reply.ending = "refused"
-        reply.calls_tool |= bool(get(get(choice, "message"), "tool_calls"))
-        reply.failed |= bool(get(choice, "error"))
-        reply.finish(get(choice, "finish_reason"))
+    choices = get(response, "choices")
+    if choices is not None or get(response, "object") == "chat.completion":  # an embedding has no choices
+        reply.note_content(is_present=False)
+    for choice in choices or ():
+        _read_choice(choice, get(choice, "message"), reply)
 
 
 def read_chunk(chunk: object, reply: ModelReply) -> None:
@@ -39,19 +41,17 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
         chunk = get(chunk, "chunk") or chunk
         choices = get(chunk, "choices") or ()
 
+    reply.note_content(is_present=False)
     for choice in choices:
-        delta = get(choice, "delta")
-        if not reply.has_output:  # the first chunks often have only a role
-            reply.has_output = bool(get(choice, "text")) or any(get(delta, name) for name in _CONTENT)
-        reply.calls_tool |= bool(get(delta, "tool_calls"))
-        if get(delta, "refusal"):
-            reply.ending = "refused"
-        if reason := get(choice, "finish_reason"):
-            reply.finish(reason)
+        _read_choice(choice, get(choice, "delta"), reply)
+    reply.has_output = reply.has_output or _has_output(choices)  # the first chunks often have only a role
 
-    if reply.usage.model is None or reply.is_complete or not choices or get(chunk, "usage") is not None:
+    has_usage = get(chunk, "usage") is not None
+    if reply.usage.model is None or reply.is_complete or not choices or has_usage:
         _read_head(chunk, reply)
-        reply.is_complete |= reply.usage.output_tokens is not None
+    if has_usage and reply.reason is None:
+        # Some servers end with the usage and no finish reason. Others report a running usage beside each token.
+        reply.is_complete = bool(reply.usage.output_tokens) and not _has_output(choices)
 
 
 def read_usage(reported: object, reply: ModelReply) -> None:
@@ -93,6 +93,23 @@ def stated_cost(report: Json) -> float | None:
         upstream = get(report.get("cost_details"), "upstream_inference_cost")
         return cost + upstream if isinstance(upstream, (int, float)) else None
     return cost
+
+
+def _read_choice(choice: object, message: object, reply: ModelReply) -> None:
+    """Read a choice with its whole message, or with a chunk's part of the message."""
+    if not reply.has_content:
+        read_content(get(message, "content") or get(choice, "text"), reply)
+        reply.note_content(is_present=any(get(message, name) for name in _MEDIA))
+    if get(message, "refusal"):
+        reply.ending = "refused"
+    reply.calls_tool |= bool(get(message, "tool_calls") or get(message, "function_call"))
+    reply.failed |= bool(get(choice, "error"))
+    if reason := get(choice, "finish_reason"):
+        reply.finish(reason)
+
+
+def _has_output(choices: Iterable[object]) -> bool:
+    return any(get(choice, "text") or any(get(get(choice, "delta"), name) for name in _OUTPUT) for choice in choices)
 
 
 def _read_head(body: object, reply: ModelReply) -> None:

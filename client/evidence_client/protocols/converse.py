@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from evidence_client.fields import as_json, count, get
+from evidence_client.fields import Json, as_json, count, get
 from evidence_client.responses import ModelReply, PayloadKind
 
 _EVENTS: Final = frozenset(("contentBlockStart", "contentBlockDelta", "contentBlockStop", "messageStop"))
@@ -20,6 +20,9 @@ def classify(payload: object) -> PayloadKind | None:
 
 def read_response(response: object, reply: ModelReply) -> None:
     reply.bill.api = "converse"
+    reply.note_content(is_present=False)
+    for block in get(get(get(response, "output"), "message"), "content") or ():
+        _read_block(block, reply)
     reply.finish(get(response, "stopReason"))
     reply.set_model(get(get(get(response, "trace"), "promptRouter"), "invokedModelId"))
     reply.bill.set_option("service_tier", get(get(response, "serviceTier"), "type"))
@@ -40,6 +43,17 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     if (block := get(chunk, "contentBlockDelta")) is not None:
         reply.has_output = True
-        reply.calls_tool |= get(get(block, "delta"), "toolUse") is not None
+        _read_block(get(block, "delta") or {}, reply)
     elif (end := get(chunk, "messageStop") or get(chunk, "metadata")) is not None:
         read_response(end, reply)
+
+
+def _read_block(block: Json, reply: ModelReply) -> None:
+    """Read a content block, or a chunk's part of it. Its only key is its type."""
+    for kind, value in block.items():
+        if kind == "text":
+            reply.note_text(value)
+        elif kind == "toolUse":
+            reply.calls_tool = True
+        elif kind not in ("reasoningContent", "toolResult"):
+            reply.note_content(is_present=True)

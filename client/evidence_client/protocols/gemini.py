@@ -18,10 +18,10 @@ def classify(payload: object) -> PayloadKind | None:
 
 def read_response(response: object, reply: ModelReply) -> None:
     reply.set_model(_get(response, "model_version"))
+    reply.note_content(is_present=False)
     for candidate in get(response, "candidates") or ():
-        parts = get(get(candidate, "content"), "parts") or ()
-        reply.has_output |= bool(parts)
-        reply.calls_tool |= any(_get(part, "function_call") for part in parts)
+        for part in get(get(candidate, "content"), "parts") or ():
+            _read_part(part, reply)
         reply.finish(_get(candidate, "finish_reason"))
         if _get(_get(candidate, "grounding_metadata"), "web_search_queries"):  # the usage omits search fees
             reply.bill.is_complete = False
@@ -34,6 +34,14 @@ def read_response(response: object, reply: ModelReply) -> None:
 def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     read_response(chunk, reply)
+
+
+def _read_part(part: object, reply: ModelReply) -> None:
+    reply.has_output = True
+    reply.calls_tool |= bool(_get(part, "function_call"))
+    if not reply.has_content and not get(part, "thought"):
+        reply.note_text(get(part, "text"))
+        reply.note_content(is_present=bool(_get(part, "inline_data") or _get(part, "file_data")))
 
 
 def _read_usage(reported: object, reply: ModelReply) -> None:

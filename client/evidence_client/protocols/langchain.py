@@ -2,13 +2,14 @@
 
 from typing import Final
 
+from evidence_client.content import read_content
 from evidence_client.fields import Json, count, get
 from evidence_client.protocols import chat, messages
 from evidence_client.protocols.responses import BILLED_TOOLS
 from evidence_client.responses import ModelReply, PayloadKind
 
 _REASONS: Final = ("normalized_finish_reason", "finish_reason", "stop_reason", "stopReason", "done_reason")
-_PROVIDERS_WITH_END_MARK: Final = ("anthropic", "openai")
+_PROVIDERS_WITH_END_MARK: Final = ("anthropic", "openai", "google_genai", "bedrock_converse")
 """The integrations that are known to report a finish reason for every stream."""
 _SERVER_TOOLS: Final = ("server_tool_use", "server_tool_call", "web_search_call", *BILLED_TOOLS)
 _INPUT_DETAILS: Final = {
@@ -34,8 +35,7 @@ def classify(payload: object) -> PayloadKind | None:
 def read_response(response: object, reply: ModelReply) -> None:
     message = _unwrap(response)
     metadata = get(message, "response_metadata")
-    if get(get(message, "additional_kwargs"), "refusal"):
-        reply.ending = "refused"
+    _read_message(message, reply)
     reply.calls_tool |= bool(get(message, "tool_calls"))
     _read_metadata(metadata, reply)
 
@@ -53,9 +53,10 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
     if get(chunk, "type") not in ("AIMessageChunk", "ai"):  # agents also stream the results of tools
         return
     content = get(chunk, "content")
+    _read_message(chunk, reply)
     if not reply.has_output:
         reply.has_output = bool(content or get(chunk, "tool_call_chunks"))
-    if get(chunk, "tool_call_chunks"):
+    if get(chunk, "tool_call_chunks") or get(chunk, "tool_calls"):
         reply.calls_tool = True
     elif content:  # in an agent's stream, text after a tool call is the answer
         reply.calls_tool = False
@@ -67,6 +68,15 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
 def _unwrap(payload: object) -> object:
     """Return the message of a structured output with `include_raw=True`."""
     return payload["raw"] if isinstance(payload, dict) and "raw" in payload and "parsed" in payload else payload
+
+
+def _read_message(message: object, reply: ModelReply) -> None:
+    read_content(get(message, "content"), reply)
+    extras = get(message, "additional_kwargs")
+    reply.note_content(is_present=bool(get(extras, "audio") or get(extras, "images")))
+    reply.calls_tool |= bool(get(extras, "function_call"))
+    if get(extras, "refusal"):
+        reply.ending = "refused"
 
 
 def _read_metadata(metadata: Json, reply: ModelReply) -> None:

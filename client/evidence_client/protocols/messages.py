@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from evidence_client.content import read_block
 from evidence_client.fields import Json, as_json, count, get, text
 from evidence_client.protocols.chat import stated_cost
 from evidence_client.responses import ModelReply, PayloadKind
@@ -22,6 +23,7 @@ def classify(payload: object) -> PayloadKind | None:
 def read_response(response: object, reply: ModelReply) -> None:
     reply.set_model(get(response, "model"))
     reply.id = get(response, "id") or reply.id
+    reply.note_content(is_present=False)
     for block in get(response, "content") or ():
         reply.has_output = True
         _read_block(block, reply)
@@ -34,6 +36,8 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
     event = get(chunk, "type")
     if event == "content_block_delta":
         reply.has_output = True
+        if not reply.has_content:
+            reply.note_text(get(get(chunk, "delta"), "text"))
     elif event == "content_block_start":
         _read_block(get(chunk, "content_block"), reply)
     elif event == "message_start":
@@ -51,7 +55,7 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
 
 def _read_block(block: object, reply: ModelReply) -> None:
     """Read a content block. A block of type `fallback` means that another model takes over."""
-    reply.calls_tool |= get(block, "type") == "tool_use"
+    read_block(block, reply)
     if get(block, "type") == "fallback":
         reply.fell_back = True
         reply.set_model(get(get(block, "to"), "model"))

@@ -14,7 +14,7 @@ def classify(payload: object) -> PayloadKind | None:
 def read_response(response: object, reply: ModelReply) -> None:
     reply.set_model(get(response, "model"))
     reply.is_complete = True
-    reply.calls_tool |= bool(get(get(response, "message"), "tool_calls"))
+    _read_message(response, reply)
     reply.finish(get(response, "done_reason"))
     reply.usage.input_tokens = count(response, "prompt_eval_count")
     reply.usage.output_tokens = count(response, "eval_count")
@@ -26,6 +26,14 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
         reply.set_model(get(chunk, "model"))
         message = get(chunk, "message") or chunk
         reply.has_output = any(get(message, name) for name in ("content", "response", "thinking", "tool_calls"))
-    reply.calls_tool |= bool(get(get(chunk, "message"), "tool_calls"))
+    _read_message(chunk, reply)
     if get(chunk, "done"):
         read_response(chunk, reply)
+
+
+def _read_message(payload: object, reply: ModelReply) -> None:
+    """Read the message of `chat`, or the same fields of `generate`."""
+    message = get(payload, "message") or payload
+    reply.note_text(get(message, "content") or get(message, "response"))
+    reply.note_content(is_present=bool(get(message, "images") or get(message, "image")))
+    reply.calls_tool |= bool(get(message, "tool_calls"))

@@ -31,7 +31,7 @@ def read_response(response: object, reply: ModelReply) -> None:
     attempts = [attempt for message in responses for attempt in get(message, "failed_attempts") or ()]
     reply.fell_back |= any(get(attempt, "kind") == "fallback" for attempt in attempts)
 
-    if get(last, "state") in ("incomplete", "interrupted"):
+    if get(last, "state") in ("incomplete", "interrupted") or (reply.is_streamed and _lacks_end(last)):
         # If the service read the whole stream and the response is still incomplete, the stream was cut off.
         reply.failed |= get(response, "is_complete") is not False
         return
@@ -39,9 +39,13 @@ def read_response(response: object, reply: ModelReply) -> None:
     if get(details, "refusal") or get(details, "finish_reason") == "refusal":
         reply.ending = "refused"
     reply.is_complete = True
+    reply.finish(get(details, "finish_reason"))  # the provider's own reason, which pydantic-ai may not know
     reply.finish(get(last, "finish_reason"))
-    # An agent's result is the final answer, even if the model delivered it as a tool call.
-    reply.calls_tool &= last is response
+    for message in responses:
+        _read_parts(message, reply)
+    if last is not response:  # an agent's result is the final answer, even if the model delivered it as a tool call
+        reply.note_content(is_present=_calls_tool(last))
+    reply.calls_tool = last is response and _calls_tool(last)
 
     billed = [request for request in (*responses, *attempts) if get(request, "usage") is not None]
     if all(count(get(request, "usage"), "input_tokens") for request in billed):  # 0 if a provider reports nothing
@@ -65,6 +69,23 @@ def _model_responses(result: Any) -> list[object]:  # noqa: ANN401
     if get(result, "is_complete") is False:
         responses.append(result.response)
     return responses
+
+
+def _lacks_end(message: object) -> bool:
+    """Return whether the provider sent neither a finish reason nor a usage. pydantic-ai then assumes a normal stop."""
+    details = get(message, "provider_details")
+    return not (get(details, "finish_reason") or get(details, "refusal") or get(get(message, "usage"), "input_tokens"))
+
+
+def _read_parts(message: object, reply: ModelReply) -> None:
+    reply.note_content(is_present=False)
+    for part in get(message, "parts"):
+        if get(part, "part_kind") in ("text", "file"):
+            reply.note_text(get(part, "content"))
+
+
+def _calls_tool(message: object) -> bool:
+    return any(get(part, "part_kind") == "tool-call" for part in get(message, "parts"))
 
 
 def _read_usage(requests: list[object], reply: ModelReply) -> None:

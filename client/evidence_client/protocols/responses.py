@@ -2,14 +2,13 @@
 
 from typing import Final
 
+from evidence_client.content import read_block, read_content
 from evidence_client.fields import as_json, count, get, text
 from evidence_client.protocols.chat import stated_cost
 from evidence_client.responses import ModelReply, PayloadKind
 
 BILLED_TOOLS: Final = ("code_interpreter_call", "file_search_call", "image_generation_call")
 """Tools whose fees are not included in the reported usage."""
-_OWN_TOOLS: Final = ("function_call", "custom_tool_call", "computer_call", "local_shell_call", "apply_patch_call")
-"""Tools that the service runs itself, before it calls the model again."""
 _LAST_EVENTS: Final = ("response.completed", "response.incomplete", "response.failed")
 
 
@@ -41,8 +40,10 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
         reply.has_output = True
         if event == "response.refusal.delta":
             reply.ending = "refused"
-    elif event == "response.output_item.added":
-        reply.calls_tool |= get(get(chunk, "item"), "type") in _OWN_TOOLS
+        elif event in ("response.output_text.delta", "response.audio.delta"):
+            reply.note_text(get(chunk, "delta"))
+    elif event in ("response.output_item.added", "response.output_item.done"):
+        read_block(get(chunk, "item"), reply)
     elif (response := get(chunk, "response")) is not None:
         read_response(response, reply)
     reply.is_complete |= event in _LAST_EVENTS
@@ -50,13 +51,11 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
 
 
 def _read_output(output: list[object] | tuple[()], reply: ModelReply) -> None:
+    read_content(output, reply)
     searches = 0
     for item in output:
         kind = get(item, "type")
-        reply.calls_tool |= kind in _OWN_TOOLS
-        if kind == "message" and any(get(part, "type") == "refusal" for part in get(item, "content") or ()):
-            reply.ending = "refused"
-        elif kind == "web_search_call" and get(get(item, "action"), "type") in (None, "search"):
+        if kind == "web_search_call" and get(get(item, "action"), "type") in (None, "search"):
             searches += 1
         elif kind in BILLED_TOOLS:
             reply.bill.is_complete = False

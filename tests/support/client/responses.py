@@ -10,7 +10,8 @@ GPT_CALL = ("gpt-4.1", 100, 20, pytest.approx(300e-6))
 def ending_with(reason, **message):
     """Return a completion, whole and as a stream."""
     whole, chunks = chat("gpt-4.1")
-    whole["choices"][0] |= {"finish_reason": reason, "message": {"role": "assistant", **message}}
+    whole["choices"][0]["finish_reason"] = reason
+    whole["choices"][0]["message"] |= message
     chunks[2]["choices"][0]["delta"] |= message
     chunks[-2]["choices"][0]["finish_reason"] = reason
     return whole, chunks

@@ -21,17 +21,26 @@ class Scenario(NamedTuple):
     modes: tuple = ("whole", "stream")
 
 
-def paid(*models, **endings):
+def spent(*models):
     calls = len(models)
     tokens = {"modelCalls": calls, "inputTokens": 1000 * calls, "outputTokens": 100 * calls}
-    usual = dict.fromkeys(("refused", "filtered", "truncated"), False)
-    return tokens | {"estimatedCost": sum(COSTS[model] for model in models)} | usual | endings
+    return tokens | {"estimatedCost": sum(COSTS[model] for model in models)}
+
+
+def paid(*models, **endings):
+    return spent(*models) | dict.fromkeys(("refused", "filtered", "truncated", "empty"), False) | endings
 
 
 FAILED, CANCELLED, UNPAID, STREAM = {"failed": True}, {"cancelled": True}, {"modelCalls": 1}, ("stream",)
 _SCENARIOS = {
     "answer": Scenario(["stop"], {}, paid(MODEL)),
     "truncated": Scenario(["length"], {}, paid(MODEL, truncated=True)),
+    "empty": Scenario(["empty"], FAILED, paid(MODEL, empty=True)),
+    "empty_is_allowed": Scenario(["empty"], {}, paid(MODEL), {"allow_empty": True}),
+    "empty_after_a_tool": Scenario(["tool_calls", "empty"], FAILED, paid(MODEL, MODEL, empty=True)),
+    "empty_after_text_and_a_tool": Scenario(["text_and_tool", "empty"], {}, paid(MODEL, MODEL)),
+    "aborted": Scenario(["abort"], FAILED, spent(MODEL)),
+    "unknown_ending": Scenario(["novel"], {}, spent(MODEL)),
     "tools": Scenario(["tool_calls", "tool_calls", "stop"], {}, paid(MODEL, MODEL, MODEL)),
     "side_model": Scenario(["stop"] * 2, {"settings": {"helperModels": SMALL}}, paid(SMALL, MODEL), {"helper": SMALL}),
     "gateway_replaces_a_step": Scenario(
@@ -85,19 +94,25 @@ class _Handler(BaseHTTPRequestHandler):
     def _complete(self, reply, model, *, is_stream):
         identity = f"id{self.server.turns.total()}"
         call = {"index": 0, "id": identity, "type": "function", "function": {"name": "search", "arguments": "{}"}}
-        message = {"role": "assistant"} | ({"tool_calls": [call]} if reply == "tool_calls" else {"content": "a secret"})
+        text, tool = {"content": "a secret"}, {"tool_calls": [call]}
+        content, reason = {
+            "tool_calls": (tool, "tool_calls"),
+            "text_and_tool": (text | tool, "tool_calls"),
+            "empty": ({"content": "\n"}, "stop"),
+        }.get(reply, (text, reply))
+        message = {"role": "assistant"} | content
         head = {"id": identity, "created": 1, "model": model, "object": "chat.completion" + ".chunk" * bool(is_stream)}
         usage = {"usage": {"prompt_tokens": 1000, "completion_tokens": 100, "total_tokens": 1100}}
         if not is_stream:
             self._begin(200)
-            choices = [{"index": 0, "message": message, "finish_reason": reply}]
+            choices = [{"index": 0, "message": message, "finish_reason": reason}]
             self.wfile.write(json.dumps(head | usage | {"choices": choices}).encode())
             return
 
         self._begin(200, "text/event-stream")
         chunks = [json.dumps(head | {"choices": [{"index": 0, "delta": message}]})]
         if reply not in {"cut", "stall"}:
-            chunks += [json.dumps(head | {"choices": [{"index": 0, "delta": {}, "finish_reason": reply}]})]
+            chunks += [json.dumps(head | {"choices": [{"index": 0, "delta": {}, "finish_reason": reason}]})]
             chunks += [json.dumps(head | usage | {"choices": []}), "[DONE]"]
         self.wfile.write("".join(f"data: {chunk}\n\n" for chunk in chunks).encode())
 
