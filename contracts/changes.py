@@ -39,9 +39,8 @@ recomputed from stored events for all units.
 """
 
 _ATTRIBUTES: Final = ("experiment", "attributes")
-_UNORDERED_LISTS: Final = frozenset(
-    {("flag", "assignment", "exclusions"), _ATTRIBUTES, ("experiment", "guardrailMetrics")}
-)
+_EXCLUSIONS: Final = ("flag", "assignment", "exclusions")
+_UNORDERED_LISTS: Final = frozenset({_ATTRIBUTES, ("experiment", "guardrailMetrics")})
 _LIVE_STATES: Final = frozenset({"internal", "canary", "ab", "decision"})
 _MAX_VALUE_LENGTH: Final = 60  # characters of a value in a message
 
@@ -207,6 +206,8 @@ def _fields(contract: Contract) -> dict[Path, Any]:
             fields["flag", "variations", name, "modelRoute"] = route.model_route
     if contract.unit is not None:
         fields["flag", "assignment", "unit"] = contract.unit
+    if contract.exclusions:
+        fields[_EXCLUSIONS] = [*sorted(contract.excluded_segments), *sorted(map(repr, contract.excluded_values))]
     return fields
 
 

@@ -17,6 +17,7 @@ from contracts.aggregates import AGGREGATES, Aggregate, aggregate_traits
 from contracts.conditions import WhereValue
 from contracts.durations import DAY, Duration
 from contracts.events import EventTime, Name
+from contracts.exclusions import ExclusionEntry
 from contracts.margins import MarginField
 
 _MAX_WINDOW: Final = 90 * DAY  # events stay on disk until their window closes
@@ -101,8 +102,10 @@ class Assignment(_Block):
     eligible_segment: Name | None = Field(
         None, description="Segment that takes part. Facts of units outside it are marked `excluded_unit`."
     )
-    exclusions: tuple[Name, ...] = Field(
-        (), description="Segments that do not take part. Facts of their units are marked `excluded_unit`."
+    exclusions: tuple[ExclusionEntry, ...] = Field(
+        (),
+        description="Who does not take part: names in `segments`, or values of an attribute, as in "
+        "`[staff, {plan: enterprise}]`. Facts of these units are marked `excluded_unit`.",
     )
 
 

@@ -15,6 +15,7 @@ from pydantic_core import ErrorDetails
 
 from contracts.aggregates import AGGREGATES, aggregate_traits
 from contracts.errors import ContractError
+from contracts.exclusions import AttributeValue, read_exclusions
 from contracts.flag_files import (
     FIELD_NAMES,
     FREE_TEXT_FIELDS,
@@ -231,6 +232,17 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
     metrics = content["experiment"].get("metrics")  # may be of any type
     yield from _check_references(experiment, metrics if isinstance(metrics, dict) else ())
     yield from _rules_without_control(experiment, variations)
+    yield from _check_exclusions(flag, experiment.attributes)
+
+
+def _check_exclusions(flag: Flag, attributes: Collection[str] | None) -> Iterator[FieldProblem]:
+    """Check that the lake keeps each attribute that an exclusion names."""
+    if flag.assignment is None or attributes is None:
+        return
+    for excluded in read_exclusions(flag.assignment.exclusions):
+        if isinstance(excluded, AttributeValue) and excluded.attribute not in attributes:
+            problem = f"{excluded.attribute!r} is not in experiment.attributes; add it there"
+            yield ("flag", "assignment", "exclusions"), problem
 
 
 def _rules_without_control(experiment: Experiment, variations: Collection[str]) -> Iterator[FieldProblem]:

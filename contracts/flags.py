@@ -19,6 +19,7 @@ from contracts.aggregates import Aggregate, aggregate_traits
 from contracts.conditions import Condition
 from contracts.durations import DAY
 from contracts.errors import ContractError
+from contracts.exclusions import AttributeValue, Exclusion, read_exclusions
 from contracts.flag_files import (
     Assignment,
     Experiment,
@@ -263,7 +264,7 @@ class Contract:
     window_us: int = field(compare=False)  # the longest metric window, ignoring metrics that read tables
     assignment_unit: str | None = field(compare=False)
     eligible_segment: str | None = field(compare=False)
-    exclusions: tuple[str, ...] = field(compare=False)
+    exclusions: tuple[Exclusion, ...] = field(compare=False)
     attributes: tuple[str, ...] | None = field(compare=False)  # the attributes that facts keep; None keeps all
     variations: Mapping[str, Route] = field(compare=False)
     states: tuple[tuple[State, int], ...] = field(compare=False)  # (state, from in µs), ascending
@@ -278,6 +279,16 @@ class Contract:
     def unit(self) -> str | None:
         """The assignment unit, normalised by `unit_kind`."""
         return unit_kind(self.assignment_unit) if self.assignment_unit else None
+
+    @property
+    def excluded_segments(self) -> list[str]:
+        """The exclusions that are names in the `segments` of exposures."""
+        return [exclusion for exclusion in self.exclusions if isinstance(exclusion, str)]
+
+    @property
+    def excluded_values(self) -> list[AttributeValue]:
+        """The exclusions by attribute."""
+        return [exclusion for exclusion in self.exclusions if isinstance(exclusion, AttributeValue)]
 
     @property
     def control(self) -> str | None:
@@ -430,7 +441,7 @@ def contract_of(document: FlagFile, text: str, file: str) -> Contract:
         window_us=window_us,
         assignment_unit=assignment.unit,
         eligible_segment=assignment.eligible_segment,
-        exclusions=assignment.exclusions,
+        exclusions=read_exclusions(assignment.exclusions),
         attributes=experiment.attributes if experiment else None,
         variations=MappingProxyType(routes),
         states=states,

@@ -30,6 +30,7 @@ from readout.observed import (
 )
 from readout.observing import records, timeline
 from readout.observing.early_traffic import find_early_traffic
+from readout.observing.exclusions import describe_exclusions
 from readout.observing.preregistration import find_chosen_later, find_planned_end
 from readout.observing.query import analyst_query
 from readout.observing.relay import with_relay_losses
@@ -223,7 +224,7 @@ def _observe(
         notes=[
             *timeline.describe_restarts(population),
             *timeline.describe_outages(history, entered),
-            *timeline.describe_exclusions(history),
+            *describe_exclusions(connection, history),
             *gaps,
             *_absent_attributes(population, groups),
             *records.describe_stand_ins(population, entered),

@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import Final, Literal, get_args
 
 from contracts.comparison import ArmStats
+from contracts.exclusions import Exclusion
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
 from readout.live.rows import ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
@@ -104,6 +105,8 @@ class SegmentSamples:
     attribute: str
     value: str
     pair: SamplePair
+    exclusion: Exclusion | None = None
+    """What leaves these units out of the test; None for the units that are in no named segment."""
 
 
 @dataclass(frozen=True, slots=True)

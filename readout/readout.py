@@ -4,13 +4,14 @@ For each candidate, `verdicts` judges each metric, `proofs` checks the evidence,
 question of the current state.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from itertools import chain
 
 import msgspec
 
 from contracts.comparison import tuned_to
+from contracts.exclusions import Exclusion, exclusions_line
 from contracts.flag_files import State
 from contracts.flags import ROUTE_DIMENSIONS, Contract, load_contract
 from contracts.times import to_datetime, to_microseconds
@@ -22,7 +23,18 @@ from readout.gate.first_step import FirstStep, describe_past, first_step
 from readout.observed import ObservedRelease, metrics_by_role
 from readout.proofs.evidence import describe_dominants, describe_gaps, describe_responses
 from readout.proofs.hidden_harm import harm_row
-from readout.result import BaseReadout, DecisionDetails, FullReadout, ProofRow, SignalRow, StateRow, TestedRoutes
+from readout.result import (
+    BaseReadout,
+    DecisionDetails,
+    ExclusionAdvice,
+    FullReadout,
+    HarmRow,
+    NextStep,
+    ProofRow,
+    SignalRow,
+    StateRow,
+    TestedRoutes,
+)
 from readout.states import STATE_POLICIES
 from readout.winners import choose_winner
 
@@ -122,6 +134,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     end_dates = [assessment.runs_until for assessment in running if assessment.runs_until]
 
     objections = [objection for proof in chain(*proofs.values()) for objection in proof.objections]
+    harms = [*filter(None, map(harm_row, objections))]
     has_ratio_mismatch = any(objection.rule == "split" and objection.breaks for objection in objections)
     checks = [*check_rows(observed, is_split_as_declared=not has_ratio_mismatch)]
     trends_by_metric = zip(*(assessment.trends() for assessment in assessments), strict=True)
@@ -155,10 +168,19 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         deleted=observed.deleted,
         compared_state=observed.phase,
         proofs=[ProofRow(proof.name, name, proof.status, proof.text) for name in proofs for proof in proofs[name]],
-        harms=[*filter(None, map(harm_row, objections))],
+        harms=harms,
+        exclude=_advise_exclusion(contract, harms, next_steps),
         periods=[period for assessment in assessments for period in assessment.trial.periods],
         traces=observed.traces,
     )
+
+
+def _advise_exclusion(
+    contract: Contract, harms: Sequence[HarmRow], next_steps: Mapping[str, NextStep | None]
+) -> ExclusionAdvice | None:
+    harmed = (harm.exclusion for harm in harms if next_steps[harm.variation] == "exclude_segment")
+    segments: list[Exclusion] = [*dict.fromkeys(segment for segment in harmed if segment)]
+    return ExclusionAdvice(segments, exclusions_line([*contract.exclusions, *segments])) if segments else None
 
 
 def _ladder(contract: Contract, now: int) -> list[StateRow]:

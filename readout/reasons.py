@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 
 from readout.format import capitalize_first, change, plain, shortlist
-from readout.result import GOOD_VERDICTS, FullReadout, MetricRow
+from readout.result import GOOD_VERDICTS, ExclusionAdvice, FullReadout, MetricRow
 
 
 def reasons(readout: FullReadout) -> list[str]:
@@ -42,12 +42,14 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
         return texts
     if step == "exclude_segment":
         scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []
-        return [
-            *texts,
-            *scoped,
-            "To leave the segment out of the test, list it in exclusions; exposures must name it in segments.",
-        ]
+        return [*texts, *scoped, _explain_exclusion(readout.exclude)]
     return [*texts, *_describe_metrics(rows, has_ended=step in {"keep_control", "remove_route"})]
+
+
+def _explain_exclusion(advice: ExclusionAdvice | None) -> str:
+    if advice is None:
+        return "To leave these units out of the test, publish an attribute that they share, and list it in exclusions."
+    return f"Exclude it in your flag service, and write this under flag.assignment: {advice.line}"
 
 
 def _texts(readout: FullReadout, name: str) -> list[str]:

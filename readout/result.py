@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 from msgspec import Struct, field
 
+from contracts.exclusions import Exclusion
 from contracts.flag_files import Goal, State
 from contracts.flags import Role, Route
 from contracts.margins import Margin
@@ -290,6 +291,17 @@ class HarmRow(Struct, frozen=True, kw_only=True):
     value: str
     """Where the harm is: a segment's attribute value, a time span such as `last 3 days`, or a rule's name."""
     text: str
+    exclusion: Exclusion | None = None
+    """For a segment: what leaves its units out of the test."""
+
+
+class ExclusionAdvice(Struct, frozen=True):
+    """How to take the step `exclude_segment`."""
+
+    segments: Sequence[Exclusion]
+    """The harmed segments: names in the `segments` of exposures, or attributes with a value."""
+    line: str
+    """The line for `flag.assignment`, with the exclusions that the flag file already has."""
 
 
 class TraceRow(Struct, frozen=True):
@@ -461,3 +473,5 @@ class FullReadout(BaseReadout, frozen=True, kw_only=True):
     harms: Sequence[HarmRow]
     periods: Sequence[PeriodRow]
     traces: Sequence[TraceRow] = ()
+    exclude: ExclusionAdvice | None = None
+    """Null unless a candidate's next step is `exclude_segment`."""

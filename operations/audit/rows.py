@@ -107,7 +107,7 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
         "route_drift": any(_drifts(event, contract) for event in exposures),
         "crossover": crosses,
         "assignment_unit_mismatch": any(_is_other_unit(event, contract) for event in exposures),
-        "excluded_unit": any(_is_excluded(event.segments or (), contract) for event in exposures),
+        "excluded_unit": any(_is_excluded(event, contract) for event in exposures),
         "wrong_state": bool(contract.states) and state in {None, "offline", "cleanup"},
     }
     return {
@@ -183,8 +183,12 @@ def _is_other_unit(exposure: AuditedEvent, contract: Contract) -> bool:
     return len({str(unit).removesuffix("_id").removesuffix("Id").lower() for unit in named}) > 1
 
 
-def _is_excluded(segments: Sequence[str], contract: Contract) -> bool:
-    """Return whether the unit is in an excluded segment, or has a list of segments that lacks the eligible segment."""
+def _is_excluded(exposure: AuditedEvent, contract: Contract) -> bool:
+    """Return whether the exposure matches an exclusion, or has a list of segments that lacks the eligible segment."""
+    segments = exposure.segments or ()
+    attributes = exposure.attributes or {}
+    if any(attributes.get(excluded.attribute) == excluded.value for excluded in contract.excluded_values):
+        return True
     if any(name in contract.exclusions for name in segments):
         return True
     return bool(segments) and contract.eligible_segment is not None and contract.eligible_segment not in segments

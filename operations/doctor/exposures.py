@@ -41,7 +41,7 @@ def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
             )
         )
     if (share := shares["excluded_unit"]).matters and share.part >= MAX_EXCLUDED_SHARE * share.total:
-        segments = ", ".join(marked["excluded_unit"]["segments"][0].as_py())
+        segments = ", ".join(marked["excluded_unit"]["segments"][0].as_py() or map(str, contract.excluded_values))
         details.append(FindingDetail(f"{share} exposures belong to segments that do not take part, such as {segments}"))
     if details:
         yield DoctorFinding("excluded_units", "units are left out of the comparison.", details)

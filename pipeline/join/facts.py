@@ -28,7 +28,16 @@ from sinks.formats.tables import FACTS
 from unit_metrics.unit_values.eligibility import find_excluded, is_other_unit
 
 _ROUTE: Final = ("assignment_unit", *ROUTE_COLUMNS)
-_EXPOSURE_COLUMNS: Final = ["event_time", "variation", "segments", "fallback_used", "failed", "cancelled", *_ROUTE]
+_EXPOSURE_COLUMNS: Final = [
+    "event_time",
+    "variation",
+    "segments",
+    "attributes",
+    "fallback_used",
+    "failed",
+    "cancelled",
+    *_ROUTE,
+]
 FACT_EVENT_COLUMNS: Final = sorted({"kind", *_EXPOSURE_COLUMNS, *OUTCOME_COLUMNS})
 """The event columns that are needed to compute facts."""
 OPENER_COLUMNS: Final = sorted({"flag_key", "unit_id", "variation", "contract_version", "attributes", *_ROUTE})
@@ -97,7 +106,7 @@ class FactBuilder:
 
         unit = contract.zip_with(DictionaryColumn.encode(exposures["assignment_unit"]))
         self._count("assignment_unit_mismatch", fact[unit.where(is_other_unit)])
-        self._count("excluded_unit", fact[find_excluded(contract, exposures["segments"].combine_chunks())])
+        self._count("excluded_unit", fact[find_excluded(contract, exposures)])
 
     def _count(self, name: CountColumn | Mark, fact: Integers) -> None:
         self._counts[name] += np.bincount(fact, minlength=len(self._start))

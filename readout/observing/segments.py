@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 import duckdb
 import numpy as np
 
+from contracts.exclusions import AttributeValue, Exclusion
 from contracts.flags import Contract
 from readout.observing.sources import attribute_names
 from sinks.formats.arrays import Integers
@@ -48,6 +49,7 @@ class SegmentMembers(NamedTuple):
     value: str
     rows: Sequence[Integers]
     """The segment's rows in control, and in the candidate."""
+    exclusion: Exclusion | None
 
 
 def choose_attributes(connection: duckdb.DuckDBPyConnection, contract: Contract) -> tuple[list[str], list[str]]:
@@ -81,7 +83,7 @@ def choose_segment_names(
     parameters = {
         "flag_key": contract.flag_key,
         "attributes": [*attributes, ""],  # an empty list would have no type
-        "left_out": [*contract.exclusions, contract.eligible_segment or ""],
+        "left_out": [*contract.excluded_segments, contract.eligible_segment or ""],
         "one_in": max(int(history.traffic.calls.sum()) // _SAMPLE_SIZE, 1),
         "max_names": _MAX_SEGMENT_NAMES,
     }
@@ -103,7 +105,8 @@ def _by_value(cohort: Cohort, attribute: str) -> Iterator[SegmentMembers]:
     if [values[code] for code in present] == [_NO_VALUE]:
         return
     for code in sorted(present, key=lambda code: (-units[code], values[code]))[:_MAX_VALUES_PER_ATTRIBUTE]:
-        yield SegmentMembers(attribute, values[code], [np.flatnonzero(column.codes == code) for column in columns])
+        rows = [np.flatnonzero(column.codes == code) for column in columns]
+        yield SegmentMembers(attribute, values[code], rows, AttributeValue(attribute, columns[0].values[code]))
 
 
 def _by_name(cohort: Cohort, names: Sequence[str]) -> list[SegmentMembers]:
@@ -122,7 +125,9 @@ def _by_name(cohort: Cohort, names: Sequence[str]) -> list[SegmentMembers]:
     in_any = [np.logical_or.reduce(side) for side in zip(*masks.values(), strict=True)]
     masks[_NO_VALUE] = [~is_named for is_named in in_any]
     segments = [
-        SegmentMembers(_NAMED_SEGMENT_ATTRIBUTE, name, [*map(np.flatnonzero, mask_pair)])
+        SegmentMembers(
+            _NAMED_SEGMENT_ATTRIBUTE, name, [*map(np.flatnonzero, mask_pair)], name if name in names else None
+        )
         for name, mask_pair in masks.items()
     ]
     return sorted(filter(_size, segments), key=_size, reverse=True)

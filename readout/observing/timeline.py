@@ -83,12 +83,6 @@ def describe_outages(history: ExperimentHistory, entered: TimeSpan) -> Iterator[
         yield f"Left out for all variations: offline from {moment(to_datetime(outage.since))} {until}."
 
 
-def describe_exclusions(history: ExperimentHistory) -> Iterator[str]:
-    """Say for which segments the result does not hold."""
-    if exclusions := history.contract.exclusions:
-        yield f"The result does not hold for the excluded segments: {join_names(exclusions)}."
-
-
 def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
     """Say which comparisons restarted within the experiment, and which went on after a change."""
     for candidate, since in population.candidates.items():

@@ -192,8 +192,8 @@ class TrialReader:
 
     def _segments(self, sampler: MetricSampler, scope: str, unit: str | None) -> list[SegmentSamples]:
         return [
-            SegmentSamples(attribute, value, sampler.pair(rows))
-            for attribute, value, rows in self._members(scope, unit)
+            SegmentSamples(attribute, value, sampler.pair(rows), exclusion)
+            for attribute, value, rows, exclusion in self._members(scope, unit)
         ]
 
     @cached_property

@@ -55,6 +55,7 @@ def harm_row(objection: ReleaseObjection) -> HarmRow | None:
                 metric=objection.metrics[0],
                 attribute=figures.get("attribute"),
                 value=figures["value"],
+                exclusion=figures.get("exclusion"),
                 text=str(objection),
             )
         case _:
@@ -111,6 +112,7 @@ def _in_segments(
                     [metric.name],
                     attribute=segment.attribute,
                     value=segment.value,
+                    exclusion=segment.exclusion,
                     when=f" in the {days}" if days else "",
                     row=effect_row(metric, assessment.names.candidate, judgement),
                     breaks=cause == "segment",

@@ -22,6 +22,7 @@ from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
+from unit_metrics.unit_values.eligibility import exclusion_columns
 from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats
 from unit_metrics.unit_values.observing import BASIC_COLUMNS
 
@@ -253,7 +254,7 @@ class Detector(ABC, Generic[Rule]):
 
 
 def columns_of_all(detectors: Iterable[Detector[Any]]) -> frozenset[str]:
-    return BASIC_COLUMNS.union(*(detector.columns for detector in detectors))
+    return BASIC_COLUMNS.union(*(detector.columns | exclusion_columns(detector.contract) for detector in detectors))
 
 
 def wait_of(signal: Signal) -> int:

@@ -1,6 +1,6 @@
 {% import "population/codes.sql" as codes %}
 {% set since = "make_timestamptz(" ~ events_since ~ ")" %}
-{% set fact_is_excluded = "list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch'])" %}
+{% set fact_is_excluded = "(list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch']) OR " ~ fact_has_excluded_value ~ ") IS TRUE" %}
 -- A row is a call, as the current flag file interprets it. Texts become numbers here, so that the rows are small.
 WITH exposures AS (
     -- A row is an exposure, and whether the flag file excludes it.
@@ -8,10 +8,8 @@ WITH exposures AS (
         unit_id, variation, event_time, copy, partition, attributes, segments, model_route, prompt_version,
         retrieval_profile, fallback_used, failed, cancelled,
         (
-            false
+            {{ is_excluded }}
             {% for name in other_units %} OR assignment_unit = {{ name | literal }}{% endfor %}
-            {% for name in contract.exclusions %} OR list_contains(segments, {{ name | literal }}){% endfor %}
-            {% for name in [contract.eligible_segment] | select %} OR len(segments) > 0 AND NOT list_contains(segments, {{ name | literal }}){% endfor %}
         ) IS TRUE AS is_excluded,
         event, trace_id, {{ codes.settings_among(settings) }} AS settings
     FROM source.records

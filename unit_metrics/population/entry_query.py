@@ -24,6 +24,7 @@ from unit_metrics.query.metrics import EventName, MetricColumn, MetricGroup, gro
 from unit_metrics.query.parallel_queries import run_queries_in_parallel
 from unit_metrics.query.session import with_threads
 from unit_metrics.query.templates import render
+from unit_metrics.unit_values.eligibility import is_excluded_sql, matches_sql
 from unit_metrics.unit_values.first_exposures import FirstExposures, count_members
 from unit_metrics.unit_values.measuring import measure
 from unit_metrics.unit_values.outages import OutageIntervals
@@ -189,6 +190,8 @@ class EntryReader:
         return {
             "query": self.query,
             "contract": contract,
+            "is_excluded": is_excluded_sql(contract),
+            "fact_has_excluded_value": matches_sql(contract.excluded_values, "map_entries(facts.attributes)"),
             "variations": self.variations,
             "sources": self._sources,
             "offline": self.history.spans_of_states(["offline"]),

@@ -26,9 +26,12 @@ judged AS (
         exposed.assignment_unit <> rules.unit
         AND lower(regexp_replace(exposed.assignment_unit, '(_id|Id)$', '')) <> rules.unit AS is_other_unit,
         len(exposed.segments) > 0 AND (
-            list_has_any(exposed.segments, rules.exclusions)
+            list_has_any(exposed.segments, rules.excluded_segments)
             OR NOT list_contains(exposed.segments, rules.eligible_segment)
-        ) AS is_excluded
+        ) OR len([
+            excluded FOR excluded IN rules.excluded_values
+            IF source.value_of(exposed.attributes, excluded.attribute) IS NOT DISTINCT FROM excluded.value
+        ]) > 0 AS is_excluded
     FROM {{ events }} AS exposed
     LEFT JOIN source.contracts AS rules USING (contract_version)
     LEFT JOIN source.routes USING (contract_version, variation)

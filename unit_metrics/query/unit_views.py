@@ -4,11 +4,12 @@ Facts serve as a cache. A window is computed from its events if it has no fact, 
 its fact lacks some events: late events, or events without a flag.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from contracts.flags import Contract, Metric
 from unit_metrics.query.metrics import EventName, group_by_source
 from unit_metrics.query.templates import render
+from unit_metrics.unit_values.eligibility import matches_sql
 
 
 def units_query(
@@ -24,4 +25,16 @@ def units_query(
     sources = group_by_source(metrics, versions, flagless_events)
     by_title = {column.title: (column, source) for source in sources for column in source.columns}
     columns = [by_title[title] for title in metrics]
-    return render("query/units.sql", flag_key=flag_key, sources=sources, columns=columns)
+    exclusions = [*_later_exclusions(versions)]
+    return render("query/units.sql", flag_key=flag_key, sources=sources, columns=columns, later_exclusions=exclusions)
+
+
+def _later_exclusions(versions: Sequence[Contract]) -> Iterator[tuple[list[str], str]]:
+    """Yield the versions of each experiment, with the SQL for whether its newest version excludes a window.
+
+    Only exclusions by attribute apply to earlier facts, because facts do not keep the `segments` of their exposures.
+    """
+    for key, newest in {version.experiment_key: version for version in versions}.items():
+        if newest.excluded_values:
+            of_experiment = [version.version for version in versions if version.experiment_key == key]
+            yield of_experiment, matches_sql(newest.excluded_values, "map_entries(attributes)")

@@ -106,6 +106,9 @@ first_windows AS (
     FROM windows
     WHERE (state = 'ab' OR state IS NULL)
         AND NOT list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch', 'wrong_state'])
+        {% for versions, is_excluded in later_exclusions %}
+        AND (list_contains({{ versions | texts }}, contract_version) AND ({{ is_excluded }})) IS NOT TRUE
+        {% endfor %}
     QUALIFY row_number() OVER (PARTITION BY epoch, unit_id ORDER BY entered_at, variation, checkpoint) = 1
 ),
 uncached AS (

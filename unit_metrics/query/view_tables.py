@@ -3,6 +3,7 @@
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict
 from functools import partial
 from itertools import groupby, pairwise
 from operator import itemgetter
@@ -61,8 +62,9 @@ def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) ->
     tables: dict[str, Rows] = {"source.contracts": [], "source.routes": [], "source.states": []}
     for contract in contracts:
         version = {"contract_version": contract.version}
-        names = ("flag_key", "experiment_key", "text", "unit", "eligible_segment", "exclusions")
+        names = ("flag_key", "experiment_key", "text", "unit", "eligible_segment", "excluded_segments")
         fields = {name: getattr(contract, name) for name in names}
+        fields["excluded_values"] = [*map(asdict, contract.excluded_values)]
         tables["source.contracts"].append(version | fields | {"epoch": epochs[contract.version]})
         for name, route in contract.variations.items():
             parts = {dimension: getattr(route, dimension) for dimension in ROUTE_DIMENSIONS}

@@ -42,7 +42,7 @@ CREATE TABLE source.deleted_names (kind VARCHAR, name VARCHAR);
 -- A row is a version of a contract, with its epoch and its eligibility rules. The newest version of a flag is its last row.
 CREATE TABLE source.contracts (
     flag_key VARCHAR, epoch BIGINT, contract_version VARCHAR, experiment_key VARCHAR, "text" VARCHAR,
-    unit VARCHAR, eligible_segment VARCHAR, exclusions VARCHAR[]
+    unit VARCHAR, eligible_segment VARCHAR, excluded_segments VARCHAR[], excluded_values STRUCT(attribute VARCHAR, "value" VARCHAR)[]
 );
 
 -- A row is the route of a variation in one contract version. NULL matches any value.

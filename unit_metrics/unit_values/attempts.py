@@ -11,9 +11,9 @@ import pyarrow.compute as pc
 from contracts.durations import HOUR
 from contracts.flags import ROUTE_COLUMNS, Contract, Metric
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
+from unit_metrics.unit_values.eligibility import is_excluded_sql
 from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats
 from unit_metrics.unit_values.observing import duplicate_keys, hash_texts, is_excluded, observe_rows
-from unit_metrics.unit_values.query import is_excluded_sql
 from unit_metrics.unit_values.requests import NO_TRACE, find_evaluations, find_last_attempts
 from unit_metrics.unit_values.sliding import SlidingUnits
 

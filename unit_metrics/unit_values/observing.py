@@ -142,9 +142,7 @@ def states_at(contract: Contract, time: Integers) -> DictionaryColumn:
 def is_excluded(contract: Contract, events: pa.Table) -> Booleans:
     if not contract.exclusions and contract.eligible_segment is None:
         return np.zeros(len(events), bool)
-    return find_excluded(
-        DictionaryColumn(np.zeros(len(events), np.int64), [contract]), events["segments"].combine_chunks()
-    )
+    return find_excluded(DictionaryColumn(np.zeros(len(events), np.int64), [contract]), events)
 
 
 def duplicate_keys(events: pa.Table) -> Integers:

@@ -11,8 +11,8 @@ from typing import Literal, NamedTuple
 from contracts.aggregates import aggregate_traits
 from contracts.flags import Contract, Metric, RatioMetric
 from contracts.times import format_time
-from sinks.sql_text import literal, string_list
 from unit_metrics.query.metrics import group_by_source
+from unit_metrics.unit_values.eligibility import is_excluded_sql
 from unit_metrics.unit_values.observing import RANDOMISED_STATES
 from unit_metrics.unit_values.sliding import LOOKBACK
 
@@ -56,16 +56,6 @@ def overall_sql(metric: Metric | RatioMetric) -> str:
     if isinstance(metric, RatioMetric):
         return "sum(value) / sum(denominator)"
     return "avg(value)" if metric.quantile is None else f"quantile_cont(value, {metric.quantile})"
-
-
-def is_excluded_sql(contract: Contract) -> str:
-    """Return whether the flag file excludes an exposure by its `segments`."""
-    tests = []
-    if contract.exclusions:
-        tests.append(f"list_has_any(segments, {string_list(contract.exclusions)})")
-    if contract.eligible_segment is not None:
-        tests.append(f"len(segments) > 0 AND NOT list_contains(segments, {literal(contract.eligible_segment)})")
-    return f"({' OR '.join(tests)}) IS TRUE" if tests else "false"
 
 
 def _is_during(contract: Contract, states: Collection[str]) -> str:

@@ -107,6 +107,7 @@ def draw_events(rng, number):
     own, other = rng.sample(VARIATIONS, 2)
     about = {"attributes": {"plan": rng.choice(["team", "team", "free"]), "customer": customer}}
     about["segments"] = ["staff"] if rng.random() < 0.1 else []
+    about["attributes"] |= {"role": "staff"} if about["segments"] else {}
     for delay in [0, *rng.sample([300, 600, 1_800], rng.randrange(3))]:
         marks = {name: rng.random() < 0.2 for name in ("fallbackUsed", rng.choice(["failed", "cancelled"]))}
         variation = other if delay and rng.random() < 0.2 else own
@@ -142,7 +143,7 @@ class Drawn:
             rollbackWhen=self.rules,
             primaryMetric="m0",
             guardrailMetrics=[],
-            exclusions=["staff"],
+            exclusions=[{"role": "staff"} if seed % 2 else "staff"],
             states=[(state, since / DAY) for state, since in STATES],
         )
 
