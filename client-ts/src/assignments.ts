@@ -44,6 +44,11 @@ interface Details {
 }
 
 const UNDECIDED = /^(error|default|disabled)$/i;
+const ONE_SIDED_AFTER = 100; // evaluations on each side
+const USE_VARIANTS = "in place of a percentage rollout, split the traffic between two named variants";
+
+/** For each flag, how often it gave each variant; undefined stands for its default. */
+const resultsByFlag = new Map<string, Map<string | undefined, number>>();
 
 /** Converts an OpenFeature evaluation to an assignment; undefined after an error, a default or a disabled flag. */
 export function assignmentOf(
@@ -54,10 +59,15 @@ export function assignmentOf(
   checkOptions("assignmentOf()", options, ["unit", "attributes", "segments", "variations"]);
   if (!context?.targetingKey)
     warnOnce("the context has no targetingKey, so nothing is recorded; set it to the unit's ID");
-  if (!details?.variant || !context?.targetingKey || details.errorCode || UNDECIDED.test(details.reason ?? "")) {
-    return undefined;
-  }
+  if (!details || !context?.targetingKey) return undefined;
+
   const { flagKey, variant, reason, value } = details;
+  const isUndecided = details.errorCode || UNDECIDED.test(reason ?? "");
+  if (!isUndecided && !variant)
+    warnOnce(`${flagKey} assigns nothing, because the provider names no variant; ${USE_VARIANTS}`);
+  else warnIfOneSided(flagKey, isUndecided ? undefined : variant);
+  if (isUndecided || !variant) return undefined;
+
   const promised = typeof value === "string" ? { modelRoute: value } : value;
   return {
     flagKey,
@@ -69,6 +79,14 @@ export function assignmentOf(
     reason,
     promised: textsOf(promised, ROUTE_FIELDS),
   };
+}
+
+/** Warns of a percentage rollout whose remaining units get the default, as in Unleash and GrowthBook. */
+function warnIfOneSided(flagKey: string, variant: string | undefined): void {
+  const results = resultsByFlag.get(flagKey) ?? new Map<string | undefined, number>();
+  resultsByFlag.set(flagKey, results.set(variant, (results.get(variant) ?? 0) + 1));
+  if (results.size === 2 && results.has(undefined) && Math.min(...results.values()) >= ONE_SIDED_AFTER)
+    warnOnce(`${flagKey} assigns only one variation, and other units get its default; ${USE_VARIANTS}`);
 }
 
 function textsOf(source: unknown, names: string[]): Record<string, string> {

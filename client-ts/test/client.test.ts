@@ -120,3 +120,16 @@ test("a disabled flag assigns nothing, and its requests give heartbeats", (conte
   evidence.run(undefined, (run) => run.executed({ modelRoute: "gpt-4o" }));
   assert.deepEqual(published.outcomes[2]?.attributes, { modelRoute: "gpt-4o" });
 });
+
+test("a rollout that assigns one side or none gives one warning", (context) => {
+  const emitWarning = context.mock.method(process, "emitWarning", () => {});
+  const evaluate = (times: number, flagKey: string, reason: string, variant?: string) => {
+    for (let count = 0; count < times; count++)
+      assignmentOf({ flagKey, value: "m", variant, reason }, { targetingKey: "u" }, { unit: "user" });
+    return emitWarning.mock.calls.map((call) => String(call.arguments[0]).split(",")[0]);
+  };
+  evaluate(100, "partial", "DEFAULT");
+  assert.deepEqual(evaluate(99, "partial", "SPLIT", "candidate"), []);
+  evaluate(2, "partial", "SPLIT", "candidate");
+  assert.deepEqual(evaluate(2, "gate", "SPLIT"), ["partial assigns only one variation", "gate assigns nothing"]);
+});

@@ -11,6 +11,12 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+@functools.lru_cache(maxsize=1024)
+def warn_once(message: str) -> None:
+    """Log a problem of the service's set-up, which would otherwise repeat with every request."""
+    log.warning("%s", message)
+
+
 def never_raises(method: Callable[P, None]) -> Callable[P, None]:
     """Decorate a method to pass all exceptions, even for wrong arguments, to `self._on_error`."""
 

@@ -13,6 +13,7 @@ these to the names in the flag file, for all flags (`{"0": "control"}`) or by fl
 """
 
 import functools
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from types import MappingProxyType
@@ -23,7 +24,7 @@ from openfeature.provider import FeatureProvider
 
 from evidence_client.assignments import Assignments, NamesOfVariations, VariationNames
 from evidence_client.evidence import Evidence
-from evidence_client.guard import log, never_raises
+from evidence_client.guard import never_raises, warn_once
 
 if TYPE_CHECKING:
     from openfeature.evaluation_context import EvaluationContext
@@ -37,6 +38,8 @@ __all__ = ["EvidenceHook", "EvidenceProvider"]
 
 UNDECIDED: Final = frozenset({"ERROR", "DEFAULT", "DISABLED"})
 VALUE: Final = "value"  # the metric for the value of a tracked event
+_ONE_SIDED_AFTER: Final = 100  # evaluations on each side
+_USE_VARIANTS: Final = "in place of a percentage rollout, split the traffic between two named variants"
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -55,7 +58,8 @@ class EvidenceHook(Hook):
         """Store assignments in `assignments`; `variations` maps the provider's variants to the flag file's names."""
         self._assignments = assignments
         self._variations = VariationNames(variations)
-        self._warned_flags: set[str] = set()
+        self._results: defaultdict[str, Counter[str | None]] = defaultdict(Counter)
+        """For each flag, how often it gave each variant; None stands for its default."""
 
     def finally_after(
         self,
@@ -70,16 +74,27 @@ class EvidenceHook(Hook):
         if flag not in self._assignments.flags:
             return
         if not unit_id:
-            if flag not in self._warned_flags:
-                self._warned_flags.add(flag)
-                log.warning("%s was evaluated without a targeting key, so it assigns nothing; pass the unit's ID", flag)
+            warn_once(f"{flag} was evaluated without a targeting key, so it assigns nothing; pass the unit's ID")
             return
         reason = None if details.reason is None else str(details.reason)
-        if details.error_code is not None or not details.variant or (reason or "").upper() in UNDECIDED:
+        if details.error_code is not None or (reason or "").upper() in UNDECIDED:
             self._assignments.decided_nothing(flag, unit_id)
+            self._warn_if_one_sided(flag, None)
+        elif not details.variant:
+            self._assignments.decided_nothing(flag, unit_id)
+            warn_once(f"{flag} assigns nothing, because the provider names no variant; {_USE_VARIANTS}")
         else:
+            self._warn_if_one_sided(flag, details.variant)
             variation = self._variations.name(flag, details.variant)
             self._assignments.remember(flag, unit_id, variation, details.value, context.attributes, reason=reason)
+
+    def _warn_if_one_sided(self, flag: str, variant: str | None) -> None:
+        """Warn of a percentage rollout whose remaining units get the default, as in Unleash and GrowthBook."""
+        results = self._results[flag]
+        results[variant] += 1
+        variants = results.keys() - {None}
+        if len(variants) == 1 and min(results[None], results[variants.pop()]) >= _ONE_SIDED_AFTER:
+            warn_once(f"{flag} assigns only one variation, and other units get its default; {_USE_VARIANTS}")
 
 
 class EvidenceProvider:

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from evidence_client.assignments import Assignment, Assignments, NamesOfVariations, VariationNames
-from evidence_client.guard import none_on_error
+from evidence_client.guard import none_on_error, warn_once
 
 __all__ = ["Experiments"]
 
@@ -31,8 +31,16 @@ class Experiments:
     def assignment(self, user: Any, experiment: Any) -> Assignment | None:
         """Return the assignment in a result of `get_experiment`; None if the user is outside the test."""
         flag = experiment.name
-        groups = self._groups(flag) if flag in self.assignments.flags else []
-        unit_id = _unit_id(user, groups[0]["id_type"]) if groups else None
+        if flag not in self.assignments.flags:
+            return None
+        groups = self._groups(flag)
+        if not groups:
+            warn_once(
+                f"{flag} assigns nothing, because Statsig lists no experiment groups for it; "
+                "in place of a gate's pass percentage, use an experiment with uneven group sizes"
+            )
+            return None
+        unit_id = _unit_id(user, groups[0]["id_type"])
         if not unit_id:
             return None
 

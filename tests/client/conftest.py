@@ -8,7 +8,13 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from evidence_client import Evidence, MemoryPublisher, Route
+from evidence_client.guard import warn_once
 from tests.support.client.assignments import assigned
+
+
+@pytest.fixture(autouse=True)
+def _forget_warnings():
+    warn_once.cache_clear()
 
 
 class Handler(BaseHTTPRequestHandler):

@@ -67,6 +67,30 @@ def test_optimizely_assigns_only_by_experiments_and_named_deliveries(assignments
         assert Decisions(sdk, Assignments({"unknown": "user"})).assignment(unknown) is None
 
 
+@both_sdks
+def test_a_statsig_gate_gives_one_warning_with_the_fix(start, package, caplog):
+    with start(statsig_specs(20)) as sdk:
+        experiments = Experiments(sdk, Assignments({"gate": "user"}))
+        for user in map(package.StatsigUser, USERS[:2]):
+            gate = sdk.get_feature_gate(user, "gate")
+            assert experiments.assignment(user, gate) is None
+    assert caplog.text.count("use an experiment with uneven group sizes") == 1
+
+
+@pytest.mark.parametrize(
+    ("percent", "deliveries", "warnings"),
+    [(5, [], 1), (5, ["canary"], 1), (5, ["canary", "everyone"], 0), (100, [], 0)],
+)
+def test_an_optimizely_delivery_gives_a_warning_unless_both_sides_are_assigned(
+    assignments, caplog, percent, deliveries, warnings
+):
+    with optimizely_sdk(None, percent) as sdk:
+        decisions = Decisions(sdk, assignments, deliveries=deliveries)
+        for user in USERS[:200]:
+            decisions.assignment(sdk.create_user_context(user).decide(KEY))
+    assert caplog.text.count("pass deliveries=['canary', 'everyone']") == warnings
+
+
 def test_a_wrong_argument_is_logged_and_does_not_reach_the_request(assignments, caplog):
     assert Decisions(None, assignments).assignment("control") is None
     assert Experiments(None, assignments).assignment(None, "Test") is None

@@ -1,11 +1,12 @@
 """With the real GrowthBook SDK, the variations of experiments become assignments."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
 import pytest
-from growthbook import Experiment, GrowthBook, GrowthBookClient, Options, UserContext
+from growthbook import Experiment, FeatureResult, GrowthBook, GrowthBookClient, Options, UserContext
 
 from evidence_client import Assignments, Evidence, MemoryPublisher, Route
 from evidence_client.growthbook import Views
@@ -150,3 +151,71 @@ def test_a_run_publishes_a_growthbook_assignment(views: Views, opened: list[Grow
     assert [(each["variation"], each["modelRoute"]) for each in published.exposures] == [
         ("candidate", "support_model_b")
     ]
+
+
+def rollout(value: object = ROUTES[1], **more: Any) -> dict[str, Any]:
+    return {"force": value, "coverage": 0.2, "hashAttribute": "conversation_id", "condition": {"plan": "pro"}} | more
+
+
+RAMP: Final = split(
+    key="ramp_1",
+    variations=ROUTES[::-1],
+    weights=[0.5, 0.5],
+    coverage=0.4,
+    condition={"plan": "pro"},
+    meta=[{"key": "0"}, {"key": "1", "passthrough": True}],
+)
+
+
+def serve_many(views: Views, client: GrowthBook, plan: str) -> Counter[str | None]:
+    """Count the variations of 500 units, whose second evaluation no longer calls `on_experiment_viewed`."""
+    variations: Counter[str | None] = Counter()
+    for number in range(500):
+        client.set_attributes({"conversation_id": f"conv_{number}", "plan": plan})
+        _, served = (client.get_feature_value(FLAG, None) for _ in range(2))
+        assignment = views.assignments.of(FLAG, f"conv_{number}")
+        assert assignment is None or assignment.promised == Route.promised_by(served)
+        variations[assignment and assignment.variation] += 1
+    return variations
+
+
+@pytest.mark.parametrize(
+    ("rules", "expected"),
+    [
+        pytest.param([rollout()], {"candidate": 100, "control": 400}, id="rollout"),
+        pytest.param([rollout(coverage=None, range=[0.1, 0.3])], {"candidate": 100, "control": 400}, id="range"),
+        pytest.param([rollout(coverage=1)], {"candidate": 500}, id="full rollout"),
+        pytest.param([rollout("gpt-5"), {"force": "gpt-4.1"}], {"gpt-5": 100, "gpt-4.1": 400}, id="texts"),
+        pytest.param([rollout(value=True), {"force": False}], {"true": 100, "false": 400}, id="booleans"),
+        pytest.param([rollout("x" * 256), {"force": "y" * 257}], {"x" * 256: 100, "control": 400}, id="long texts"),
+        pytest.param([{"force": ROUTES[1]}, rollout()], {None: 500}, id="forced first"),
+        pytest.param([rollout(hashAttribute="absent")], {None: 500}, id="no unit"),
+        pytest.param([RAMP], {"candidate": 100, "control": 100, None: 300}, id="monitored ramp"),
+    ],
+)
+def test_both_sides_of_a_rollout_are_assigned_among_the_units_that_it_targets(
+    views: Views, opened: list[GrowthBook], rules: list[dict[str, Any]], expected: dict[str | None, int]
+) -> None:
+    client = client_for(views, opened, *rules)
+    assert serve_many(views, client, "pro") == pytest.approx(expected, abs=30)
+    assert serve_many(views, client, "free") == {None: 500}
+
+
+def test_the_keys_of_a_monitored_ramp_can_be_mapped(opened: list[GrowthBook]) -> None:
+    views = Views(Assignments({FLAG: "conversation"}), {"0": "new", "1": "old"})
+    assert serve_many(views, client_for(views, opened, RAMP), "pro").keys() == {"new", "old", None}
+
+
+@pytest.mark.asyncio
+async def test_the_asynchronous_client_assigns_the_units_that_a_rollout_leaves_out(views: Views) -> None:
+    client = GrowthBookClient(Options(on_feature_usage=views.used))
+    await client.initialize()
+    await client.set_features(features(rollout(coverage=0)))
+    await client.get_feature_value(FLAG, None, UserContext(attributes={"conversation_id": "conv_1", "plan": "pro"}))
+    await client.close()
+    assert [each.variation for each in views.assignments.all_of("conv_1")] == ["control"]
+
+
+def test_a_callback_that_cannot_see_the_rules_gives_a_warning(views: Views, caplog: pytest.LogCaptureFixture) -> None:
+    views.used(FLAG, FeatureResult(ROUTES[1], "force"), UserContext())
+    assert "use an experiment rule" in caplog.text

@@ -293,3 +293,21 @@ def test_the_wrapper_passes_on_events_of_the_provider(client: OpenFeatureClient,
     assert seen[0].flags_changed == [FLAG]
     assert client.get_metadata().name == api.get_client().get_metadata().name
     assert api.get_provider_metadata().name == "In-Memory Provider"
+
+
+@pytest.mark.parametrize(
+    ("results", "warning"),
+    [
+        ({"no variant": 2}, "names no variant"),
+        ({"candidate": 100, "default": 101}, "assigns only one variation"),
+        ({"candidate": 99, "default": 101}, None),
+        ({"control": 1, "candidate": 100, "default": 101}, None),
+    ],
+)
+def test_a_rollout_that_assigns_one_side_or_none_gives_one_warning(
+    client: OpenFeatureClient, caplog: pytest.LogCaptureFixture, results: dict[str, int], warning: str | None
+) -> None:
+    for result, times in results.items():
+        for _ in range(times):
+            client.get_object_value(FLAG, {}, context_of(result))
+    assert [warning in message for message in caplog.messages] == ([True] if warning else [])

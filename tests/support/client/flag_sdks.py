@@ -76,7 +76,7 @@ def statsig_legacy(rules):
         sdk.shutdown()
 
 
-def optimizely_sdk(percent):
+def optimizely_sdk(percent, delivered_percent=None):
     """Return the SDK; None leaves out the experiment, as for a disabled rule. Everyone else gets control."""
     variations = [
         {"id": key, "key": key, "featureEnabled": True, "variables": [{"id": "model", "value": model}]}
@@ -92,7 +92,9 @@ def optimizely_sdk(percent):
     flag = {"id": "1", "key": KEY, "rolloutId": "r", "experimentIds": [each["id"] for each in experiments]}
     flag["variables"] = [{"id": "model", "key": "modelRoute", "type": "string", "defaultValue": "default"}]
     datafile = {"version": "4", "projectId": "1", "accountId": "1", "revision": "1", "experiments": experiments}
-    datafile |= {"featureFlags": [flag], "rollouts": [{"id": "r", "experiments": [rule("everyone", control=10_000)]}]}
+    deliveries = [] if delivered_percent is None else [rule("canary", candidate=100 * delivered_percent)]
+    deliveries.append(rule("everyone", control=10_000))
+    datafile |= {"featureFlags": [flag], "rollouts": [{"id": "r", "experiments": deliveries}]}
     datafile |= {name: [] for name in ("groups", "events", "audiences", "attributes")}
     silent = SimpleNamespace(dispatch_event=lambda _: None)
     offline = {
