@@ -1,6 +1,7 @@
 /** Measures the model calls of the Vercel AI SDK, whose middleware sees one format for all providers. */
 
 import { subscribe } from "node:diagnostics_channel";
+import { readFees } from "./fees.ts";
 import type { Reply, Role } from "./reply.ts";
 import type { Request } from "./request.ts";
 
@@ -10,14 +11,19 @@ interface Part {
   delta?: string;
   text?: string;
   content?: Part[];
+  toolName?: string;
   providerExecuted?: boolean;
   modelId?: string;
   response?: { modelId?: string };
   finishReason?: { unified?: string; raw?: string };
-  providerMetadata?: { openai?: { serviceTier?: string } };
+  providerMetadata?: {
+    openai?: { serviceTier?: string };
+    google?: { groundingMetadata?: { webSearchQueries?: string[] } };
+  };
   usage?: {
     inputTokens?: { total?: number; cacheRead?: number; cacheWrite?: number };
     outputTokens?: { total?: number };
+    raw?: unknown;
   };
 }
 
@@ -160,10 +166,13 @@ function observe(stream: ReadableStream, request: Request, reply: Reply, onEnd: 
   });
 }
 
-function readContent({ type, text, delta, providerExecuted }: Part, reply: Reply): void {
+function readContent({ type, text, delta, toolName, providerExecuted }: Part, reply: Reply): void {
   if (type === "text" || type === "text-delta") reply.noteContent(text ?? delta);
   else reply.noteContent(type === "file");
   reply.callsTool ||= (type === "tool-call" && !providerExecuted) || type === "tool-approval-request";
+  // The service chooses a tool's name, so the name does not tell its fee. Calls of MCP servers have none.
+  if (type === "tool-call" && providerExecuted && !toolName?.startsWith("mcp."))
+    reply.unlistedFee = "a provider's tool";
 }
 
 function read(part: Part, reply: Reply): void {
@@ -192,4 +201,6 @@ function read(part: Part, reply: Reply): void {
     cacheWriteTokens: usage?.inputTokens?.cacheWrite,
     serviceTier: providerMetadata?.openai?.serviceTier,
   });
+  readFees(usage?.raw, reply);
+  if (providerMetadata?.google?.groundingMetadata?.webSearchQueries?.length) reply.unlistedFee = "grounding";
 }

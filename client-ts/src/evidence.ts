@@ -8,7 +8,7 @@ import type { Assignment } from "./assignments.ts";
 import * as events from "./events.ts";
 import { HeartbeatSchedule } from "./heartbeats.ts";
 import { awaitHeaders, isApiPromise } from "./openai.ts";
-import { loadListPrices, type Prices } from "./prices.ts";
+import { type Prices, Pricing } from "./prices.ts";
 import type { Counts, Message, Publisher } from "./publisher.ts";
 import { Request } from "./request.ts";
 import { followReturned, type InRun } from "./returned-streams.ts";
@@ -34,7 +34,7 @@ type Unit = Assignment | string | null | undefined;
 /** Records exposures, outcomes and guardrails. Create one instance per service. */
 export class Evidence {
   readonly #publisher: Publisher;
-  readonly #prices: Prices[];
+  readonly #pricing: Pricing;
   readonly #idleMs: number;
   readonly #current = new AsyncLocalStorage<Request>();
   readonly #open = new Set<Request>();
@@ -45,7 +45,7 @@ export class Evidence {
     checkOptions("new Evidence()", options, ["prices", "idleMs"]);
     const { prices, idleMs = 300_000 } = options;
     this.#publisher = publisher;
-    this.#prices = [...(prices ? [prices] : []), ...loadListPrices()];
+    this.#pricing = new Pricing(prices);
     this.#idleMs = idleMs;
   }
 
@@ -140,7 +140,7 @@ export class Evidence {
       this.#heartbeats.noteExposure(known.flagKey, Date.now());
       return [
         events.exposure(known, { ...request.exposure(), traceId }, { eventId, at: request.beganAt }),
-        events.outcome(known, "ai_model_call", request.measure(this.#prices), { eventId: `${eventId}.call` }),
+        events.outcome(known, "ai_model_call", request.measure(this.#pricing), { eventId: `${eventId}.call` }),
       ];
     });
     if (!assignment && request.ending === "answered") this.#publish(request, () => this.#dueHeartbeats(request));

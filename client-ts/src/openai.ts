@@ -1,5 +1,6 @@
 /** Measures what the openai package returns: chat completions and responses, whole or streamed. */
 
+import { readFees } from "./fees.ts";
 import type { Reply, Role } from "./reply.ts";
 import type { Request } from "./request.ts";
 
@@ -8,6 +9,8 @@ type Json = any;
 
 /** Calls of tools that the service runs itself, before it calls the model again. */
 const OWN_TOOL = /^((function|custom_tool|computer|local_shell|shell|apply_patch)_call|mcp_approval_request)$/;
+/** Tools whose fees are not in the reported usage. */
+const BILLED_TOOL = /^(code_interpreter|file_search|image_generation)_call$/;
 /** What the model and its provider do on the way to an answer. */
 const PREPARATION =
   /^(reasoning|thinking|compaction|mcp_list_tools|(mcp|web_search|file_search|code_interpreter)_call)$/;
@@ -22,7 +25,12 @@ export function measure(result: Json, request: Request, role: Role): void {
   else if (result?.on && result.done) followRunner(result, request, role);
   else if (result?.getReader || result?.pipe) request.add(role).finishUnread();
   else if (result?.[Symbol.asyncIterator]) followStream(result, request, role);
-  else readWhole(result, request.add(role));
+  else if (!isRepeated(result, request.replies[role].at(-1))) readWhole(result, request.add(role));
+}
+
+/** Returns whether a response is the final one of a stream or runner that has already been measured. */
+function isRepeated(response: Json, last?: Reply): boolean {
+  return last?.source ? last.source === response : Boolean(last?.id && last.id === response?.id);
 }
 
 /** Returns whether this is the package's own promise. Awaiting it consumes the body, which `asResponse` needs. */
@@ -99,7 +107,7 @@ class ChunkReader {
   }
 
   read(chunk: unknown): void {
-    this.reply ??= this.#request.add(this.#role);
+    if (!this.reply || beginsCall(chunk, this.reply)) this.reply = this.#request.add(this.#role);
     read(chunk, this.reply);
     if (!this.reply.isRecognised) this.reply.noteOutput();
     this.#request.noteActivity();
@@ -123,6 +131,16 @@ class ChunkReader {
     else if (!this.reply.isRecognised) this.reply.finishUnread();
     this.#request.noteActivity();
   }
+}
+
+/** Returns whether a stream's item starts another model call, as in a generator over the calls of a tool loop. */
+function beginsCall(item: Json, reply: Reply): boolean {
+  if (!reply.isComplete) return false;
+  if (item?.type === "response.created" || item?.object === "response") return true;
+  const { message, delta } = item?.choices?.[0] ?? {};
+  if (message && !delta) return true;
+  const hasOutput = delta?.content || delta?.tool_calls?.length;
+  return Boolean(hasOutput) && (item.id !== reply.id || (reply.callsTool && reply.usage.outputTokens !== undefined));
 }
 
 function followStream(stream: Json, request: Request, role: Role): void {
@@ -157,6 +175,9 @@ function followRunner(runner: Json, request: Request, role: Role): void {
     return;
   }
 
+  const earlierCompletions: unknown[] = runner.allChatCompletions?.() ?? [];
+  for (const completion of earlierCompletions) readWhole(completion, request.add(role));
+
   // Leaving a loop aborts the runner, which would look like a deadline.
   let hasReaderLeft = false;
   const iterate = runner[Symbol.asyncIterator]?.bind(runner);
@@ -173,7 +194,7 @@ function followRunner(runner: Json, request: Request, role: Role): void {
   }
 
   const reader = new ChunkReader(request, role, () => true);
-  let hasCompletion = false;
+  let hasCompletion = earlierCompletions.length > 0;
   for (const name of ["chunk", "event"]) runner.on(name, (chunk: unknown) => reader.read(chunk));
   runner.on("chatCompletion", (completion: unknown) => {
     if (!reader.reply) readWhole(completion, request.add(role));
@@ -191,6 +212,7 @@ function followRunner(runner: Json, request: Request, role: Role): void {
 }
 
 function readWhole(response: unknown, reply: Reply): void {
+  reply.source = response;
   read(response, reply);
   if (reply.isRecognised || reply.failed) reply.isComplete = true;
   else reply.finishUnread();
@@ -201,6 +223,7 @@ function read(item: Json, reply: Reply): void {
     const body = item.response ?? item; // an event of the Responses API has the response so far
     reply.isRecognised ||= Boolean(body.choices || body.usage?.prompt_tokens);
     reply.isRecognised ||= body.object === "response" || /^response\./.test(item.type);
+    reply.id = body.id || reply.id;
     reply.usage.model = body.model || reply.usage.model;
     reply.usage.serviceTier = body.service_tier ?? reply.usage.serviceTier;
     reply.failed ||= Boolean(body.error) || item.type === "error";
@@ -230,6 +253,9 @@ function readChoice({ delta, message, text, error, finish_reason }: Json, reply:
 function readOutput({ status, output, incomplete_details }: Json, reply: Reply): void {
   if (status === "queued" || status === "in_progress") return;
   readContent(output, reply);
+  const isSearch = ({ type, action }: Json) => type === "web_search_call" && (action?.type ?? "search") === "search";
+  reply.extras.web_searches = output?.filter(isSearch).length;
+  reply.unlistedFee = output?.find(({ type }: Json) => BILLED_TOOL.test(type))?.type;
   reply.finish(incomplete_details?.reason ?? status);
 }
 
@@ -259,6 +285,6 @@ function readUsage(usage: Json, reply: Reply): void {
     outputTokens: Math.max(outputTokens, usage.total_tokens - inputTokens || 0), // some count reasoning only in the total
     cacheReadTokens: details?.cached_tokens,
     cacheWriteTokens: details?.cache_write_tokens,
-    cost: typeof usage.cost === "number" && !usage.is_byok ? usage.cost : undefined,
   });
+  readFees(usage, reply);
 }

@@ -1,55 +1,92 @@
 /** The cost of a model call. List prices are from the optional package @pydantic/genai-prices, which works offline. */
 
 import { createRequire } from "node:module";
-import type { Usage } from "./reply.ts";
+import { type Calculate, Rates } from "./rates.ts";
+import type { Reply, Usage } from "./reply.ts";
 import { warnOnce } from "./warnings.ts";
 
+type KnownUsage = Usage & { model: string; inputTokens: number; outputTokens: number };
+
 /** Returns the cost of a call whose model and tokens are known; undefined if its price is unknown. */
-export type Prices = (
-  usage: Usage & { model: string; inputTokens: number; outputTokens: number },
-) => number | undefined;
+export type Prices = (usage: KnownUsage) => number | undefined;
 
 const STANDARD_TIER = /^(auto|default|standard|on_demand)$/;
 
-/** Returns the stated cost, or else the cost from the first price list that has the model. */
-export function costOf(usage: Usage, lists: Prices[]): number | undefined {
-  const { model, inputTokens, outputTokens } = usage;
-  let cost = usage.cost;
-  if (!model || inputTokens === undefined || outputTokens === undefined) return cost;
-  try {
-    for (const prices of lists) cost ??= prices({ ...usage, model, inputTokens, outputTokens });
-  } catch {
-    // A failing price list leaves the other metrics intact.
-  }
-  return cost;
-}
+export class Pricing {
+  readonly #ownPrices?: Prices;
+  readonly #library = loadListPrices();
+  /** Each model's rates during one minute, because some rates depend on the time of day. */
+  readonly #rates = new Map<string, Rates | undefined>();
+  #minute = 0;
 
-/** Loads the list prices, if they are installed. That takes a moment, so it is done before any request. */
-export function loadListPrices(): Prices[] {
-  let library: typeof import("@pydantic/genai-prices");
-  try {
-    library = createRequire(import.meta.url)("@pydantic/genai-prices");
-  } catch {
-    return [warnOfMissingPrices];
+  constructor(ownPrices?: Prices) {
+    this.#ownPrices = ownPrices;
   }
-  const listPrice: Prices = (usage) => {
-    if (!STANDARD_TIER.test(usage.serviceTier ?? "default")) return undefined;
+
+  /** Returns the stated cost, or else the service's own price, or else the list price. */
+  costOf(reply: Reply): number | undefined {
+    const { model, inputTokens, outputTokens, cost } = reply.billedUsage;
+    if (cost !== undefined || !model) return cost;
+    if (inputTokens === undefined || outputTokens === undefined) {
+      if (reply.isRecognised && reply.isComplete && !reply.failed)
+        warnOnce(`a call of ${model} has no cost, because it reports no usage; in a stream, set include_usage`);
+      return undefined;
+    }
+    try {
+      const usage = { ...reply.usage, model, inputTokens, outputTokens };
+      return this.#ownPrices?.(usage) ?? this.#listPrice(usage, reply);
+    } catch {
+      return undefined; // a failing price list leaves the other metrics intact
+    }
+  }
+
+  #listPrice(usage: KnownUsage, { extras, unlistedFee }: Reply): number | undefined {
+    if (!this.#library) {
+      warnOnce(
+        "costs are unknown, because the list prices cannot be loaded; install @pydantic/genai-prices " +
+          "(in node_modules next to a bundle), or pass the option prices",
+      );
+      return undefined;
+    }
+    const unlisted = STANDARD_TIER.test(usage.serviceTier ?? "default") ? unlistedFee : "its service tier";
     const tokens = {
       input_tokens: usage.inputTokens,
       output_tokens: usage.outputTokens,
       cache_read_tokens: usage.cacheReadTokens ?? 0,
       cache_write_tokens: usage.cacheWriteTokens ?? 0,
     };
-    const [name = "", providerId] = usage.model.split("/").reverse(); // gateways write openai/gpt-4.1
-    const price = library.calcPrice(tokens, name, { providerId }) ?? library.calcPrice(tokens, name);
-    return price?.total_price || undefined;
-  };
-  return [listPrice];
+    const price = unlisted ? undefined : this.#ratesOf(usage.model)?.price(tokens, extras);
+    if (price) return price;
+    warnOnce(
+      `a call of ${usage.model} has no cost, because ${unlisted ?? "it"} has no list price; pass the option prices`,
+    );
+    return undefined;
+  }
+
+  #ratesOf(model: string): Rates | undefined {
+    const minute = Math.floor(Date.now() / 60_000);
+    if (minute !== this.#minute) this.#rates.clear();
+    this.#minute = minute;
+
+    if (!this.#rates.has(model)) {
+      const [name = "", providerId] = model.split("/").reverse(); // gateways write openai/gpt-4.1
+      const calculate: Calculate = (counts) =>
+        this.#library?.calcPrice(counts, name, { providerId }) ?? this.#library?.calcPrice(counts, name);
+      this.#rates.set(model, Rates.of(calculate));
+    }
+    return this.#rates.get(model);
+  }
 }
 
-function warnOfMissingPrices(): undefined {
-  warnOnce(
-    "costs are unknown, because the list prices cannot be loaded; install @pydantic/genai-prices " +
-      "(in node_modules next to a bundle), or pass the option prices",
-  );
+/** Loads the list prices, if they are installed. That takes a moment, so it is done before any request. */
+function loadListPrices(): Calculator | undefined {
+  try {
+    return createRequire(import.meta.url)("@pydantic/genai-prices");
+  } catch {
+    return undefined;
+  }
+}
+
+interface Calculator {
+  calcPrice(counts: Parameters<Calculate>[0], model: string, options?: { providerId?: string }): ReturnType<Calculate>;
 }

@@ -37,6 +37,13 @@ const ENDINGS = new Map(
 
 export class Reply {
   usage: Usage = {};
+  /** Billed quantities besides plain tokens, under the names that genai-prices uses. */
+  readonly extras: Record<string, number | undefined> = {};
+  /** Something that was billed and has no list price, in words. */
+  unlistedFee?: string;
+  /** The response's ID, and the response itself unless it was streamed. */
+  id?: string;
+  source?: unknown;
   ending?: Ending;
   isComplete = false;
   failed = false;
@@ -54,6 +61,11 @@ export class Reply {
   get isEmpty(): boolean {
     if (!this.isComplete || this.failed || this.ending === "refused" || this.ending === "filtered") return false;
     return this.hasContent === false && !this.callsTool;
+  }
+
+  /** An unfinished stream has at most a running count of its output, which the provider has exceeded. */
+  get billedUsage(): Usage {
+    return this.isComplete ? this.usage : { ...this.usage, outputTokens: undefined, cost: undefined };
   }
 
   /** Records text or media for the user, or its absence. White space alone is no answer. */

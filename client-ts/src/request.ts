@@ -2,7 +2,7 @@
 
 import type { Route } from "./assignments.ts";
 import type { Exposure, Metrics } from "./events.ts";
-import { costOf, type Prices } from "./prices.ts";
+import type { Pricing } from "./prices.ts";
 import { Reply, type Role } from "./reply.ts";
 
 /** An `abort` is a deadline or a user who left; its signal does not say which. */
@@ -157,8 +157,9 @@ export class Request {
   }
 
   /** Returns the metrics of all model calls. A total is unknown if any call's value is unknown. */
-  measure(prices: Prices[]): Metrics {
-    const usages = [...this.replies.step, ...this.replies.helper].map((reply) => reply.usage);
+  measure(pricing: Pricing): Metrics {
+    const replies = [...this.replies.step, ...this.replies.helper];
+    const usages = replies.map((reply) => reply.billedUsage);
     const total = (parts: (number | undefined)[]) =>
       parts.length || this.isCached ? parts.reduce((sum: number, part) => sum + (part ?? Number.NaN), 0) : undefined;
     const since = (time = Number.NaN) => Math.round((time - this.#started) * 1000) / 1000;
@@ -168,7 +169,7 @@ export class Request {
       timeToFirstTokenMs: since(this.#answer?.firstTokenAt),
       inputTokens: total(usages.map((usage) => usage.inputTokens)),
       outputTokens: total(usages.map((usage) => usage.outputTokens)),
-      estimatedCost: total(usages.map((usage) => costOf(usage, prices))),
+      estimatedCost: total(replies.map((reply) => pricing.costOf(reply))),
       modelCalls: total(usages.map(() => 1)),
       refused: ending && ending === "refused",
       filtered: ending && ending === "filtered",

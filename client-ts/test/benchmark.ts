@@ -7,7 +7,11 @@ import { Evidence, kafkaPublisher } from "../src/index.ts";
 const ROUNDS = 10;
 const RUNS = 30;
 const assignment = { flagKey: "route", unitId: "u", variation: "candidate", assignmentUnit: "user" };
-const completion = { model: "gpt-4.1", choices: [], usage: { prompt_tokens: 100, completion_tokens: 20 } };
+const completion = {
+  model: "gpt-4.1",
+  choices: [{ message: { content: "word" }, finish_reason: "stop" }],
+  usage: { prompt_tokens: 100, completion_tokens: 20 },
+};
 const finish = {
   finishReason: { unified: "stop" as const, raw: "stop" },
   usage: {

@@ -4,13 +4,14 @@ import re
 import time
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
-from typing import Any, Final
+from typing import Final
 
 from evidence_client.assignments import Route
+from evidence_client.bills import Bill
 from evidence_client.events import NOT_USED
-from evidence_client.prices import Prices, cost_of
+from evidence_client.prices import Prices
 from evidence_client.reading import ReplyReader
-from evidence_client.responses import ModelReply
+from evidence_client.responses import ModelReply, RequestMemory
 
 CACHE: Final = "cache"
 """The model route of a cache hit."""
@@ -25,15 +26,16 @@ class CallState:
     trace_id: str | None
     allows_empty: bool = False
     started: float = field(default_factory=time.perf_counter)
+    memory: RequestMemory = field(default_factory=RequestMemory)
     reported: Route | None = None
     """The route that the service stated last."""
     names_model: bool = False
     """Whether the reported route's model takes precedence over the model in the answer."""
     fallback_used: bool = False
     readers: list[ReplyReader] = field(default_factory=list)
-    """The response reader of each model call, including helper calls such as a classifier (see `Run.used`)."""
+    """A reader for each response, stream or result, including those of helper calls (see `Run.used`)."""
     steps: list[ReplyReader] = field(default_factory=list)
-    """The response readers of the model calls that were passed to `Run.answered`."""
+    """The readers of what was passed to `Run.answered`."""
     answer_reader: ReplyReader | None = None
     is_cached: bool = False
     stated_settings: dict[str, str] = field(default_factory=dict)
@@ -46,6 +48,11 @@ class CallState:
     def answer(self) -> ModelReply | None:
         """The reply that the user got."""
         return None if self.answer_reader is None else self.answer_reader.reply
+
+    @property
+    def step_replies(self) -> list[ModelReply]:
+        """The model calls that led to the answer, in order."""
+        return [reply for reader in self.steps for reply in reader.replies.steps]
 
     def report(self, route: Route) -> None:
         """Record the route that the service reports.
@@ -72,7 +79,7 @@ class CallState:
 
     def add_helper(self) -> ReplyReader:
         self.is_measured = True
-        reader = ReplyReader()
+        reader = ReplyReader(self.memory)
         self.readers.append(reader)
         return reader
 
@@ -96,7 +103,7 @@ class CallState:
 
     @property
     def fell_back(self) -> bool:
-        return self.fallback_used or any(step.reply.fell_back for step in self.steps)
+        return self.fallback_used or any(reply.fell_back for reply in self.step_replies)
 
     @property
     def failed(self) -> bool:
@@ -109,8 +116,7 @@ class CallState:
         """Whether the last reply is empty, and the tool-calling steps that led to it had no text or media either."""
         if self.allows_empty or self.answer is None or not self.answer.is_empty:
             return False
-        earlier_replies = (step.reply for step in reversed(self.steps[:-1]))
-        same_turn = takewhile(lambda reply: reply.calls_tool, earlier_replies)
+        same_turn = takewhile(lambda reply: reply.calls_tool, reversed(self.step_replies[:-1]))
         return not any(reply.has_content for reply in same_turn)
 
     @property
@@ -121,37 +127,40 @@ class CallState:
         """
         if self.failed:
             return False
-        if self.answer is None:
+        reader = self.answer_reader
+        if reader is None:
             return self.raised is not None and self.reported is None
-        if self.answer.calls_tool and self.raised is not None:
+        if reader.reply.calls_tool and (self.raised is not None or reader.was_interrupted):
             return True
-        if self.answer.is_complete:
+        if reader.reply.is_complete:
             return False
-        if self.answer.has_output:
-            return self.answer.was_interrupted or self.raised not in (None, GeneratorExit)
-        return self.raised is not None or self.answer.is_observed
+        if reader.reply.has_output:
+            return reader.was_interrupted or self.raised not in (None, GeneratorExit)
+        return self.raised is not None or reader.is_observed
 
     @property
     def awaits_stream(self) -> bool:
         """Whether the `with` block has left a stream to be read later, as a streaming web handler does."""
-        answer = self.answer
-        if self.raised is not None or answer is None or not answer.is_passed_on:
+        reader = self.answer_reader
+        if self.raised is not None or reader is None or not reader.is_passed_on:
             return False
-        return answer.ended_at is None and not answer.is_observed and not answer.has_output
+        return reader.ended_at is None and not reader.is_observed and not reader.reply.has_output
 
     def route(self, promised: Route) -> Route | None:
         """Return the route of the exposure; None if nothing ran."""
         if self.reported is None:
             return promised if self.raised else None
-        if self.answer is not None and self.answer.usage.model and not self.names_model:
-            return replace(self.reported, model_route=self._stray_model(promised) or self.answer.usage.model)
+        steps = [] if self.answer_reader is None or self.names_model else self.answer_reader.replies.steps
+        if model := next((reply.usage.model for reply in reversed(steps) if reply.usage.model), None):
+            return replace(self.reported, model_route=self._stray_model(promised) or model)
         return self.reported
 
     def settings(self, route: Route) -> dict[str, str]:
         """Return the exposure's settings: the stated settings, plus any models that ran but are not in its route."""
-        helpers = [reader for reader in self.readers if reader not in self.steps]
+        helpers = [reply for reader in self.steps for reply in reader.replies.helpers]
+        helpers += [reply for reader in self.readers if reader not in self.steps for reply in reader.replies.all]
         models_by_setting = {
-            "stepModels": [] if self.names_model else _models(self.steps),
+            "stepModels": [] if self.names_model else _models(self.step_replies),
             "helperModels": _models(helpers),
         }
         settings = dict(self.stated_settings)
@@ -165,31 +174,40 @@ class CallState:
 
         The exposure would otherwise hide that model.
         """
-        models = _models(self.steps)
+        models = _models(self.step_replies)
         if len(set(models)) <= 1 or not _is_same_model(models[-1], promised.model_route):
             return None
         return next((model for model in models if not _is_same_model(model, promised.model_route)), None)
 
-    def measure(self, prices: Prices | None) -> dict[str, float | None]:
-        """Return the metrics of the call. A total is unknown if any model call's value is unknown."""
+    def bill(self, prices: Prices | None) -> Bill:
+        if not self.readers and not self.is_cached:
+            return Bill(prices, None, None, None, None)
+        bill = Bill(prices)
+        route = self.reported.model_route if self.reported else None
+        for reader in self.readers:
+            is_step = reader in self.steps
+            bill.add(
+                reader, route if is_step else None, is_route_stated=self.names_model and reader is self.answer_reader
+            )
+        return bill
+
+    def measure(self, bill: Bill) -> dict[str, float | None]:
+        """Return the metrics of the call."""
         ended_at = time.perf_counter()
         first_token_at = None
-        if self.answer is not None:
-            first_token_at = self.answer.first_token_at
+        if self.answer_reader is not None:
+            first_token_at = self.answer_reader.first_token_at
             was_interrupted = self.raised is not None and (self.failed or self.cancelled)
             if not was_interrupted:
-                ended_at = self.answer.ended_at or ended_at
+                ended_at = self.answer_reader.ended_at or ended_at
 
-        replies = [reader.reply for reader in self.readers]
-        route = self.reported.model_route if self.reported else None
-        costs = [cost_of(reader.reply, prices, route if reader in self.steps else None) for reader in self.readers]
         return {
             "latencyMs": self._milliseconds(ended_at),
             "timeToFirstTokenMs": self._milliseconds(first_token_at),
-            "inputTokens": self._total([reply.usage.input_tokens for reply in replies]),
-            "outputTokens": self._total([reply.usage.output_tokens for reply in replies]),
-            "estimatedCost": self._total(costs),
-            "modelCalls": self._total([1 + len(reply.earlier_models) for reply in replies]),
+            "inputTokens": bill.input_tokens,
+            "outputTokens": bill.output_tokens,
+            "estimatedCost": bill.cost,
+            "modelCalls": bill.model_calls,
             **self._endings(),
         }
 
@@ -206,15 +224,10 @@ class CallState:
     def _milliseconds(self, until: float | None) -> float | None:
         return None if until is None else round((until - self.started) * 1000, 3)
 
-    def _total(self, parts: list[Any]) -> float | None:
-        is_known = (parts or self.is_cached) and None not in parts
-        return sum(parts) if is_known else None
 
-
-def _models(readers: list[ReplyReader]) -> list[str]:
+def _models(replies: list[ModelReply]) -> list[str]:
     """Return the models that answered these calls, in order."""
-    replies = [reader.reply for reader in readers if not reader.reply.failed]
-    return [model for reply in replies for model in (*reply.earlier_models, reply.usage.model) if model]
+    return [reply.usage.model for reply in replies if reply.usage.model and not reply.failed]
 
 
 def _is_same_model(model: str, assigned: str | None) -> bool:

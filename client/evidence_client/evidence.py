@@ -16,6 +16,7 @@ from evidence_client.assignments import DAY_S, Assignment, Route
 from evidence_client.calls import CallState
 from evidence_client.events import InvalidEvent, Kind, Metrics, TooLarge
 from evidence_client.guard import never_raises
+from evidence_client.loops import watch_loops
 from evidence_client.prices import Prices, load_list_prices
 from evidence_client.publisher import Counts, Publisher, SkipReason
 from evidence_client.recent import ExpiringCache
@@ -66,6 +67,7 @@ class Evidence:
         self._call_event = call_event
         self._prices = prices
         load_list_prices()
+        watch_loops()
         self.now = clock
 
     def run(
@@ -169,7 +171,10 @@ class Evidence:
             settings=call.settings(route),
         )
         if call.is_measured and assignment is not None:
-            self.outcome(assignment, self._call_event, call.measure(self._prices), event_id=f"{event_id}.call")
+            bill = call.bill(self._prices)
+            self.outcome(assignment, self._call_event, call.measure(bill), event_id=f"{event_id}.call")
+            if bill.gaps:
+                self.skip("odd_value", f"a request has no cost: {bill.gaps[0]}")
 
     def expose(  # noqa: PLR0913  # the fields of an exposure
         self,

@@ -1,12 +1,14 @@
 """The cost of a model call. List prices are from the optional package genai-prices, which makes no requests."""
 
 import re
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any, Final, SupportsFloat
 
+from evidence_client.rates import Rates
 from evidence_client.responses import Api, BillingDetails, ModelReply, Usage
 
 Prices = Callable[[Usage], SupportsFloat | None]
@@ -23,17 +25,12 @@ _EXTRACTORS: Final[dict[Api, tuple[str, str]]] = {
 _BEDROCK_ID: Final = re.compile(r"(?:[a-z-]+\.)+[a-z]|.+-v[0-9]+:[0-9]")
 
 
-def cost_of(reply: ModelReply, own_prices: Prices | None, route: str | None = None) -> float | None:
-    """Return the cost from the first source that knows it: the caller, `own_prices`, the response, the price list.
-
-    `route` is the exposure's model, which is used if the response names no model.
-    """
-    usage = replace(reply.usage, model=reply.usage.model or route)
+def cost_of(reply: ModelReply, model: str | None, own_prices: Prices | None) -> float | None:
+    """Return the cost from the first source that knows it: `own_prices`, the response, the price list."""
+    usage = reply.usage if model == reply.usage.model else replace(reply.usage, model=model)
     has_usage = None not in (usage.model, usage.input_tokens, usage.output_tokens)
     with suppress(Exception):  # a failing price list leaves the other metrics intact
-        cost = reply.cost
-        if cost is None and has_usage and own_prices is not None:
-            cost = own_prices(usage)
+        cost = own_prices(replace(usage)) if has_usage and own_prices is not None else None
         if cost is None:
             cost = reply.stated_cost
         if cost is None and has_usage:
@@ -64,8 +61,8 @@ def _list_price(usage: Usage, bill: BillingDetails) -> float | None:
         return None
 
     name, provider, model = listing
-    rates = [variant.when for variant in getattr(model, "price_variants", None) or ()]
-    if any(value != "default" and {option: value} not in rates for option, value in bill.options.items()):
+    variants = [variant.when for variant in getattr(model, "price_variants", None) or ()]
+    if any(value != "default" and {option: value} not in variants for option, value in bill.options.items()):
         return None
 
     counts = {"cache_read_tokens": usage.cache_read_tokens, "cache_write_tokens": usage.cache_write_tokens}
@@ -73,11 +70,16 @@ def _list_price(usage: Usage, bill: BillingDetails) -> float | None:
     if bill.api is not None:
         counts |= vars(_extract(bill.api, bill, provider))
     counts = {unit: amount for unit, amount in counts.items() if amount or unit not in bill.counts}
-    context = {"price_context": bill.options} if bill.options and rates else {}
-    price = library.calc_price(library.Usage(**counts), name, provider_id=provider.id, **context)
-    if counts.get("web_searches") and price.model_price.web_searches_kcount is None:
-        return None
-    return float(price.total_price) or None
+    options = tuple(bill.options.items()) if variants else ()
+    return _rates(name, provider.id, options, minute=int(time.time() // 60)).price(counts) or None
+
+
+@lru_cache(maxsize=1024)
+def _rates(name: str, provider_id: str, options: tuple[tuple[str, str], ...], minute: int) -> Rates:  # noqa: ARG001
+    """Return a model's rates. They are cached by the minute, because some depend on the time of day."""
+    library = load_list_prices()
+    context = {"price_context": dict(options)} if options else {}
+    return Rates(lambda counts: library.calc_price(library.Usage(**counts), name, provider_id=provider_id, **context))
 
 
 def _extract(api: Api, bill: BillingDetails, provider: Any) -> object:  # noqa: ANN401

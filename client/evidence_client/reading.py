@@ -1,4 +1,4 @@
-"""Reads a model's response or stream into a `ModelReply`.
+"""Reads a response, a stream or an agent's result into one `ModelReply` for each of its model calls.
 
 A stream that was cut off without an error is detected only if `protocols/` has a module for its API.
 
@@ -8,104 +8,127 @@ Uses private fields: `_hidden_params` of LiteLLM, and `_content` of requests and
 import json
 import time
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, SupportsFloat
 
+from evidence_client import frameworks
 from evidence_client.fields import count, get, text
-from evidence_client.protocols import ModelProtocol, chat, gemini, pydantic_ai, recognise
-from evidence_client.responses import ModelReply
+from evidence_client.loops import earlier_responses
+from evidence_client.protocols import ModelProtocol, chat, gemini, recognise
+from evidence_client.responses import ModelReply, Replies, RequestMemory
 
 _SNAPSHOTS: Final = ("current_message_snapshot", "current_completion_snapshot")
 _FIRST_ERROR_STATUS: Final = 400
 
 
 class ReplyReader:
-    """Reads one response or stream into a `ModelReply`, and remembers which API protocol it uses."""
+    """Reads one object that the service has passed, or the chunks that it passes one by one.
 
-    def __init__(self) -> None:
-        self.reply = ModelReply()
+    Times are seconds on a monotonic clock.
+    """
+
+    def __init__(self, request: RequestMemory) -> None:
+        self.replies = Replies(request)
         self.protocol: ModelProtocol | None = None
+        self.framework: frameworks.Framework | None = None
         self.stream: Any = None
-        self._last_chunk: object = None
+        self.cost: SupportsFloat | None = None
+        """The cost that the caller passed, for all of these replies."""
+        self.is_observed = False
+        """Whether the client sees the stream's chunks. Only then can it tell that the stream had no output."""
+        self.is_passed_on = False
+        """Whether the service was given an `ObservedStream` in place of the original stream, and still has it."""
+        self.was_interrupted = False
+        """Whether its task was cancelled while reading the stream."""
+        self.first_token_at: float | None = None
+        self.ended_at: float | None = None
+        self._last_item: object = None
+        self._has_whole_items = False
         self._provider_model: str | None = None
+
+    @property
+    def reply(self) -> ModelReply:
+        """The reply of the latest model call."""
+        return self.replies.current
+
+    @property
+    def is_understood(self) -> bool:
+        return bool(self.protocol or self.framework or self.reply.usage.model or self.reply.failed)
 
     def is_continued_by(self, payload: object) -> bool:
         """Return whether the payload is a further chunk of this reply's stream, or its final message."""
         reply = self.reply
-        if not reply.is_streamed:
+        if not self.replies.is_streamed:
             return False
-        if payload is self.stream:
+        if payload is self.stream or (self.framework and self.stream is None and self.framework.is_event(payload)):
             return True
         if reply.id and (payload_id := get(payload, "id")):
             return bool(payload_id == reply.id) and not reply.failed
 
         protocol, part = recognise(payload)
         if part == "response":  # the last chunk of Gemini and Ollama
-            return protocol is self.protocol and not reply.is_passed_on and not reply.is_complete
-        return part == "chunk" or (part == "first_chunk" and not reply.is_complete)
+            return protocol is self.protocol and not self.is_passed_on and not reply.is_complete
+        return protocol is not None and not (reply.is_complete and protocol.begins_call(payload, reply))
 
     def read(self, payload: object) -> None:
-        """Read a whole response or a single chunk."""
-        reply = self.reply
+        """Read a whole response, an agent's result, or a single chunk."""
         if (status := http_status(payload)) is not None:
             self._read_http(payload, status)
             return
 
         protocol, part = recognise(payload)
-        self.protocol = protocol or self.protocol
-        if part in ("chunk", "first_chunk"):
-            if reply.ended_at is None:
+        if protocol is None and (framework := frameworks.recognise_result(payload)):
+            self._read_result(payload, framework)
+        elif part in ("chunk", "first_chunk") or (protocol is None and frameworks.recognise_event(payload)):
+            self.protocol = protocol or self.protocol
+            if self.ended_at is None:
                 self.read_chunk(payload)
-        elif pydantic_ai.is_streaming(payload):  # output has already begun; `read_end` reads the result later
-            self.stream = payload
-            reply.is_streamed = True
-            reply.has_output = True
-            reply.first_token_at = reply.first_token_at or time.perf_counter()
         else:
-            reply.is_complete = True
-            reply.has_output = True
-            reply.ended_at = time.perf_counter()
-            if protocol is None:
-                _read_unknown(payload, reply)
-            else:
-                protocol.read_response(payload, reply)
-            self.read_gateway(payload)
+            self.ended_at = time.perf_counter()
+            self.protocol = protocol or self.protocol
+            self._read_response(payload, protocol)
 
     def read_chunk(self, chunk: object) -> None:
-        reply = self.reply
-        reply.is_streamed = True
-        reply.is_observed = True
-        self._last_chunk = chunk
+        """Read an item of a stream: a chunk, an agent's event, or a whole response or inner stream of a tool loop."""
+        self.replies.is_streamed = True
+        self.is_observed = True
+        previous, self._last_item = self._last_item, chunk
+        if self.protocol is None and self.framework is None and not isinstance(chunk, (str, bytes)):
+            self.protocol, part = recognise(chunk)
+            self._has_whole_items = part == "response" or _is_inner_stream(chunk)
+            self.framework = None if self.protocol else frameworks.recognise_event(chunk)
 
-        if self.protocol is None and not isinstance(chunk, (str, bytes)):
-            self.protocol, _ = recognise(chunk)
-        if self.protocol is None:
-            reply.has_output |= bool(chunk)
-            _read_unknown(chunk, reply)
+        if self.framework is not None:
+            self.framework.read_event(chunk, self.replies)
+        elif self._has_whole_items and _is_inner_stream(chunk):
+            self._read_snapshot(previous)
+            self.replies.begin().expects_end = True
+        elif self.protocol is None:
+            self.reply.has_output |= bool(chunk)
+            _read_unknown(chunk, self.reply, is_chunk=True)
         else:
-            self.protocol.read_chunk(chunk, reply)
+            self._read_protocol_item(chunk, self.protocol)
 
-        if reply.first_token_at is None:
+        if self.first_token_at is None:
             self.read_gateway(chunk)
-            if reply.has_output:
-                reply.first_token_at = time.perf_counter()
+            if self.reply.has_output:
+                self.first_token_at = time.perf_counter()
 
     def read_end(self) -> None:
         """Read what an SDK has accumulated of the stream. Never raises."""
         if self.protocol is gemini and self.stream is None and not self.reply.has_output:
             self.reply.is_complete = True  # a whole response without candidates has the shape of a chunk
+        if self.framework is not None and frameworks.is_streaming(self.stream):
+            self._read_calls(self.stream, self.framework)
+        self._read_snapshot(self._last_item if self._has_whole_items else self.stream)
         with suppress(Exception):
-            if pydantic_ai.is_streaming(self.stream):
-                pydantic_ai.read_response(self.stream, self.reply)
-        for name in _SNAPSHOTS:
-            with suppress(Exception):  # most streams have no snapshot, and SDKs raise an error before the first chunk
-                self._read_snapshot(getattr(self.stream, name))
-        with suppress(Exception):
-            self.read_gateway(self._last_chunk)
+            self.read_gateway(self._last_item)
+        if self.reply.expects_end and not self.reply.is_complete:
+            self.reply.usage.output_tokens = None  # a running count, which the provider has exceeded
 
     def read_exhausted(self) -> None:
         """Check whether a stream that ended without an error is complete. A proxy may have closed it early."""
         reply = self.reply
-        if reply.expects_end or self._last_chunk is None:
+        if reply.expects_end or self._last_item is None:
             reply.failed |= not reply.is_complete
         else:
             reply.is_complete = True
@@ -115,36 +138,82 @@ class ReplyReader:
         reply = self.reply
         if hidden := get(response, "_hidden_params"):
             reply.fell_back |= bool(count(get(hidden, "additional_headers"), "x-litellm-attempted-fallbacks"))
+            reply.is_cache_hit |= get(hidden, "cache_hit") is True
             self._provider_model = text(get(hidden, "provider_response_model")) or self._provider_model
         reply.set_model(self._provider_model)
-        if not hidden or reply.ended_at is None:
+        if not hidden or self.ended_at is None:
             return
 
         if reply.usage.output_tokens is None:
             chat.read_usage(get(hidden, "usage"), reply)
         # LiteLLM sets a stream's cost before the stream has ended, so that cost is ignored.
-        if reply.stated_cost is None and not reply.is_streamed:
+        if reply.stated_cost is None and not self.replies.is_streamed:
             reply.stated_cost = get(hidden, "response_cost") or None  # 0 stands for an unknown price
 
-    def _read_snapshot(self, snapshot: object) -> None:
+    def _read_protocol_item(self, item: object, protocol: ModelProtocol) -> None:
+        is_whole = self._has_whole_items and protocol is not gemini and protocol.classify(item) == "response"
+        if is_whole:
+            _read_whole(item, protocol, self.replies.begin())
+            self.read_gateway(item)
+        elif protocol.begins_call(item, self.reply):
+            protocol.read_chunk(item, self.replies.begin())
+        else:
+            protocol.read_chunk(item, self.reply)
+
+    def _read_response(self, response: object, protocol: ModelProtocol | None) -> None:
+        if protocol is None:
+            self.reply.is_complete = self.reply.has_output = True
+            _read_unknown(response, self.reply, is_chunk=False)
+        elif self.replies.is_streamed:  # the stream's last chunk or final message
+            _read_whole(response, protocol, self.reply)
+        else:
+            for step in (*earlier_responses(response), response):
+                _read_whole(step, protocol, self.replies.begin())
+            if protocol is gemini and len(self.replies.steps) == 1:
+                self.replies.helpers += gemini.discarded_calls(response)
+        self.read_gateway(response)
+
+    def _read_result(self, result: object, framework: frameworks.Framework) -> None:
+        self.framework = framework
+        self.reply.has_output = True
+        if frameworks.is_streaming(result):  # `read_end` reads the result later
+            self.stream = result
+            self.replies.is_streamed = True
+            if framework is frameworks.pydantic_ai:  # it returns the result when the output begins
+                self.first_token_at = self.first_token_at or time.perf_counter()
+        else:
+            self.ended_at = time.perf_counter()
+            self._read_calls(result, framework)
+            self.reply.is_complete = True
+
+    def _read_calls(self, result: object, framework: frameworks.Framework) -> None:
+        try:
+            framework.read_result(result, self.replies)
+        except Exception as error:  # noqa: BLE001 - a part of the bill must not pass for the whole
+            gap = f"the agent's result could not be read ({type(error).__name__}); use a supported version"
+            self.replies.helpers.append(ModelReply(model_calls=None, bill_gap=gap))
+
+    def _read_snapshot(self, stream: object) -> None:
+        """Read the response that an SDK's stream helper has assembled, unless its chunks were observed to the end."""
         reply = self.reply
-        protocol, _ = recognise(snapshot)
-        if protocol is None or reply.is_complete:
-            return
-        reply.expects_end = True
-        protocol.read_response(snapshot, reply)
-        reply.has_output |= reply.is_complete
-        if not reply.is_complete:
-            reply.usage.output_tokens = None
+        for name in _SNAPSHOTS:
+            with suppress(Exception):  # most streams have no snapshot, and SDKs raise an error before the first chunk
+                snapshot = getattr(stream, name)
+                protocol, _ = recognise(snapshot)
+                if protocol is not None and not reply.is_complete:
+                    self.protocol = self.protocol or protocol
+                    reply.expects_end = True
+                    protocol.read_response(snapshot, reply)
+                    reply.has_output |= reply.is_complete
 
     def _read_http(self, response: object, status: int) -> None:
         """Read the status, and a JSON body that has been loaded; any other body is left to the service."""
         self.reply.has_output = True
-        self.reply.failed |= status >= _FIRST_ERROR_STATUS
         content = get(response, "_content")
         if isinstance(content, bytes):
             with suppress(ValueError):
                 self.read(json.loads(content))
+        self.reply.failed |= status >= _FIRST_ERROR_STATUS
 
 
 def http_status(payload: object) -> int | None:
@@ -154,14 +223,24 @@ def http_status(payload: object) -> int | None:
     return count(payload, "status_code", "status")
 
 
-def _read_unknown(payload: object, reply: ModelReply) -> None:
+def _is_inner_stream(item: object) -> bool:
+    """Return whether a stream's item is itself a stream, as in Anthropic's streaming tool runner."""
+    return any(hasattr(type(item), name) for name in _SNAPSHOTS)
+
+
+def _read_whole(response: object, protocol: ModelProtocol, reply: ModelReply) -> None:
+    reply.is_complete = reply.has_output = True
+    protocol.read_response(response, reply)
+
+
+def _read_unknown(payload: object, reply: ModelReply, *, is_chunk: bool) -> None:
     """Read the fields that most APIs share: the model's name, token counts, and an error instead of an answer."""
     if isinstance(payload, (str, bytes)):
         return
     reply.set_model(get(payload, "model"))
 
     usage = get(payload, "usage")
-    if count(usage, "input_tokens") and not reply.is_streamed:
+    if count(usage, "input_tokens") and not is_chunk:
         reply.usage.input_tokens = count(usage, "input_tokens")
         reply.usage.output_tokens = count(usage, "output_tokens")
 

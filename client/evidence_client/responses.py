@@ -1,5 +1,6 @@
 """The measurements of a model's response, in any protocol. Content is only tested for presence, and never copied."""
 
+import time
 from dataclasses import dataclass, field
 from typing import Final, Literal, SupportsFloat
 
@@ -9,6 +10,7 @@ Api = Literal["chat", "responses", "messages", "gemini", "converse"]
 Ending = Literal["finished", "refused", "filtered", "truncated", "failed"]
 PayloadKind = Literal["response", "first_chunk", "chunk"]
 
+TOKEN_COUNTS: Final = ("input_tokens", "output_tokens", "cache_read_tokens", "cache_write_tokens")
 _REASONS: Final[dict[Ending, str]] = {
     "finished": "stop end_turn stop_sequence eos eos_token complete completed",
     "refused": "refusal",
@@ -61,13 +63,19 @@ class BillingDetails:
 
 @dataclass
 class ModelReply:
-    """What is known of one response so far. Times are seconds on a monotonic clock."""
+    """What is known of one model call so far."""
 
     usage: Usage = field(default_factory=Usage)
     bill: BillingDetails = field(default_factory=BillingDetails)
     id: object = None
-    cost: SupportsFloat | None = None
-    """The cost that the caller passed."""
+    model_calls: int | None = 1
+    """Differs from 1 if the reply stands for the calls that an SDK does not list; None if their number is unknown."""
+    bill_gap: str | None = None
+    """For such a reply: why its cost may be unknown, and the fix."""
+    is_cache_hit: bool = False
+    """Whether an SDK has repeated a stored response, with its original usage."""
+    is_model_declared: bool = False
+    """Whether the model's name comes from an agent's definition, which a run can override, and not from a response."""
     stated_cost: SupportsFloat | None = None
     """The cost that the response reports."""
     reason: str | None = None
@@ -75,11 +83,6 @@ class ModelReply:
     ending: Ending | None = None
     expects_end: bool = False
     """Whether the API ends each stream with a finish reason. If so, a stream that lacks it was cut off."""
-    is_streamed: bool = False
-    is_observed: bool = False
-    """Whether the client sees the stream's chunks. Only then can it tell that the stream had no output."""
-    is_passed_on: bool = False
-    """Whether the service was given an `ObservedStream` in place of the original stream, and still has it."""
     is_complete: bool = False
     has_output: bool = False
     """Whether the model has begun to write, if only its reasoning."""
@@ -87,14 +90,8 @@ class ModelReply:
     """Whether text or media for the user arrived; None if the client cannot see the content."""
     calls_tool: bool = False
     """Whether the model asks for a tool call, which means that the final answer is still to come."""
-    earlier_models: list[str | None] = field(default_factory=list)
-    """If a framework's result covers several model calls: the models of all calls but the last."""
-    was_interrupted: bool = False
-    """Whether its task was cancelled while reading the stream."""
     failed: bool = False
     fell_back: bool = False
-    first_token_at: float | None = None
-    ended_at: float | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -127,3 +124,52 @@ class ModelReply:
         # After a model refuses to answer, the API also reports a normal stop, which must not overwrite the refusal.
         if self.ending in (None, "finished"):
             self.ending = ending or self.ending
+
+
+@dataclass
+class RequestMemory:
+    """What the readers of one request share, so that none bills a message twice, or a message of an earlier request."""
+
+    began_at: float = field(default_factory=time.time)
+    """Seconds since the epoch, by this machine's clock."""
+    _seen: dict[object, object] = field(default_factory=dict)
+
+    def sees_first(self, key: object, message: object) -> bool:
+        """Return whether the key is new. Keeps the message alive, so that its `id()` can be the key."""
+        is_new = key not in self._seen
+        self._seen.setdefault(key, message)
+        return is_new
+
+
+class Replies:
+    """The model calls behind one response, stream or result. An SDK that loops or delegates makes several."""
+
+    def __init__(self, request: RequestMemory) -> None:
+        self.request = request
+        self.steps = [ModelReply()]
+        """The calls that lead to the answer, in order; never empty."""
+        self.helpers: list[ModelReply] = []
+        """The calls that only add to the bill."""
+        self.is_streamed = False
+        self.by_source: dict[object, ModelReply] = {}
+        """If a stream mixes the chunks of several sources: the latest call of each source."""
+        self._has_begun = False
+
+    @property
+    def current(self) -> ModelReply:
+        return self.steps[-1]
+
+    @property
+    def all(self) -> list[ModelReply]:
+        return self.steps + self.helpers
+
+    def begin(self) -> ModelReply:
+        """Return the reply for the next step. The first step takes the reply that is already there."""
+        if self._has_begun or self.current.expects_end or self.current.is_complete:
+            self.steps.append(ModelReply())
+        self._has_begun = True
+        return self.current
+
+    def begin_helper(self) -> ModelReply:
+        self.helpers.append(ModelReply())
+        return self.helpers[-1]

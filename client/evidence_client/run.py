@@ -15,6 +15,7 @@ from evidence_client.assignments import Assignment, Route
 from evidence_client.calls import CallState
 from evidence_client.events import Metrics
 from evidence_client.guard import never_raises
+from evidence_client.loops import watch_loops
 from evidence_client.reading import ReplyReader
 from evidence_client.streams import observe
 
@@ -187,11 +188,11 @@ class Run:
         call.raised = kind
         call.is_measured |= _would_measure(trace)
         for reader in call.readers:
-            if reader.reply.ended_at is None:
+            if reader.ended_at is None:
                 reader.read_end()
         call.has_exited = True
-        if call.answer is not None and call.awaits_stream:
-            call.answer.is_observed = True
+        if call.answer_reader is not None and call.awaits_stream:
+            call.answer_reader.is_observed = True
         else:
             self._record(call)
 
@@ -207,6 +208,7 @@ class Run:
 
     @never_raises
     def _begin(self) -> None:
+        watch_loops()
         with self._lock:
             self._entered += 1
             if self._entered > 1:
@@ -224,7 +226,7 @@ class Run:
 
             call = self._call
             reader = call.add_helper() if route is None else call.add_answer(response, route, self.promised)
-            reader.reply.cost = cost
+            reader.cost = cost
             on_end = partial(self._on_stream_end, call, reader, type(response))
             if (observed := observe(response, reader, on_end)) is not None:
                 return cast("Response", observed)
@@ -241,9 +243,7 @@ class Run:
         return self._measure(await pending, cost, route)
 
     def _warn_if_unreadable(self, call: CallState, reader: ReplyReader, response_type: type) -> None:
-        reply = reader.reply
-        is_understood = reader.protocol is not None or reply.usage.model is not None or reply.failed
-        if reader in call.steps and not is_understood:
+        if reader in call.steps and not reader.is_understood:
             self._evidence.skip("odd_value", _NO_MODEL.format(response_type.__name__))
 
     def _on_stream_end(self, call: CallState, reader: ReplyReader, response_type: type) -> None:

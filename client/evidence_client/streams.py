@@ -5,7 +5,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
-from evidence_client.protocols.pydantic_ai import is_streaming
+from evidence_client.frameworks import is_streaming
 from evidence_client.reading import ReplyReader, http_status
 
 
@@ -49,12 +49,11 @@ class ObservedStream:
         self._manager = stream
         self._chunks: Any = None
         self._reader = reader
-        self._reply = reader.reply
         self._on_end = on_end
         self._has_ended = False
         reader.stream = stream
-        reader.reply.is_streamed = True
-        reader.reply.is_passed_on = True
+        reader.replies.is_streamed = True
+        reader.is_passed_on = True
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401
         value = getattr(object.__getattribute__(self, "_reader").stream, name)
@@ -68,14 +67,14 @@ class ObservedStream:
         return value
 
     def __del__(self) -> None:
-        if self._reply.is_observed:
+        if self._reader.is_observed:
             self._end()
         else:  # the service may be reading the original stream instead of this wrapper
-            self._reply.is_passed_on = False
+            self._reader.is_passed_on = False
 
     def _wrap_close(self, close: Callable[[], object]) -> Callable[[], object]:
         def end_and_close() -> object:
-            self._reply.is_observed = True
+            self._reader.is_observed = True
             self._end()
             return close()
 
@@ -111,23 +110,23 @@ class ObservedStream:
         try:
             self._reader.read_chunk(chunk)
         except Exception:  # noqa: BLE001 - a malformed chunk must not break the service's answer
-            self._reply.has_output = True
-            self._reply.note_content(is_present=True)
+            self._reader.reply.has_output = True
+            self._reader.reply.note_content(is_present=True)
 
     def _end(self, error: BaseException | None = None) -> None:
-        reply = self._reply
+        reader = self._reader
         if self._has_ended:
             return
         self._has_ended = True
-        reply.ended_at = reply.ended_at or time.perf_counter()
-        self._reader.read_end()
+        reader.ended_at = reader.ended_at or time.perf_counter()
+        reader.read_end()
 
         if isinstance(error, (StopIteration, StopAsyncIteration)):
-            self._reader.read_exhausted()
+            reader.read_exhausted()
         elif isinstance(error, Exception):
-            reply.failed = True
+            reader.reply.failed = True
         elif error is not None and not isinstance(error, GeneratorExit):
-            reply.was_interrupted = True
+            reader.was_interrupted = True
         self._on_end()
 
 
@@ -136,7 +135,7 @@ class _SyncStream(ObservedStream):
         return self
 
     def __next__(self) -> object:
-        self._reply.is_observed = True
+        self._reader.is_observed = True
         if self._chunks is None:
             self._chunks = iter(self._reader.stream)
         try:
@@ -165,7 +164,7 @@ class _AsyncStream(ObservedStream):
         return self
 
     async def __anext__(self) -> object:
-        self._reply.is_observed = True
+        self._reader.is_observed = True
         if self._chunks is None:
             self._chunks = aiter(self._reader.stream)
         try:

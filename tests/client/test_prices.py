@@ -6,6 +6,7 @@ from anthropic.types.beta import BetaMessage
 from openai.types.chat import ChatCompletion
 
 from evidence_client import Evidence, MemoryPublisher
+from evidence_client.rates import Rates
 from examples.rollback_loop.model_server import responses
 from tests.support.client.assignments import assigned
 
@@ -117,3 +118,25 @@ def test_bedrock_and_vertex_model_names_have_list_prices(name, vendor):
     usage = genai_prices.Usage(input_tokens=3000, output_tokens=300)
     price = genai_prices.calc_price(usage, name.rpartition("/")[2].removesuffix("@default"), provider_id=vendor)
     assert cost_of(message(name)) == pytest.approx(float(price.total_price))
+
+
+@pytest.mark.parametrize("model", ["gpt-5.4", "gpt-5.6-sol", "gemini-2.5-pro", "claude-sonnet-4-5", "o3"])
+@pytest.mark.parametrize("inputs", [1, 9_000, 200_000, 200_001, 271_999, 272_000, 272_001])
+def test_cached_rates_give_the_list_price_in_every_tier(model, inputs):
+    def calculate(counts):
+        calculations.append(counts)
+        return genai_prices.calc_price(genai_prices.Usage(**counts), model)
+
+    calculations = []
+    rates = Rates(calculate)
+    counts = {"input_tokens": inputs, "cache_read_tokens": inputs // 2, "cache_write_tokens": inputs // 3}
+    counts |= {"output_tokens": 700, "output_reasoning_tokens": 300}
+    assert rates.price(counts) == pytest.approx(float(calculate(counts).total_price), rel=1e-9)
+    calculations.clear()
+    rates.price(counts | {"output_tokens": 900})
+    assert calculations == []
+
+
+def test_a_model_without_a_price_gives_one_warning(caplog):
+    assert [cost_of(completion("our-own-model")) for _ in range(2)] == [None, None]
+    assert caplog.text.count("a call of our-own-model has no cost") == 1

@@ -1,8 +1,8 @@
-"""The protocols of model APIs and frameworks, one module each. `ollama.py` is the shortest example."""
+"""The protocols of model APIs and of LangChain's messages, one module each. `ollama.py` is the shortest example."""
 
 from typing import Final, Protocol
 
-from evidence_client.protocols import chat, converse, gemini, langchain, messages, ollama, pydantic_ai, responses
+from evidence_client.protocols import chat, converse, gemini, langchain, messages, ollama, responses
 from evidence_client.responses import ModelReply, PayloadKind
 
 
@@ -14,6 +14,9 @@ class ModelProtocol(Protocol):
 
     def read_response(self, response: object, reply: ModelReply) -> None:
         """Read a whole response, or what an SDK has accumulated of a stream."""
+
+    def begins_call(self, chunk: object, reply: ModelReply) -> bool:
+        """Return whether the chunk starts another model call after `reply`, as in the stream of a tool loop."""
 
     def read_chunk(self, chunk: object, reply: ModelReply) -> None:
         """Read one item of a stream. This runs for every token, so it reads few fields of an ordinary chunk."""
@@ -27,7 +30,6 @@ _PROTOCOLS: Final[tuple[ModelProtocol, ...]] = (
     gemini,
     converse,
     ollama,
-    pydantic_ai,
 )
 
 

@@ -34,6 +34,12 @@ def read_response(response: object, reply: ModelReply) -> None:
         _read_choice(choice, get(choice, "message"), reply)
 
 
+def begins_call(chunk: object, reply: ModelReply) -> bool:
+    if reply.reason is None or not _has_output(get(chunk, "choices") or ()):
+        return False
+    return get(chunk, "id") != reply.id or (reply.calls_tool and reply.usage.output_tokens is not None)
+
+
 def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     choices = get(chunk, "choices")

@@ -39,6 +39,10 @@ def read_response(response: object, reply: ModelReply) -> None:
     reply.bill.report = report
 
 
+def begins_call(chunk: object, reply: ModelReply) -> bool:  # noqa: ARG001 - the chunk tells
+    return get(chunk, "messageStart") is not None
+
+
 def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     if (block := get(chunk, "contentBlockDelta")) is not None:

@@ -2,10 +2,15 @@
 
 import re
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
 from evidence_client.fields import as_json, count, get, text
 from evidence_client.responses import ModelReply, PayloadKind
+
+_DISCARDED: Final = (
+    "generate_content has discarded the usage of its automatic function calls; "
+    "use Chat.send_message or generate_content_stream"
+)
 
 
 def classify(payload: object) -> PayloadKind | None:
@@ -18,6 +23,7 @@ def classify(payload: object) -> PayloadKind | None:
 
 def read_response(response: object, reply: ModelReply) -> None:
     reply.set_model(_get(response, "model_version"))
+    reply.id = _get(response, "response_id") or reply.id
     reply.note_content(is_present=False)
     for candidate in get(response, "candidates") or ():
         for part in get(get(candidate, "content"), "parts") or ():
@@ -31,9 +37,21 @@ def read_response(response: object, reply: ModelReply) -> None:
         _read_usage(_get(response, "usage_metadata"), reply)
 
 
+def begins_call(chunk: object, reply: ModelReply) -> bool:
+    if not reply.is_complete or not get(chunk, "candidates"):
+        return False
+    return reply.calls_tool or _get(chunk, "response_id") != reply.id
+
+
 def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     read_response(chunk, reply)
+
+
+def discarded_calls(response: object) -> list[ModelReply]:
+    """Return a reply without usage if `generate_content` has called functions, and kept only its last response."""
+    has_looped = _get(response, "automatic_function_calling_history")
+    return [ModelReply(model_calls=None, bill_gap=_DISCARDED)] if has_looped else []
 
 
 def _read_part(part: object, reply: ModelReply) -> None:

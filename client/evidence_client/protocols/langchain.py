@@ -49,10 +49,17 @@ def read_response(response: object, reply: ModelReply) -> None:
         _add_usage(get(message, "usage_metadata"), reply)
 
 
+def begins_call(chunk: object, reply: ModelReply) -> bool:
+    if not reply.is_complete or get(chunk, "chunk_position") == "last":
+        return False
+    return classify(chunk) is not None and get(chunk, "id") != reply.id
+
+
 def read_chunk(chunk: object, reply: ModelReply) -> None:
     if get(chunk, "type") not in ("AIMessageChunk", "ai"):  # agents also stream the results of tools
         return
     content = get(chunk, "content")
+    reply.id = get(chunk, "id")
     _read_message(chunk, reply)
     if not reply.has_output:
         reply.has_output = bool(content or get(chunk, "tool_call_chunks"))
@@ -72,6 +79,7 @@ def _unwrap(payload: object) -> object:
 
 def _read_message(message: object, reply: ModelReply) -> None:
     read_content(get(message, "content"), reply)
+    reply.is_cache_hit |= get(get(message, "usage_metadata"), "total_cost") == 0
     extras = get(message, "additional_kwargs")
     reply.note_content(is_present=bool(get(extras, "audio") or get(extras, "images")))
     reply.calls_tool |= bool(get(extras, "function_call"))
@@ -80,16 +88,21 @@ def _read_message(message: object, reply: ModelReply) -> None:
 
 
 def _read_metadata(metadata: Json, reply: ModelReply) -> None:
-    provider = metadata.get("model_provider")
+    provider = _once(metadata.get("model_provider"))
     reply.expects_end |= provider in _PROVIDERS_WITH_END_MARK
     if provider == "ollama":
         reply.bill.is_complete = False
-    reply.set_model(metadata.get("model_name") or metadata.get("model"))
-    reply.bill.set_option("service_tier", metadata.get("service_tier"))
+    reply.set_model(_once(metadata.get("model_name") or metadata.get("model")))
+    reply.bill.set_option("service_tier", _once(metadata.get("service_tier")))
     for name in _REASONS:
-        reply.finish(metadata.get(name))
+        reply.finish(_once(metadata.get(name)))
     if metadata.get("status") not in ("queued", "in_progress"):  # OpenAI's Responses API
         reply.finish(get(metadata.get("incomplete_details"), "reason") or metadata.get("status"))
+
+
+def _once(value: object) -> object:
+    """Undo the repetition of a text. LangChain joins the metadata of chunks, so a second end gives `gpt-5gpt-5`."""
+    return value[: (value + value).index(value, 1)] if isinstance(value, str) and value else value
 
 
 def _read_blocks(content: object, reply: ModelReply) -> None:
@@ -99,10 +112,15 @@ def _read_blocks(content: object, reply: ModelReply) -> None:
 
 
 def _add_usage(reported: Json | None, reply: ModelReply) -> None:
-    """Add a `usage_metadata` to the reply. In a stream, each chunk reports an increment."""
+    """Add a `usage_metadata` to the reply.
+
+    A chunk reports an increment, or the running total if the server does. A total repeats the count of input tokens.
+    """
     if not reported or not (reported.get("input_tokens") or reported.get("output_tokens")):
         return
     counts = reply.bill.counts
+    if reported.get("input_tokens") and reported["input_tokens"] == counts.get("input_tokens"):
+        counts.clear()
     for name in ("input_tokens", "output_tokens"):
         counts[name] = counts.get(name, 0) + reported.get(name, 0)
     for field, names in (("input_token_details", _INPUT_DETAILS), ("output_token_details", _OUTPUT_DETAILS)):

@@ -31,6 +31,10 @@ def read_response(response: object, reply: ModelReply) -> None:
     read_usage(get(response, "usage"), reply)
 
 
+def begins_call(chunk: object, reply: ModelReply) -> bool:  # noqa: ARG001 - the chunk tells
+    return bool(get(chunk, "type") == "message_start")
+
+
 def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     event = get(chunk, "type")
@@ -78,7 +82,8 @@ def read_usage(reported: object, reply: ModelReply) -> None:
 
     steps = [report]
     iterations = report.get("iterations") or []
-    if any(iteration.get("type") != "message" for iteration in iterations):
+    models = {iteration.get("model") for iteration in iterations} - {None}
+    if len(models) > 1 or any(iteration.get("type") != "message" for iteration in iterations):
         # Anthropic bills fallback models, advisor models and context compaction at separate rates, and leaves their
         # tokens out of the totals.
         steps = iterations

@@ -20,6 +20,10 @@ def read_response(response: object, reply: ModelReply) -> None:
     reply.usage.output_tokens = count(response, "eval_count")
 
 
+def begins_call(chunk: object, reply: ModelReply) -> bool:  # noqa: ARG001 - nothing follows `done`
+    return reply.is_complete
+
+
 def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     if not reply.has_output:

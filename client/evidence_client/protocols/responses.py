@@ -33,6 +33,10 @@ def read_response(response: object, reply: ModelReply) -> None:
     _read_usage(get(response, "usage"), reply)
 
 
+def begins_call(chunk: object, reply: ModelReply) -> bool:  # noqa: ARG001 - the chunk tells
+    return bool(get(chunk, "type") == "response.created")
+
+
 def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     event = get(chunk, "type") or ""

@@ -1,0 +1,160 @@
+/** What a run publishes is what the server has billed, or else it has no cost and a warning. With the real SDKs. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { createOpenAI } from "@ai-sdk/openai";
+import { calcPrice } from "@pydantic/genai-prices";
+import { generateText, isStepCount, streamText, tool, wrapLanguageModel } from "ai";
+import OpenAI from "openai";
+import { z } from "zod";
+import { Evidence, MemoryPublisher, type Run } from "../src/index.ts";
+
+const assignment = { flagKey: "route", unitId: "u", variation: "candidate", assignmentUnit: "user" };
+const question = { model: "gpt-4.1", messages: [] };
+const warnings: string[] = [];
+process.on("warning", ({ message }) => warnings.push(message));
+
+/** A service, and a stand-in that calls a tool `toolCalls` times and keeps its own account. */
+function service({ toolCalls = 0, output = [] as object[], runningUsage = false } = {}) {
+  const account = { modelCalls: 0, inputTokens: 0, outputTokens: 0, estimatedCost: 0 };
+  async function fetch(url: unknown, init?: RequestInit) {
+    const id = `call${++account.modelCalls}`;
+    const [inputs, outputs] = [1000 + 600 * account.modelCalls, 100];
+    account.inputTokens += inputs;
+    account.outputTokens += outputs;
+    account.estimatedCost += (2 * inputs + 8 * outputs) / 1e6;
+    if (String(url).endsWith("responses")) {
+      const text = { type: "output_text", text: "Rain.", annotations: [] };
+      const items = [...output, { type: "message", id, role: "assistant", content: [text] }];
+      const usage = { input_tokens: inputs, output_tokens: outputs };
+      const head = { id, object: "response", created_at: 1, model: "gpt-4.1", status: "completed" };
+      return Response.json({ ...head, output: items, usage });
+    }
+
+    const call = { index: 0, id, type: "function", function: { name: "search", arguments: "{}" } };
+    const callsTool = account.modelCalls <= toolCalls;
+    const message = { role: "assistant", ...(callsTool ? { tool_calls: [call] } : { content: "Rain." }) };
+    const end = { index: 0, finish_reason: callsTool ? "tool_calls" : "stop" };
+    const head = { id, model: "gpt-4.1", usage: { prompt_tokens: inputs, completion_tokens: outputs } };
+    if (!JSON.parse(String(init?.body)).stream)
+      return Response.json({ ...head, object: "chat.completion", choices: [{ ...end, message }] });
+
+    const usage = runningUsage ? { prompt_tokens: inputs, completion_tokens: 1 } : undefined;
+    const chunks = [
+      { ...head, usage, choices: [{ index: 0, delta: message }] },
+      { ...head, usage, choices: [{ ...end, delta: {} }] },
+      { ...head, choices: [{ ...end, delta: {} }] },
+    ];
+    const body = chunks.map((chunk) => `data: ${JSON.stringify(chunk)}\n\n`).join("");
+    return new Response(body, { headers: { "content-type": "text/event-stream" } });
+  }
+
+  const published = new MemoryPublisher();
+  const evidence = new Evidence(published);
+  const options = { baseURL: "http://127.0.0.1", apiKey: "dummy", fetch };
+  const wrapped = (api: "chat" | "responses" = "chat") =>
+    wrapLanguageModel({ model: createOpenAI(options)[api]("gpt-4.1"), middleware: evidence.middleware() });
+  /** Runs the handler, and compares the outcome with the account. `fees` are NaN if the cost must be absent. */
+  async function assertBilled(calls: number, handler: (run: Run) => Promise<unknown>, fees = 0) {
+    await evidence.run(assignment, handler);
+    await evidence.flush();
+    const { modelCalls, inputTokens, outputTokens, estimatedCost, empty } = published.outcomes[0] ?? {};
+    assert.equal(account.modelCalls, calls);
+    assert.deepEqual(
+      { modelCalls, inputTokens, outputTokens, estimatedCost: Number(estimatedCost).toFixed(9), empty },
+      { ...account, estimatedCost: (account.estimatedCost + fees).toFixed(9), empty: false },
+    );
+  }
+  return { sdk: new OpenAI(options), wrapped, assertBilled };
+}
+
+async function drain(stream: AsyncIterable<unknown>) {
+  for await (const _ of stream);
+}
+
+for (const stream of [false, true]) {
+  const tools = [
+    {
+      type: "function" as const,
+      function: { name: "search", description: "", parameters: {}, function: () => "rain" },
+    },
+  ];
+  const runTools = (sdk: OpenAI) => sdk.chat.completions.runTools({ ...question, tools, stream: stream as false });
+
+  test(`a generator over several calls is billed for each (stream: ${stream})`, async () => {
+    const { sdk, assertBilled } = service({ toolCalls: 2, runningUsage: true });
+    async function* loop() {
+      for (let step = 0; step < 3; step++) {
+        if (stream) yield* await sdk.chat.completions.create({ ...question, stream });
+        else yield await sdk.chat.completions.create(question);
+      }
+    }
+    await assertBilled(3, (run) => drain(run.answered(loop())));
+  });
+
+  test(`runTools and its final completion are billed once (stream: ${stream})`, async () => {
+    const { sdk, assertBilled } = service({ toolCalls: 3 });
+    await assertBilled(4, async (run) => run.answered(await run.answered(runTools(sdk)).finalChatCompletion()));
+  });
+
+  test(`runTools is billed for the calls before it was passed (stream: ${stream})`, async () => {
+    const { sdk, assertBilled } = service({ toolCalls: 3 });
+    await assertBilled(4, async (run) => {
+      const runner = runTools(sdk);
+      await runner.emitted("functionToolCallResult");
+      await run.answered(runner).done();
+    });
+  });
+
+  test(`an agent of the AI SDK is billed for its delegate (stream: ${stream})`, async () => {
+    const { wrapped, assertBilled } = service({ toolCalls: 1, runningUsage: true });
+    const execute = async () => (await generateText({ model: wrapped(), prompt: "Oslo" })).text;
+    const search = tool({ inputSchema: z.object({}), execute });
+    const call = { model: wrapped(), prompt: "Rain?", tools: { search }, stopWhen: isStepCount(5) };
+    await assertBilled(3, async () => (stream ? streamText(call).text : generateText(call)));
+  });
+}
+
+const search = { type: "web_search_call", id: "s", status: "completed", action: { type: "search", query: "rain" } };
+
+test("a web search is billed", async () => {
+  const { sdk, assertBilled } = service({ output: [search, search] });
+  await assertBilled(1, (run) => run.answered(sdk.responses.create({ model: "gpt-4.1" })), 0.02);
+});
+
+test("a provider's tool without a list price leaves the cost unknown, with a warning", async () => {
+  const direct = service({ output: [{ type: "code_interpreter_call" }] });
+  await direct.assertBilled(1, (run) => run.answered(direct.sdk.responses.create({ model: "gpt-4.1" })), Number.NaN);
+  const { wrapped, assertBilled } = service({ output: [search] });
+  await assertBilled(1, () => generateText({ model: wrapped("responses"), prompt: "Rain?" }), Number.NaN);
+  assert.equal(warnings.filter((text) => text.includes("has no list price")).length, 2);
+});
+
+function costOf(model: string, usage: object) {
+  const published = new MemoryPublisher();
+  new Evidence(published).run(assignment, (run) => run.answered({ model, usage }));
+  return published.outcomes[0]?.estimatedCost;
+}
+
+test("cached rates give the list price in every tier", () => {
+  for (const model of ["gpt-5.4", "gemini-2.5-pro", "claude-sonnet-4-5", "gpt-4.1-nano"]) {
+    for (const inputs of [1, 9_000, 200_000, 200_001, 271_999, 272_000, 272_001]) {
+      const cached = Math.floor(inputs / 2);
+      const usage = { prompt_tokens: inputs, completion_tokens: 7, prompt_tokens_details: { cached_tokens: cached } };
+      const listed = calcPrice({ input_tokens: inputs, output_tokens: 7, cache_read_tokens: cached }, model);
+      assert.ok(Math.abs(Number(costOf(model, usage)) / Number(listed?.total_price) - 1) < 1e-8, `${model} ${inputs}`);
+    }
+  }
+});
+
+test("audio and stated costs are billed", () => {
+  const usage = { prompt_tokens: 1000, completion_tokens: 0 };
+  const audio = calcPrice({ input_tokens: 1000, output_tokens: 0, input_audio_tokens: 900 }, "gpt-audio");
+  assert.equal(costOf("gpt-audio", { ...usage, prompt_tokens_details: { audio_tokens: 900 } }), audio?.total_price);
+  assert.equal(
+    costOf("m", { ...usage, cost: 0.25, is_byok: true, cost_details: { upstream_inference_cost: 0.5 } }),
+    0.75,
+  );
+  assert.equal(costOf("m", { ...usage, cost: { total_cost: 0.5 } }), 0.5);
+  assert.equal(costOf("m", { ...usage, cost_in_usd_ticks: 5e9 }), 0.5);
+});
