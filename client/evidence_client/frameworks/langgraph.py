@@ -10,7 +10,9 @@ from evidence_client.responses import ModelReply, Replies
 _MODES: Final = ("messages", "updates", "values")
 _TIMED_ID: Final = re.compile(r"lc_run--([0-9a-f]{8})-([0-9a-f]{4})-7")
 """LangChain names most messages by a UUID of version 7, which begins with the time of the call in milliseconds."""
-_SUMMARY: Final = "the agent's messages include a summary, whose cost LangChain does not report; pass cost= to answered()"
+_SUMMARY: Final = (
+    "the agent's messages include a summary, whose cost LangChain does not report; pass cost= to answered()"
+)
 
 
 def is_result(payload: object) -> bool:
