@@ -100,7 +100,8 @@ def diff(
     old: Annotated[Path, typer.Argument(help="The old flag file, or a directory of them.")],
     new: Annotated[Path, typer.Argument(help="The new flag file, or a directory of them.")],
     fail_on: Annotated[
-        Literal["epoch", "breaking"] | None, typer.Option(help="Exit 1 if a change has this effect, or a worse one.")
+        Literal["epoch", "restart", "breaking"] | None,
+        typer.Option(help="Exit 1 if a change has this effect, or a worse one. A ramp or exclusion is no restart."),
     ] = None,
     as_of: AsOf = None,
     as_json: JsonOption = False,
@@ -109,8 +110,15 @@ def diff(
     end_of_day = ((_parse_date(as_of) - _EPOCH).days + 1) * DAY - 1
     differences = changes(load_contracts(old, may_be_empty=True), load_contracts(new, may_be_empty=True), end_of_day)
     print_result(json.dumps([asdict(change) for change in differences]) if as_json else _format_changes(differences))
-    if fail_on is not None and any(EFFECTS.index(change.effect) >= EFFECTS.index(fail_on) for change in differences):
+    if fail_on is not None and any(_has_effect(change, fail_on) for change in differences):
         raise typer.Exit(ExitCode.WRONG)
+
+
+def _has_effect(change: ContractChange, effect: Literal["epoch", "restart", "breaking"]) -> bool:
+    """Return whether a change has this effect, or a worse one."""
+    if effect == "restart":
+        return change.restarts or change.effect == "breaking"
+    return EFFECTS.index(change.effect) >= EFFECTS.index(effect)
 
 
 @contracts_app.command("schema")
@@ -148,6 +156,10 @@ def _format_changes(differences: Sequence[ContractChange]) -> str:
     for effect, name in _EFFECT_NAMES.items():
         if count := sum(change.effect == effect for change in differences):
             lines.append(f"{count} {name}{_EFFECT_MEANINGS.get(effect, '')}")
+    if restarting := [change.field for change in differences if change.restarts]:
+        lines.append(safe_text(f"a comparison restarts, and its units so far stop counting: {', '.join(restarting)}"))
+    elif {change.effect for change in differences} - {"additive"} == {"epoch"}:
+        lines.append("no comparison restarts: the readout keeps its results")
     return "\n".join(lines or ["no changes"])
 
 

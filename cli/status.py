@@ -39,7 +39,7 @@ def status(
 ) -> None:
     """Show consumer lag, refused records, open signals, and how far rollback rules have been evaluated.
 
-    Exits 1 if the pipeline is blocked or a severe signal is open.
+    Exits 1 if the pipeline is blocked or a severe signal is open without a verified rollback.
     """
     if watch and (as_json or not sys.stdout.isatty()):
         raise SettingsError("--watch needs a terminal; leave it out to see the status once")
@@ -74,7 +74,7 @@ def watch_status(
 
 def render_status(status: PipelineStatus) -> RenderableType:
     """Return the status for a terminal, in less than 30 lines."""
-    parts: list[RenderableType] = [*_open_signal_lines(status), _verdict(status)]
+    parts: list[RenderableType] = [*_open_signal_lines(status), *_rollback_lines(status), _verdict(status)]
     for problem in status.problems:
         parts += [Text(), Text(problem.text), _command_hint(problem.fix)]
     parts += _rules_behind(status)
@@ -109,6 +109,15 @@ def _open_signal_lines(status: PipelineStatus) -> Iterator[RenderableType]:
         )
     if len(status.harm) > _MAX_SIGNALS:
         yield Text.assemble(f"{len(status.harm) - _MAX_SIGNALS} more", _command_hint("evidence signals"), "\n")
+
+
+def _rollback_lines(status: PipelineStatus) -> Iterator[RenderableType]:
+    by_variation = {(harm.flag, harm.variation): harm for harm in status.rolled_back}
+    for harm in [*by_variation.values()][:_MAX_SIGNALS]:
+        title = f"✓ Rolled back {duration(status.now - harm.rolled_back_at)} ago, verified  "
+        yield Text.assemble((title, "bold green"), safe_text(harm.flag))
+        yield Text(safe_text(harm.summary))
+        yield Text.assemble(_command_hint(f"evidence signals {harm.signal[:8]}"), "\n")
 
 
 def _rules_behind(status: PipelineStatus) -> Iterator[RenderableType]:

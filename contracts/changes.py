@@ -4,6 +4,9 @@
 - `epoch`: a new epoch begins. Facts from before and after it answer different questions; do not pool them.
 - `additive`: neither.
 
+A change may also *restart* a comparison: the readout then stops counting the units so far. A ramp or an exclusion
+begins a new epoch, but restarts nothing.
+
 Versions of a contract share an epoch if all changes between them are additive. A restored version gets its old epoch.
 
 Comments, layout, the order of names, the name of the file and the short form of a route do not count as changes.
@@ -58,6 +61,7 @@ class ContractChange:
     line: int
     field: str  # a dotted path, such as flag.assignment.unit
     what: str
+    restarts: bool = False  # whether the readout stops counting a candidate's units so far
 
 
 def changes(old: ContractBook, new: ContractBook, now_us: int) -> list[ContractChange]:
@@ -71,8 +75,7 @@ def changes(old: ContractBook, new: ContractBook, now_us: int) -> list[ContractC
     all_changes += [_change_of_whole_flag(contract, "added") for contract in new if contract.flag_key not in old.flags]
     for before in old:
         if (after := new.flags.get(before.flag_key)) is not None:
-            is_live = not before.states or before.state_at(now_us) in _LIVE_STATES
-            all_changes += _compare_fields(before, after, live=is_live)
+            all_changes += _compare_fields(before, after, now_us)
     return sorted(
         all_changes, key=lambda change: (-EFFECTS.index(change.effect), change.file, change.line, change.field)
     )
@@ -147,7 +150,8 @@ def _change_of_whole_flag(contract: Contract, action: str) -> ContractChange:
     )
 
 
-def _compare_fields(before: Contract, after: Contract, *, live: bool) -> Iterator[ContractChange]:
+def _compare_fields(before: Contract, after: Contract, now_us: int) -> Iterator[ContractChange]:
+    is_live = not before.states or before.state_at(now_us) in _LIVE_STATES
     old = _fields(before)
     new = _fields(after)
     if old == new:
@@ -166,8 +170,29 @@ def _compare_fields(before: Contract, after: Contract, *, live: bool) -> Iterato
         else:
             description = f"{_format_value(old_yaml, path)} became {_format_value(new_yaml, path)}"
         yaml = new_yaml if path in new else old_yaml
-        effect = _effect(path, old, new) if live else "additive"
-        yield ContractChange(effect, after.flag_key, yaml.file, yaml.line(path), ".".join(path), description)
+        effect = _effect(path, old, new) if is_live else "additive"
+        restarts = is_live and path in old and path in new and _restarts(path, before, after, now_us)
+        yield ContractChange(effect, after.flag_key, yaml.file, yaml.line(path), ".".join(path), description, restarts)
+
+
+def _restarts(path: Path, before: Contract, after: Contract, now_us: int) -> bool:
+    """Return whether a new value of a field restarts a comparison of a live experiment."""
+    match path:
+        case ("experiment", "key") | ("flag", "assignment", "unit"):
+            return True
+        case ("experiment", "states"):
+            state = before.state_at(now_us)
+            compared = "ab" if state == "decision" else state
+            old_start, new_start = (
+                dict(reversed(contract.states)).get(compared or "ab") for contract in (before, after)
+            )
+            return old_start is not None and (new_start is None or new_start > old_start)
+        case ("flag", "variations", name, *_) if effect_of(path) == "epoch":
+            compared_with = [candidate for candidate in before.candidates if name in {candidate, before.control}]
+            has_route = bool(before.variations[name].parts)  # a number or boolean does not say what ran
+            return any(not (has_route and is_shared_change(before, after, candidate)) for candidate in compared_with)
+        case _:
+            return False
 
 
 def _effect(path: Path, old: Mapping[Path, Any], new: Mapping[Path, Any]) -> ChangeEffect:

@@ -196,6 +196,8 @@ class Metric:
 
     None means that readouts wait for the end of the metric window.
     """
+    has_share_values: bool = dataclasses.field(default=False, repr=False, compare=False)
+    """Whether a readout has found that the values of this mean are shares, and shows them as percentages."""
 
     @property
     def window(self) -> MetricWindow:

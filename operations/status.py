@@ -9,10 +9,11 @@ from typing import Final, Literal
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import HOUR
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
-from contracts.flags import Contract
+from contracts.flags import Contract, ContractBook
 from contracts.formatting import duration
 from contracts.records import TopicOffsets
 from contracts.text import safe_text
+from contracts.times import to_microseconds
 from pipeline.flag_directory import FlagFiles
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import known_start_problems
@@ -25,7 +26,9 @@ from pipeline.runtime.kafka.relay_progress import (
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
 from pipeline.telemetry.health import overdue_after
+from signals.responses import RollbackReader, RollbackRecord
 from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
+from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
@@ -104,6 +107,13 @@ class OngoingHarm:
 
 
 @dataclass(frozen=True, slots=True)
+class StoppedHarm(OngoingHarm):
+    """A signal that is still open, although its rollback is verified."""
+
+    rolled_back_at: int
+
+
+@dataclass(frozen=True, slots=True)
 class PipelineStatus:
     """Everything that `evidence status` shows."""
 
@@ -129,6 +139,7 @@ class PipelineStatus:
     """The number of dead letters that wait for `evidence relay --retry`."""
     relay_unknown: str = ""
     """The permission error, if any, that hides part of the relays' state."""
+    rolled_back: Sequence[StoppedHarm] = ()
 
     @property
     def fine(self) -> bool:
@@ -170,7 +181,7 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
 
     sources = {name: topics[name] for name in settings.topics if name in topics}
     partitions = [*partition_states(manifests, sources, now, settings.checkpoint_interval)]
-    harm = _ongoing_harm(storage, now)
+    harm = [*_open_signals(storage, flags.contracts, now)]
     owners = {contract.flag_key: contract.owner for contract in flags.contracts}
     has_all_topics = len(sources) == len(settings.topics)
     worker_problems = known_start_problems(settings, storage, sources, flags.contracts) if has_all_topics else ()
@@ -200,7 +211,8 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
             *relay_blockers(relayed, now),
         ],
         totals=dict(sorted(totals.items())),
-        harm=harm,
+        harm=[signal for signal in harm if not isinstance(signal, StoppedHarm)],
+        rolled_back=[signal for signal in harm if isinstance(signal, StoppedHarm)],
         reachable=not unreachable,
         rules=_rule_progress(storage, flags.contracts),
         sources=relayed,
@@ -209,15 +221,48 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
     )
 
 
-def _ongoing_harm(storage: Storage, now: int) -> list[OngoingHarm]:
-    signals = [signal for signal in SignalStore(storage).all() if signal.is_open(now)]
-    signals.sort(key=lambda signal: (signal.severity == "severe", signal.time), reverse=True)
-    return [
-        OngoingHarm(
-            signal.id, signal.flag_key, signal.rule, signal.variation, signal.severity, signal.time, signal.summary
+def _open_signals(storage: Storage, contracts: ContractBook, now: int) -> Iterator[OngoingHarm]:
+    """Yield the open signals. A verified rollback stops the harm of all signals about its variation."""
+    signals = SignalStore(storage).all()
+    still_open = [signal for signal in signals if signal.is_open(now)]
+    still_open.sort(key=lambda signal: (signal.severity == "severe", signal.time), reverse=True)
+
+    records = RollbackReader(storage).read() if still_open else {}
+    rollbacks = {(signal.flag_key, signal.variation): records[signal.id] for signal in signals if signal.id in records}
+    for signal in still_open:
+        fields = (
+            signal.id,
+            signal.flag_key,
+            signal.rule,
+            signal.variation,
+            signal.severity,
+            signal.time,
+            signal.summary,
         )
-        for signal in signals
-    ]
+        rollback = rollbacks.get((signal.flag_key, signal.variation))
+        if (
+            rollback
+            and _has_stopped(rollback, signal)
+            and not _is_restarted(storage, contracts.flags.get(signal.flag_key), rollback, now)
+        ):
+            yield StoppedHarm(*fields, to_microseconds(rollback.changed_at))
+        else:
+            yield OngoingHarm(*fields)
+
+
+def _has_stopped(rollback: RollbackRecord, signal: Signal) -> bool:
+    return rollback.status == "rolled_back" and signal.time <= to_microseconds(rollback.status_at)
+
+
+def _is_restarted(storage: Storage, contract: Contract | None, rollback: RollbackRecord, now: int) -> bool:
+    """Return whether a variation has had requests in the last hour, after its rollback was verified."""
+    from readout.live.activity import ActivityReader  # noqa: PLC0415 - loads the readout, which is rarely needed
+
+    if contract is None:
+        return False
+    steps = [step for step in ActivityReader(storage, contract).read(now).steps if step.at > rollback.status_at]
+    summaries = (step.variations.get(str(rollback.variation)) for step in steps)
+    return any(summary.requests for summary in summaries if summary)
 
 
 def _count_refused(lake: str, since: int) -> list[tuple[str, str, int]]:

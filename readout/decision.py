@@ -290,8 +290,10 @@ class _Adviser:
             yield from self._reasons_for("few_units", units=units, minimum=minimum, unit=unit)
 
     def _objections_to(self, names: Sequence[ProofName]) -> list[ReasonRow]:
+        """Return the objections of these proofs. Values that are far worse come first."""
         proofs = (proof for proof in self.proofs if proof.name in names)
-        return reasons_of(self.assessment, (objection for proof in proofs for objection in proof.objections))
+        objections = (objection for proof in proofs for objection in proof.objections)
+        return reasons_of(self.assessment, sorted(objections, key=lambda objection: objection.rule != "provisional"))
 
     def _reasons_for(self, cause: str, **figures: object) -> list[ReasonRow]:
         return reasons_of(self.assessment, [ReleaseObjection(cause, self.assessment.names._asdict() | figures)])

@@ -36,14 +36,19 @@ def unit_name(unit: str | None) -> str:
     return bare[:-1] + "ies" if bare.endswith("y") else bare + "s"
 
 
+def is_percentage(row: EffectRow | ProvisionalMetric) -> bool:
+    """Return whether a metric is shown as a percentage, and its changes in points."""
+    return row.kind == "proportion" or row.is_share
+
+
 def format_value(value: float | None, row: EffectRow | ProvisionalMetric) -> str:
     """Return a value of a row's metric with its unit, as in 840 ms or $0.02."""
-    return "–" if value is None else with_unit(amount(value, row.kind), row)
+    return "–" if value is None else with_unit(amount(value, "proportion" if is_percentage(row) else "mean"), row)
 
 
 def with_unit(number: str, row: EffectRow | ProvisionalMetric) -> str:
     """Add the metric's unit to a formatted number."""
-    return number if row.kind == "proportion" else in_unit(number, row.measured_in)
+    return number if is_percentage(row) else in_unit(number, row.measured_in)
 
 
 def change(row: EffectRow) -> str:
@@ -61,7 +66,7 @@ def interval(row: EffectRow) -> str:
 def _choose_display(row: EffectRow) -> tuple[Sequence[float | None], Callable[[float], str], str]:
     """Return the effect and its confidence limits as they are displayed, a formatter for them, and their unit."""
     absolute = row.effect, row.low, row.high
-    if row.kind == "proportion":
+    if is_percentage(row):
         return absolute, _percent_formatter(absolute, digits=1), " points"
     if row.relative is not None:
         relative = row.relative, row.relative_low, row.relative_high
@@ -122,10 +127,10 @@ def trace_address(trace_id: str, pattern: str | None) -> str:
     return trace_id if pattern is None else pattern.replace("{traceId}", quote(trace_id, safe=""))
 
 
-def join_names(names: Iterable[str]) -> str:
+def join_names(names: Iterable[str], conjunction: str = "and") -> str:
     """Return names as in a sentence: a, b and c."""
     *rest, last = [*names] or ["nothing"]
-    return f"{', '.join(rest)} and {last}" if rest else last
+    return f"{', '.join(rest)} {conjunction} {last}" if rest else last
 
 
 def _format_signed(value: float, digits: int) -> str:

@@ -18,7 +18,7 @@ from readout.format import join_names, round_significant, to_second
 from readout.gate.results import current_results
 from readout.live.activity import ActivityReader
 from readout.live.protection import protection_of, rollbacks_in_effect
-from readout.live.values import read_provisional_metrics
+from readout.live.values import has_share_values, read_provisional_metrics
 from readout.observed import (
     FAILURE_RATE,
     FALLBACK_RATE,
@@ -116,11 +116,12 @@ def observe_on(  # noqa: PLR0913 - the options of `observe`
         return observed
 
     rollbacks = RollbackReader(storage).read() if observed.signals else {}
+    has_control = all(trial.calls.is_running.control for trial in observed.trials.values())
     return replace(
         observed,
         right_now=ActivityReader(storage, history.contract).read(to_microseconds(now)),
         rollbacks=rollbacks_in_effect(observed.signals, rollbacks, history.traffic),
-        protection=protection_of(history.contract, [*read_presences(storage)], now),
+        protection=protection_of(history.contract, [*read_presences(storage)], now, has_control=has_control),
     )
 
 
@@ -218,6 +219,7 @@ def _observe(
         last=to_datetime(entered.until - 1),
         trials=trials,
         marks=marks,
+        shares=[metric.name for metric in contract.all_metrics if has_share_values(population, metric)],
         chosen_later=find_chosen_later(history, entered.since),
         planned_end=to_datetime(planned_end) if planned_end else None,
         sql=analyst_query(history, final_at),

@@ -18,6 +18,8 @@ class CauseWording(NamedTuple):
     remedy: str = ""
 
 
+_ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of ai_model_call."
+
 CAUSES: Final[Mapping[str, CauseWording]] = {
     # Assignment
     "ratio_mismatch": CauseWording(
@@ -26,6 +28,12 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "matches no declared allocation.",
         "Look for lost exposures with evidence doctor. If the split was intended, correct the allocation, or mark that "
         "time as offline.",
+    ),
+    "oversized_canary": CauseWording(
+        "split",
+        "The canary is too large: {candidate} has {share:share} of {units:,} units since {since:moment} UTC, but the "
+        "allocation declares {declared:share}.",
+        "Lower its share in your flag service. If that share was intended, correct the allocation.",
     ),
     "employees": CauseWording("split", "Employees are not a random sample, so the variations are not compared yet."),
     "not_concurrent": CauseWording("split", "{candidate} and {control} have not had units at the same time."),
@@ -54,6 +62,12 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "failures",
         "Without {dominant}, {share:rate} of {candidate}'s requests failed or were cancelled, against "
         "{control_share:rate} in {control}.",
+    ),
+    "unusable": CauseWording("answers", "Of {candidate}'s answers, {share:rate} were {faults}.", _ACCEPT_FAULTS),
+    "more_unusable": CauseWording(
+        "answers",
+        "Of {candidate}'s answers, {share:rate} were {faults}, against {control_share:rate} in {control}.",
+        _ACCEPT_FAULTS,
     ),
     "no_exposure": CauseWording("route", "No exposure of {candidate} has arrived."),
     "mostly_fallbacks": CauseWording(
@@ -238,6 +252,9 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "telemetry": CauseWording("rollback_rule", "Telemetry is missing: see evidence signals."),
     "threshold": CauseWording(
         "threshold", "Over all units of {candidate}, {metrics} is {amount}, {side} the threshold of {threshold}."
+    ),
+    "far_worse": CauseWording(
+        "provisional", "Far worse on {metrics} so far: {value}, against {control_value} in {control}."
     ),
     "segment": CauseWording("segment", "Worse on {metrics} for {attribute} {value}{when} ({row:change})."),
     "doubtful_segment": CauseWording(

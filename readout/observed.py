@@ -33,7 +33,8 @@ INCIDENTS: Final = {
 
 FALLBACK_RATE: Final = "the fallback rate"
 FAILURE_RATE: Final = "the failure rate"
-"""The names of the two built-in rates. They appear in place of a metric's name."""
+UNUSABLE_RATE: Final = "the share of unusable answers"
+"""The names of the built-in rates. They appear in place of a metric's name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +204,8 @@ class MetricStats:
     usage: UnitUsage = UnitUsage()
     per_unit: SamplePair | None = None
     """The mean per unit, if attrition may bias a metric of single events."""
+    provisional: SamplePair | None = None
+    """The samples of all units, whether or not their windows have ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,6 +256,18 @@ class RequestStats:
     retried: ControlAndCandidate[float] = ControlAndCandidate(0.0, 0.0)  # noqa: RUF009 - immutable
     """The share of attempts that failed and were retried."""
     difference: RouteDifference = RouteDifference()
+    unusable: MetricStats = MetricStats(ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
+    """The share of a unit's answers that were refused, filtered, truncated or empty. Each unit has the same weight."""
+    faults: Sequence[str] = ()
+    """Which of these faults any answer had, the candidate's most frequent fault first."""
+
+
+@dataclass(frozen=True, slots=True)
+class CurrentSplit:
+    """The units that have had a call since the split last changed, by the variation of their last call."""
+
+    since: datetime
+    units: ControlAndCandidate[int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,6 +282,10 @@ class CandidateStats:
     """The samples of the readout's first metric, usually the primary metric, for the units without an incident."""
     calls: RequestStats = RequestStats()
     imbalance: CovariateImbalance | None = None
+    current_split: CurrentSplit | None = None
+    """Only in a canary."""
+    moved: ControlAndCandidate[int] = ControlAndCandidate(0, 0)  # noqa: RUF009 - immutable
+    """In an A/B test: how many units of each variation have moved to the other variation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -371,6 +390,8 @@ class ObservedRelease:
     right_now: RecentActivity | None = None
     rollbacks: Sequence[RollbackRecord] = ()
     protection: ProtectionStatus | None = None
+    shares: Sequence[str] = ()
+    """The metrics of the kind `mean` whose values are shares."""
     has_equal_budget: bool = False
     """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
 

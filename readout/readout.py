@@ -4,7 +4,7 @@ For each candidate, `verdicts` judges each metric, `proofs` checks the evidence,
 question of the current state.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from itertools import chain
 
@@ -13,13 +13,14 @@ import msgspec
 from contracts.comparison import tuned_to
 from contracts.exclusions import Exclusion, exclusions_line
 from contracts.flag_files import State
-from contracts.flags import ROUTE_DIMENSIONS, Contract, load_contract
+from contracts.flags import ROUTE_DIMENSIONS, Contract, Metric, load_contract
 from contracts.times import to_datetime, to_microseconds
 from readout.assessment import CandidateAssessment, assess, state_of
 from readout.checks import check_rows, grade_evidence
 from readout.decision import PROPOSALS, advise, most_urgent, prove
 from readout.format import to_second
 from readout.gate.first_step import FirstStep, describe_past, first_step
+from readout.lineup import describe_route_part
 from readout.observed import ObservedRelease, metrics_by_role
 from readout.proofs.evidence import describe_dominants, describe_gaps, describe_responses
 from readout.proofs.hidden_harm import harm_row
@@ -34,6 +35,7 @@ from readout.result import (
     SignalRow,
     StateRow,
     TestedRoutes,
+    VariationRow,
 )
 from readout.states import STATE_POLICIES
 from readout.winners import choose_winner
@@ -42,7 +44,11 @@ from readout.winners import choose_winner
 def readout(observed: ObservedRelease) -> BaseReadout:
     """Return the readout of a flag: `FullReadout`, unless there is nothing to compare yet."""
     contract = load_contract(observed.contract, f"{observed.flag_key}.yaml")
-    contract = replace(contract, variations=observed.routes or contract.variations)
+    metrics = (
+        replace(metric, has_share_values=metric.name in observed.shares) if isinstance(metric, Metric) else metric
+        for metric in contract.all_metrics
+    )
+    contract = replace(contract, variations=observed.routes or contract.variations, all_metrics=tuple(metrics))
     outline = _outline(contract, observed)
     if to_microseconds(observed.as_of) < contract.live_since and outline.missing:
         return _before_traffic(outline, first_step(contract, observed))
@@ -84,7 +90,16 @@ def _outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         right_now=observed.right_now,
         rollbacks=observed.rollbacks,
         protection=observed.protection,
+        variations=[*_variations(contract, observed)],
     )
+
+
+def _variations(contract: Contract, observed: ObservedRelease) -> Iterator[VariationRow]:
+    routes = _routes(contract, [*(observed.units or contract.variations)])
+    for name, route in routes.variations.items():
+        shown = (part for part in route.parts if part == "model_route" or part in routes.differing)
+        runs = ", ".join(describe_route_part(part, route.parts[part]) for part in shown)
+        yield VariationRow(name, runs, contract.allocation.get(name, 0.0) if contract.allocation else None)
 
 
 def _decision_details(contract: Contract) -> DecisionDetails:
@@ -167,7 +182,11 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         sql=observed.sql,
         deleted=observed.deleted,
         compared_state=observed.phase,
-        proofs=[ProofRow(proof.name, name, proof.status, proof.text) for name in proofs for proof in proofs[name]],
+        proofs=[
+            ProofRow(proof.name, name, proof.status, proof.text, bool(proof.objections))
+            for name in proofs
+            for proof in proofs[name]
+        ],
         harms=harms,
         exclude=_advise_exclusion(contract, harms, next_steps),
         periods=[period for assessment in assessments for period in assessment.trial.periods],

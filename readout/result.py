@@ -57,6 +57,7 @@ ReasonCode = Literal[
     # Execution
     "route",
     "failures",
+    "answers",
     "dilution",
     # Evidence
     "accounted",
@@ -68,6 +69,7 @@ ReasonCode = Literal[
     # Safety
     "rollback_rule",
     "threshold",
+    "provisional",
     "segment",
     "recent",
     # Other reasons for a step, or for waiting
@@ -112,6 +114,16 @@ class StateRow(Struct, frozen=True):
     past: bool
 
 
+class VariationRow(Struct, frozen=True):
+    """A variation that takes part in the experiment."""
+
+    name: str
+    runs: str
+    """Its model, and the other parts of its route in which the variations differ."""
+    planned_share: float | None
+    """Null if the flag file has no allocation."""
+
+
 class DecisionDetails(Struct, frozen=True):
     """Who decides, until when, and how to stop."""
 
@@ -140,6 +152,8 @@ class ProofRow(Struct, frozen=True):
     status: ProofStatus
     text: str
     """The figure that supports the proof, or a description of the problem."""
+    blocks: bool = False
+    """Whether the proof has an objection. A proof that merely had nothing to compare holds no release back."""
 
 
 class PeriodRow(Struct, frozen=True, kw_only=True):
@@ -214,6 +228,8 @@ class EffectRow(Struct, frozen=True, kw_only=True):
     verdict: Verdict
     measured_in: str | None = None
     """The unit of measurement, such as `ms` or `USD`; null if that is unknown."""
+    is_share: bool = False
+    """Whether a mean is shown as a percentage, because its values are shares."""
 
 
 class MarginRow(EffectRow, frozen=True, kw_only=True):
@@ -282,14 +298,14 @@ class SegmentRow(EffectRow, frozen=True, kw_only=True):
 
 
 class HarmRow(Struct, frozen=True, kw_only=True):
-    """Harm that the figures of all units may hide: in a segment, in recent traffic, or beyond a rule's threshold."""
+    """Harm that verdicts may hide: in a segment, in recent traffic, beyond a threshold, or in provisional values."""
 
-    kind: Literal["segment", "recent", "threshold"]
+    kind: Literal["segment", "recent", "threshold", "far_worse"]
     variation: str
     metric: str
     attribute: str | None = None
     value: str
-    """Where the harm is: a segment's attribute value, a time span such as `last 3 days`, or a rule's name."""
+    """A segment's attribute value, a time span such as `last 3 days`, a rule's name, or the provisional value."""
     text: str
     exclusion: Exclusion | None = None
     """For a segment: what leaves its units out of the test."""
@@ -443,6 +459,7 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     rollbacks: Sequence[RollbackRecord] = ()
     """The responder's newest rollback of each variation that has not been restarted since."""
     protection: ProtectionStatus | None = None
+    variations: Sequence[VariationRow] = ()
 
 
 class FullReadout(BaseReadout, frozen=True, kw_only=True):

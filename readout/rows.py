@@ -68,6 +68,7 @@ def _effect_fields(metric: Metric | RatioMetric, variation: str, judgement: Metr
     return {
         **{name: getattr(metric, name) for name in ("name", "role", "kind", "quantile", "goal", "measured_in")},
         "variation": variation,
+        "is_share": isinstance(metric, Metric) and metric.has_share_values,
         "control_value": _value(judgement.comparison.pair.control),
         **dict(zip(("effect", "low", "high"), absolute, strict=True)),
         **dict(zip(("relative", "relative_low", "relative_high"), relative, strict=True)),

@@ -38,6 +38,12 @@ class ConfidenceLevel:
 CANARY_HARM_LEVEL: Final = ConfidenceLevel(0.1)
 """The level at which a canary waits because of possible harm. It is lenient, since waiting costs a day at most."""
 
+UNUSABLE_LEVEL: Final = ConfidenceLevel(0.02)
+"""The level at which a release waits because of unusable answers. At 10%, up to 4.5% of healthy canaries waited."""
+
+FAR_WORSE_LEVEL: Final = ConfidenceLevel(0.01)
+"""The level at which a provisional value is far worse. It is lenient, since the whole interval must be far off."""
+
 ATTRITION_LEVEL: Final = ConfidenceLevel(0.1)
 """The level of the test whether one variation's units leave sooner.
 

@@ -12,7 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from contracts.text import safe_text, shorten
-from readout import words
+from readout import lineup, words
 from readout.format import change, day, format_value, interval, label, moment, plain, trace_address
 from readout.gate import words as gate_words
 from readout.live import words as live_words
@@ -95,9 +95,10 @@ def make_table(*columns: str) -> Table:
 
 def _right_now(readout: BaseReadout) -> Iterator[Table]:
     if readout.right_now and readout.right_now.variations:
-        table = make_table("Right now: the last hour", *live_words.ACTIVITY_COLUMNS)
-        for name, summary in readout.right_now.variations.items():
-            table.add_row(Text(name), *live_words.activity_cells(summary))
+        columns = live_words.activity_table(readout.right_now)
+        table = make_table("Right now: the last hour", *columns)
+        for name, *cells in zip(readout.right_now.variations, *columns.values(), strict=True):
+            table.add_row(Text(name), *(_with_note(*cell) for cell in cells))
         yield table
 
 
@@ -107,10 +108,13 @@ def _provisional_values(readout: BaseReadout) -> Iterator[RenderableType]:
     if any(readout.units.values()) and readout.provisional and (has_more or not live_words.has_counted_values(readout)):
         table = make_table("Provisional values (units)", *readout.units, "count (UTC)", "last event")
         for metric in readout.provisional:
-            cells = [live_words.provisional_cell(metric, name) for name in readout.units]
+            cells = {name: _with_note(*live_words.provisional_cell(metric, name)) for name in readout.units}
+            for name, cell in cells.items():
+                if (metric.name, name) in live_words.far_worse(readout):
+                    cell.append(" far worse").stylize("bold red")
             table.add_row(
                 Text(label(metric.name, metric.quantile)),
-                *(Text.assemble(value, (f" ({units})" if units else "", "dim")) for value, units in cells),
+                *cells.values(),
                 live_words.when_counted(metric, readout.as_of),
                 ", ".join(live_words.last_seen(metric, readout.as_of).values()),
             )
@@ -246,6 +250,10 @@ def _add_bars(table: Table, length: int) -> None:
     table.add_column("", no_wrap=True)
 
 
+def _with_note(figure: str, note: str) -> Text:
+    return Text.assemble(figure, (f" ({note})" if note else "", "dim"))
+
+
 def _two_line_cell(first: str, second: str) -> Text:
     return Text.assemble(first, "\n", (second, "dim"))
 
@@ -280,6 +288,8 @@ def _decision(readout: BaseReadout) -> Table:
     rows: dict[str, str | Text] = {}
     if isinstance(readout, FullReadout) and words.has_segments(readout):
         rows["Segments"] = safe_text(words.segments(readout))
+
+    rows["Split"] = safe_text(lineup.in_one_line(readout))
 
     deadline = f", by {day(decision.date)}" if decision.date else ""
     rows["State"] = Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states")

@@ -86,7 +86,7 @@ MAX_SOURCE_DELAY: Final = timedelta(hours=26)
 # Routes and failures
 
 FAILURE_RATE_MARGIN: Final = 0.01
-"""How far the candidate's share of failed requests may exceed control's share."""
+"""How far the candidate's share of failed requests, or of unusable answers, may exceed control's share."""
 
 OUTAGE_SHARE: Final = 0.1
 """How far the candidate's failure rate must exceed the usual rate to count as an outage.
@@ -117,6 +117,20 @@ A win must also hold without these periods, so the remaining periods must be rep
 
 MAX_UNDECLARED_TIME: Final = timedelta(days=1)
 """How long an undeclared split may go on: the flag file and the flag service are never changed at the same moment."""
+
+MAX_CANARY_EXCESS: Final = 2.0
+"""How many times its declared odds a canary's candidate may have: 9.5% of the units instead of 5%, or 67% for 50%.
+
+A canary limits how many users can be harmed, so only a gross excess matters.
+"""
+
+MAX_MOVED_SHARE: Final = 0.05
+"""The share of a variation's units that a ramp may move before the readout says so. It dilutes effects by as much."""
+
+# Provisional values
+
+FAR_WORSE_FACTOR: Final = 1.5
+"""By what factor a provisional value must be worse than control's. Open windows can explain a smaller difference."""
 
 # Time
 

@@ -8,9 +8,22 @@ from typing import Final, NamedTuple
 
 from contracts.formatting import amount, duration
 from contracts.margins import Margin
-from readout.format import change, day, format_value, future_day, join_names, label, moment, plain, shortlist, unit_name
+from readout.format import (
+    change,
+    day,
+    format_value,
+    future_day,
+    is_percentage,
+    join_names,
+    label,
+    moment,
+    plain,
+    shortlist,
+    unit_name,
+)
 from readout.live.words import (
     explain_rollback,
+    far_worse,
     has_counted_values,
     leading_rollback,
     rollback_headline,
@@ -105,7 +118,14 @@ def _describe_next_step(readout: BaseReadout) -> str:
     if readout.next_step != "continue":
         names = [name for name, step in readout.next_steps.items() if step == readout.next_step]
         return _HEADLINES[readout.next_step].format(join_names(names))
+    return _describe_waiting(readout)
 
+
+def _describe_waiting(readout: FullReadout) -> str:
+    if suspects := far_worse(readout):
+        metrics = dict.fromkeys(plain(metric) for metric, _ in suspects)
+        names = dict.fromkeys(name for _, name in suspects)
+        return f"Check {join_names(names)}: far worse on {shortlist([*metrics])} so far"
     if any(_has_ended(readout, name) for name, step in readout.next_steps.items() if step == "continue"):
         return "Wait for the last values"
     text = f"Continue {_CONTINUED[readout.compared_state]}"
@@ -131,7 +151,7 @@ def _describe_choice(readout: FullReadout) -> str | None:
 def _format_possible_loss(row: MetricRow) -> str:
     if row.allowed.is_relative and row.relative is not None:
         return amount(row.could_lose, "relative")
-    return amount(row.could_lose, "points") if row.kind == "proportion" else format_value(row.could_lose, row)
+    return amount(row.could_lose, "points") if is_percentage(row) else format_value(row.could_lose, row)
 
 
 def _without_comparison(readout: BaseReadout) -> str:
@@ -259,7 +279,7 @@ def _expected_decision_time(readout: FullReadout) -> datetime | None:
 
     Return None if the decision is not waiting for more units, or also waits for later visits.
     """
-    if readout.compared_state != "ab" or any(proof.status != "shown" for proof in readout.proofs):
+    if readout.compared_state != "ab" or any(proof.blocks for proof in readout.proofs):
         return None
     rows = [*_undecided_rows(readout, _OPEN)]
     if any(row.max_window for row in rows):
@@ -364,7 +384,7 @@ def _suggest_margin(row: MetricRow) -> Margin | None:
     control = abs(row.control_value or 0)
     is_relative = row.allowed.is_relative
     worst = max(row.high if row.goal == "decrease" else -row.low, row.could_lose * (control if is_relative else 1))
-    in_points = row.kind == "proportion" and worst <= _MAX_MARGIN_IN_POINTS
+    in_points = is_percentage(row) and worst <= _MAX_MARGIN_IN_POINTS
     if control and worst > _MAX_SUGGESTED_MARGIN * control and not in_points:
         return None
     value = worst if in_points or not is_relative else row.could_lose
@@ -397,20 +417,28 @@ def _format_worsened_value(row: MetricRow, change: float | None) -> str:
         return "–"
     scale = abs(row.control_value) if row.allowed.is_relative else 1
     worst = row.control_value + change * scale * (1 if row.goal == "decrease" else -1)
-    return format_value(min(max(worst, 0), 1) if row.kind == "proportion" else worst, row)
+    return format_value(min(max(worst, 0), 1) if is_percentage(row) else worst, row)
 
 
 def verdict(readout: FullReadout, row: EffectRow) -> str:
     """Return the verdict on a metric; before the test, the readout only looks for harm."""
     if is_guessed(readout):
         return ""
+    if tone(readout, row) != row.verdict:
+        return "far worse so far"
     if readout.compared_state == "internal":
         return "none counts yet" if isinstance(row, MetricRow) and row.value is None else "has values"
-    if readout.compared_state == "canary" and row.verdict in _OPEN and row.effect is not None:
+    if readout.compared_state == "canary" and row.verdict == "open" and row.effect is not None:
         return "no harm shown"
     if readout.next_steps[row.variation] in {"keep_control", "remove_route"} and row.verdict == "open":
         return "not shown"
     return VERDICTS[row.verdict]
+
+
+def tone(readout: FullReadout, row: EffectRow) -> str:
+    """Return the verdict whose colour a row has."""
+    is_far_worse = isinstance(row, MetricRow) and (row.name, row.variation) in far_worse(readout)
+    return "worse" if is_far_worse else row.verdict
 
 
 def units(total: int, known: float) -> str:
@@ -464,7 +492,7 @@ def of_trace(trace: TraceRow, row: MetricRow) -> str:
     """Format the metric value of the unit that an example trace belongs to; empty for a ratio."""
     if trace.value is None:
         return ""
-    if row.kind == "proportion" and trace.value in {0, 1}:
+    if is_percentage(row) and trace.value in {0, 1}:
         return "yes" if trace.value else "no"
     return format_value(trace.value, row)
 

@@ -18,6 +18,7 @@ from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEv
 from sinks.committing.lineage import newest_manifests
 from sinks.formats.arrays import map_lookup
 from sinks.storage import Storage
+from unit_metrics.unit_values.answers import ANSWER_FAULTS, CALL_EVENT
 from unit_metrics.unit_values.attempts import FAILURE_COLUMNS, is_set
 from unit_metrics.unit_values.duplicates import find_duplicates
 from unit_metrics.unit_values.observations import hash_rows
@@ -35,7 +36,7 @@ _ROW: Final = np.dtype(
     [
         *((name, np.int64) for name in ("time", "unit", "copy", "trace", "event")),
         ("variation", np.int16),
-        *((name, bool) for name in ("is_exposure", "names_route", *_MARKS)),
+        *((name, bool) for name in ("is_exposure", "names_route", *_MARKS, *ANSWER_FAULTS)),
         *((name, float) for name in _FIELDS),
     ]
 )
@@ -91,6 +92,9 @@ def _to_rows(contract: Contract, events: pa.Table) -> _Rows:
         rows[name] = is_set(events[name])
     for name in _FIELDS:
         rows[name] = map_lookup(events["values"], name).to_numpy(zero_copy_only=False)
+    is_call = np.asarray(pc.equal(events["event"], CALL_EVENT))
+    for name in ANSWER_FAULTS:
+        rows[name] = is_call & (map_lookup(events["values"], name).fill_null(0).to_numpy() != 0)
     return rows[observed.variation >= 0]
 
 
@@ -139,6 +143,7 @@ def _summarise_variations(contract: Contract, all_rows: _Rows) -> Iterator[tuple
                 fallbacks=int(rows["fallback_used"].sum()),
                 latency_ms=_aggregate_known(rows["latencyMs"], np.median),
                 cost=_aggregate_known(rows["estimatedCost"], np.mean),
+                **{fault: int(rows[fault].sum()) for fault in ANSWER_FAULTS},
             )
             yield name, summary
 

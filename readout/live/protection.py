@@ -4,13 +4,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, get_args
 
-from contracts.flag_files import FailureRule
+from contracts.flag_files import ComparisonRule, FailureRule, SegmentRule
 from contracts.flags import Contract
 from contracts.times import to_microseconds
 from readout.live.rows import ProtectionStatus
 from readout.observed import ObservedSignal
 from signals.responses import ResponderMode, ResponderPresence, RollbackRecord
 from unit_metrics.population.traffic import TrafficCounts
+from unit_metrics.unit_values.observing import RANDOMISED_STATES
 
 _MAX_SILENCE: Final = timedelta(minutes=3)
 """A responder records its presence in the lake once a minute. After this time without that, it counts as stopped."""
@@ -38,12 +39,24 @@ def rollbacks_in_effect(
     return rollbacks
 
 
-def protection_of(contract: Contract, presences: Sequence[ResponderPresence], now: datetime) -> ProtectionStatus:
+def protection_of(
+    contract: Contract, presences: Sequence[ResponderPresence], now: datetime, *, has_control: bool = True
+) -> ProtectionStatus:
+    """Return which rules can fire now, and what a responder would do. `has_control` is whether control gets traffic."""
+    state = contract.state_at(to_microseconds(now)) if contract.states else "ab"
+    is_randomised = has_control and state in RANDOMISED_STATES
+    active = {
+        name: rule
+        for name, rule in contract.rollback_rules.items()
+        if is_randomised or not isinstance(rule, ComparisonRule | SegmentRule)
+    }
+
     running = [presence for presence in presences if now - presence.seen_at < _MAX_SILENCE]
     modes = [presence.mode_for(contract.flag_key) for presence in running]
     return ProtectionStatus(
         responder=min(modes, key=get_args(ResponderMode).index, default=None),
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),
-        rules=[*contract.rollback_rules],
-        watches_failures=any(isinstance(rule, FailureRule) for rule in contract.rollback_rules.values()),
+        rules=[*active],
+        inactive_rules=[name for name in contract.rollback_rules if name not in active],
+        watches_failures=any(isinstance(rule, FailureRule) for rule in active.values()),
     )

@@ -42,6 +42,8 @@ class ProvisionalMetric(Struct, frozen=True, kw_only=True):
     """When the first and the last provisional value will count for a verdict; null if all values already count."""
     sources: Sequence[SourceStatus]
     """One source, or two for a ratio."""
+    is_share: bool = False
+    """Whether a mean is shown as a percentage, because its values are shares."""
 
 
 class RequestSummary(Struct, frozen=True):
@@ -55,6 +57,11 @@ class RequestSummary(Struct, frozen=True):
     """The median `latencyMs` of the outcomes; null if no outcome has that field."""
     cost: float | None
     """The mean `estimatedCost` of the outcomes; null if no outcome has that field."""
+    refused: int = 0
+    filtered: int = 0
+    truncated: int = 0
+    empty: int = 0
+    """The answers with each fault. An empty answer is also `unanswered`."""
 
 
 class ActivityStep(Struct, frozen=True):
@@ -82,4 +89,7 @@ class ProtectionStatus(Struct, frozen=True):
     """Null if no responder is running."""
     responder_seen_at: datetime | None
     rules: Sequence[str]
+    """The rules that can fire now."""
     watches_failures: bool
+    inactive_rules: Sequence[str] = []
+    """The rules that wait until units are assigned at random to control and a candidate."""

@@ -50,6 +50,19 @@ def provisional_values(population: ExperimentPopulation, group: UnitGroup, metri
     return values_of(group, metric, is_retained)
 
 
+def has_share_values(population: ExperimentPopulation, metric: Metric | RatioMetric) -> bool:
+    """Return whether a mean is a share, as a mean of booleans is: its units' values are from 0 to 1, and some are 1."""
+    if isinstance(metric, RatioMetric) or metric.kind != "mean" or metric.measured_in:
+        return False
+    if metric.aggregate in {"sum", "count"}:
+        return False
+    means = np.concatenate(
+        [provisional_values(population, group, metric).means for group in population.groups(metric.unit).values()]
+    )
+    known = means[~np.isnan(means)]
+    return bool(len(known) and known.min() >= 0 and known.max() == 1)
+
+
 def _read_metric(
     population: ExperimentPopulation, metric: Metric | RatioMetric, last_seen: Mapping[EventName, int]
 ) -> ProvisionalMetric:
@@ -69,6 +82,7 @@ def _read_metric(
     return ProvisionalMetric(
         name=metric.name,
         kind=metric.kind,
+        is_share=has_share_values(population, metric),
         quantile=metric.quantile,
         measured_in=metric.measured_in,
         variations=variations,

@@ -2,15 +2,14 @@
 
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
-from contracts.formatting import amount, duration
+from contracts.formatting import amount, duration, share
 from readout.format import format_value, join_names, moment, shortlist
-from readout.live.rows import ProtectionStatus, ProvisionalMetric, RequestSummary, SourceStatus
+from readout.live.rows import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
 from readout.result import STOP_STEPS, BaseReadout, FullReadout
 from signals.responses import ResponderMode, RollbackRecord, RollbackStatus
-
-ACTIVITY_COLUMNS: Final = ("requests", "unanswered", "fallbacks", "median latency", "mean cost")
+from unit_metrics.unit_values.answers import ANSWER_FAULTS
 
 RESTART: Final = (
     "Fix the cause, and wait for the signal to end. Then give the variation traffic again in your flag service. To "
@@ -24,10 +23,17 @@ _ROLLBACK_HEADLINES: Final[Mapping[RollbackStatus, str]] = {
     "rolled_back": "Rolled back {}, verified",
 }
 _RESPONDERS: Final[Mapping[ResponderMode, str]] = {
-    "rolls_back": "A responder would roll this flag back.",
+    "rolls_back": "If a rule fires, the responder rolls this flag back.",
     "cannot_roll_back": "A responder is running, but cannot change this flag: see its log.",
-    "notifies": "A responder would only notify, and not change the flag.",
+    "notifies": "If a rule fires, the responder only notifies, and does not change the flag.",
 }
+
+
+class ActivityCell(NamedTuple):
+    """A figure of the last hour. A count above 0 has its share of the requests."""
+
+    text: str
+    share: str = ""
 
 
 def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
@@ -63,10 +69,15 @@ def explain_rollback(readout: BaseReadout, rollback: RollbackRecord) -> str:
 
 def describe_protection(protection: ProtectionStatus, now: datetime) -> str:
     """Say which rules watch the flag, and what a responder would do if a rule fired."""
+    idle = len(protection.inactive_rules)
+    waiting = f"{idle} {'rule is' if idle == 1 else 'rules are'} off until users are split at random with control."
     if not protection.rules:
-        return "No rule watches this flag, so nothing would stop failed requests or other harm: add rollbackWhen."
+        remedy = f". {waiting}" if idle else ": add rollbackWhen."
+        return f"No rule watches this flag, so nothing would stop failed requests or other harm{remedy}"
 
-    sentences = [f"Rules: {shortlist(protection.rules)}."]
+    sentences = [f"Active rules: {shortlist(protection.rules)}."]
+    if idle:
+        sentences.append(waiting)
     if not protection.watches_failures:
         sentences.append("No rule watches failed requests.")
     if protection.responder:
@@ -119,10 +130,37 @@ def _hints(source: SourceStatus) -> Iterator[str]:
         yield f"No {source.name!r} event has the field {source.field!r}. Its fields: {join_names(source.other_fields)}."
 
 
-def activity_cells(summary: RequestSummary) -> list[str]:
-    """Return the figures for `ACTIVITY_COLUMNS`."""
-    counts = [f"{count:,}" for count in (summary.requests, summary.unanswered, summary.fallbacks)]
-    return [*counts, format_latency(summary.latency_ms), format_cost(summary.cost)]
+def activity_table(activity: RecentActivity) -> dict[str, list[ActivityCell]]:
+    """Return the columns of the last hour by their titles, with a cell per variation.
+
+    A fault of answers gets a column if any answer had that fault.
+    """
+    summaries = [*activity.variations.values()]
+    faults = [fault for fault in ANSWER_FAULTS if any(getattr(summary, fault) for summary in summaries)]
+    return {
+        "requests": [ActivityCell(f"{summary.requests:,}") for summary in summaries],
+        **{
+            name: [_count_cell(summary, name) for summary in summaries] for name in ("unanswered", *faults, "fallbacks")
+        },
+        "median latency": [ActivityCell(format_latency(summary.latency_ms)) for summary in summaries],
+        "mean cost": [ActivityCell(format_cost(summary.cost)) for summary in summaries],
+    }
+
+
+def share_of_requests(summary: RequestSummary, count: str) -> float | None:
+    """Return a count, such as `refused`, as a share of the requests; None without requests."""
+    return min(int(getattr(summary, count)) / summary.requests, 1) if summary.requests else None
+
+
+def _count_cell(summary: RequestSummary, count: str) -> ActivityCell:
+    part = share_of_requests(summary, count)
+    return ActivityCell(f"{getattr(summary, count):,}", share(part) if part else "")
+
+
+def far_worse(readout: BaseReadout) -> list[tuple[str, str]]:
+    """Return the metrics whose provisional values are far worse than control's, each with its variation."""
+    harms = readout.harms if isinstance(readout, FullReadout) else ()
+    return [(harm.metric, harm.variation) for harm in harms if harm.kind == "far_worse"]
 
 
 def format_latency(milliseconds: float | None) -> str:

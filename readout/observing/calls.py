@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from contracts.durations import DAY
-from readout.observed import MetricSample, MetricStats, RequestStats
+from readout.observed import MetricSample, MetricStats, RequestStats, SamplePair
 from readout.observing.differences import read_difference
 from readout.observing.influential_units import InfluenceFinder
 from readout.observing.samples import MetricSampler, sample_of
@@ -16,6 +16,7 @@ from unit_metrics.population.entries import Percentages, UnitGroup
 from unit_metrics.population.population import LATEST_SCOPE, ExperimentPopulation
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
 from unit_metrics.population.values import Floats, GroupValues
+from unit_metrics.unit_values.answers import ANSWER_FAULTS
 from unit_metrics.unit_values.requests import shares_of_requests
 
 
@@ -31,11 +32,9 @@ def read_calls(
         "unanswered": sample_of(requests_with(group, "unanswered"), weights),
     }
     unanswered = _unanswered_sampler(cohort)
-    unanswered_lately = {
-        scope: _unanswered_sampler(recent_cohort).pair()
-        for scope, recent_cohort in recent.items()
-        if recent_cohort.is_concurrent
-    }
+    concurrent = {scope: lately for scope, lately in recent.items() if lately.is_concurrent}
+    unanswered_lately = {scope: _unanswered_sampler(lately).pair() for scope, lately in concurrent.items()}
+    unusable_lately = {scope: _sample_unusable(lately) for scope, lately in concurrent.items()}
 
     last_day = next(iter(recent.values()))
     ran_lately = _ran_own_route(last_day)[last_day.groups.candidate["calls"] > 0]
@@ -64,6 +63,8 @@ def read_calls(
         unreported=_share_without_route(population, cohort.names.candidate),
         retried=retried,
         difference=read_difference(population, cohort.names.candidate),
+        unusable=MetricStats(_sample_unusable(cohort), recent=unusable_lately),
+        faults=_faults_by_frequency(cohort),
     )
 
 
@@ -103,6 +104,22 @@ def mean_share(percentages: Percentages, weights: Floats, is_counted: Booleans |
 def _unanswered_sampler(cohort: Cohort) -> MetricSampler:
     """Return the share of each unit's calls that failed or were cancelled."""
     return MetricSampler(cohort, ControlAndCandidate(*(requests_with(group, "unanswered") for group in cohort.groups)))
+
+
+def _sample_unusable(cohort: Cohort) -> SamplePair:
+    """Return the share of each unit's answers that were unusable, among the units that report their answers."""
+
+    def values_of(group: UnitGroup) -> GroupValues:
+        shares = shares_of_requests(group["unusable_answers"], group["reported_answers"])
+        return GroupValues(group["reported_answers"] > 0, shares > 0, shares)
+
+    return MetricSampler(cohort, ControlAndCandidate(*map(values_of, cohort.groups))).pair()
+
+
+def _faults_by_frequency(cohort: Cohort) -> list[str]:
+    counts = {fault: [int(group[f"{fault}_answers"].sum()) for group in cohort.groups] for fault in ANSWER_FAULTS}
+    seen = (fault for fault in ANSWER_FAULTS if any(counts[fault]))
+    return sorted(seen, key=lambda fault: counts[fault][-1], reverse=True)
 
 
 def _share_of_calls(group: UnitGroup, counted: str) -> MetricSample:

@@ -10,6 +10,7 @@ import numpy as np
 from contracts.durations import DAY
 from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime, to_microseconds
+from readout.live.values import provisional_values
 from readout.observed import (
     INCIDENTS,
     RECENT_SEGMENTS,
@@ -25,6 +26,7 @@ from readout.observing.calls import read_calls
 from readout.observing.days import days_with_values
 from readout.observing.dilution import contrast_of, undiluted_quantiles
 from readout.observing.influential_units import InfluenceFinder
+from readout.observing.moves import count_moved, current_split
 from readout.observing.samples import MetricSampler
 from readout.observing.segments import SegmentMembers, find_segments
 from readout.observing.sources import coverage_of
@@ -67,6 +69,8 @@ class TrialReader:
             clean=self._sample_without_incidents(metrics[0]),
             calls=read_calls(self.population, cohort, self._dominance(None), self._recent_cohorts(None)),
             imbalance=find_imbalance(cohort, listed),
+            current_split=current_split(cohort) if self.population.phase == "canary" else None,
+            moved=count_moved(cohort) if self.population.phase == "ab" else ControlAndCandidate(0, 0),
         )
 
     @property
@@ -92,6 +96,7 @@ class TrialReader:
         overall = sampler.pair()
         stats = MetricStats(
             overall=overall,
+            provisional=self._sample_provisional(cohort, metric) if measured.pending_units else overall,
             declared=self._sample_declared_periods(sampler),
             contrast=contrast_of(sampler, metric),
             coverage=coverage_of(self.population, cohort, metric, measured),
@@ -167,6 +172,10 @@ class TrialReader:
             limits = [0, *(time for period in periods for time in (period.since, period.until)), ALL_TIME.until]
             spans[rival] = [*map(TimeSpan, limits[::2], limits[1::2])]
         return spans
+
+    def _sample_provisional(self, cohort: Cohort, metric: Metric | RatioMetric) -> SamplePair:
+        values = (provisional_values(self.population, group, metric) for group in cohort.groups)
+        return MetricSampler(cohort, ControlAndCandidate(*values), metric.quantile).pair()
 
     def _sample_declared_periods(self, sampler: MetricSampler) -> SamplePair | None:
         return sampler.without(self._undeclared_spans).pair() if self._undeclared_spans else None

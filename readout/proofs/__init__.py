@@ -2,5 +2,5 @@
 
 Start with `proof`; then `assignment`, `execution`, `evidence` and `safety` have one proof each. A proof is *shown* if
 it has no objection. An objection either *breaks* the proof, which pauses the rollout, or leaves it *not shown*, which
-continues the test.
+continues the test. A proof that had nothing to compare is not shown either.
 """

@@ -11,6 +11,7 @@ from readout.comparison import ComparisonCriteria, compare, has_margin
 from readout.format import join_names
 from readout.objections import ReleaseObjection
 from readout.observed import FAILURE_RATE, MetricSample
+from readout.proofs.answers import answer_objections, summarise_answers
 from readout.proofs.proof import Proof, share_metric
 from readout.statistics import mean_bounds
 from readout.thresholds import (
@@ -30,9 +31,11 @@ def prove_execution(assessment: CandidateAssessment) -> Proof:
         *_incident_objections(assessment),
         *_outage_objections(assessment),
         *_failure_objections(assessment),
+        *answer_objections(assessment),
         *_route_objections(assessment),
     ]
-    return Proof("execution", _summarise(assessment), objections or [*_dilution_objections(assessment)])
+    objections = objections or [*_dilution_objections(assessment)]
+    return Proof("execution", _summarise(assessment), objections, is_complete=_reports_calls(assessment))
 
 
 def with_one_failure_rate(proofs: Sequence[Proof]) -> list[Proof]:
@@ -68,14 +71,19 @@ def _summarise(assessment: CandidateAssessment) -> str:
     control, candidate = calls.unanswered.overall
     figure = _summarise_route(assessment)
 
-    # A service that does not report its route may not report failures either, so 0% would be a guess.
-    if candidate.arm and (calls.unreported < 1 or _value(candidate) or _value(control)):
+    if candidate.arm and _reports_calls(assessment):
         figure += f"; {amount(_value(candidate), 'proportion')} of its requests failed or were cancelled"
         figure += f", against {amount(_value(control), 'proportion')} in {names.control}" if control.arm else ""
     if any(calls.retried):
         of_control, of_candidate = (amount(rate, "proportion") for rate in calls.retried)
         figure += f". Failed attempts that were retried: {of_candidate} against {of_control}"
-    return f"{figure}."
+    return f"{figure}.{summarise_answers(assessment)}"
+
+
+def _reports_calls(assessment: CandidateAssessment) -> bool:
+    """Return whether exposures say what ran, or that it failed. Otherwise a failure rate of 0% would be a guess."""
+    calls = assessment.trial.calls
+    return calls.unreported < 1 or any(map(_value, calls.unanswered.overall))
 
 
 def _summarise_route(assessment: CandidateAssessment) -> str:

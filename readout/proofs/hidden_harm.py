@@ -8,6 +8,7 @@ from readout.assessment import CandidateAssessment
 from readout.comparison import ComparisonCriteria, MetricComparison, compare, falls_behind, looks_worse
 from readout.objections import ReleaseObjection
 from readout.observed import RECENT_SEGMENTS, MetricStats, SegmentSamples
+from readout.proofs.answers import unusable_metric
 from readout.proofs.execution import UNANSWERED
 from readout.result import GOOD_VERDICTS, HarmRow
 from readout.rows import effect_row
@@ -39,15 +40,16 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
         yield from _in_segments(assessment, metric, is_worse_lately=is_worse_lately)
     yield from recent
 
-    unanswered = assessment.trial.calls.unanswered
-    if judge(UNANSWERED, MetricStats(unanswered.overall), _recent_criteria(assessment)).ruling.verdict != "worse":
-        yield from _in_recent_traffic(assessment, UNANSWERED, unanswered)
+    calls = assessment.trial.calls
+    for rate, stats in ((UNANSWERED, calls.unanswered), (unusable_metric(assessment), calls.unusable)):
+        if judge(rate, MetricStats(stats.overall), _recent_criteria(assessment)).ruling.verdict != "worse":
+            yield from _in_recent_traffic(assessment, rate, stats)
 
 
 def harm_row(objection: ReleaseObjection) -> HarmRow | None:
-    """Return the row for harm in a segment, in recent traffic or beyond a threshold; None for other objections."""
+    """Return the row for harm that the verdicts do not show; None for other objections."""
     match objection.cause:
-        case "segment" | "recent" | "threshold" as kind:
+        case "segment" | "recent" | "threshold" | "far_worse" as kind:
             figures = objection.figures
             return HarmRow(
                 kind=kind,

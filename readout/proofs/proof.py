@@ -17,12 +17,17 @@ class Proof:
     figure: str
     """The summary that is shown if there is no objection."""
     objections: Sequence[ReleaseObjection]
+    is_complete: bool = True
+    """False if the proof had nothing to compare, or has a caveat in its summary.
+
+    The proof is then not shown, but only objections hold a release back.
+    """
 
     @property
     def status(self) -> ProofStatus:
         if any(objection.breaks for objection in self.objections):
             return "broken"
-        return "not_shown" if self.objections else "shown"
+        return "shown" if self.is_complete and not self.objections else "not_shown"
 
     @property
     def text(self) -> str:

@@ -1,10 +1,10 @@
 """The safety proof, which is called `control` in the JSON.
 
-It requires that no rollback signal blocks the candidate, that no rule's threshold is exceeded, and that neither a
-segment nor recent traffic shows harm.
+It requires that no rollback signal blocks the candidate, that no rule's threshold is exceeded, that no provisional
+value is far worse, and that neither a segment nor recent traffic shows harm.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from contracts.aggregates import aggregate_traits
@@ -14,7 +14,8 @@ from contracts.formatting import amount
 from readout.assessment import CandidateAssessment
 from readout.comparison import has_enough_values
 from readout.objections import ReleaseObjection
-from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample, ObservedSignal
+from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample, MetricStats, ObservedSignal, SamplePair
+from readout.proofs.early_harm import find_early_harm
 from readout.proofs.hidden_harm import find_hidden_harm
 from readout.proofs.proof import Proof, share_metric
 from readout.statistics import mean_bounds, quantile_bounds
@@ -33,9 +34,11 @@ def prove_safety(assessment: CandidateAssessment) -> Proof:
     objections = [
         *_signal_objections(assessment),
         *_threshold_objections(assessment),
+        *find_early_harm(assessment),
         *find_hidden_harm(assessment),
     ]
-    return Proof("control", _summarise(assessment), objections)
+    is_complete = _is_compared(assessment, lambda stats: [stats.overall, *stats.recent.values()])
+    return Proof("control", _summarise(assessment, is_complete=is_complete), objections, is_complete)
 
 
 def holds(signal: ObservedSignal, variation: str) -> bool:
@@ -43,16 +46,43 @@ def holds(signal: ObservedSignal, variation: str) -> bool:
     return signal.holds and signal.variation in {variation, None}
 
 
-def _summarise(assessment: CandidateAssessment) -> str:
-    is_worse = any(assessment.verdict(metric) == "worse" for metric in assessment.deciding_metrics)
-    if is_worse or not assessment.is_comparable:
-        return "No signal is open, and no threshold is exceeded."
+def _summarise(assessment: CandidateAssessment, *, is_complete: bool) -> str:
+    """Say what was compared and showed no harm."""
+    if not is_complete:
+        why = "too few values count" if assessment.is_comparable else "the variations are not comparable yet"
+        return f"No signal is open. Segments and recent traffic are not compared, because {why}."
 
-    all_segments = [segment for stats in assessment.trial.metrics.values() for segment in stats.segments]
-    segments = len({(segment.attribute, segment.value) for segment in all_segments})
-    where = f"in {segments} segments or " if segments > 1 else ""
-    when = "" if all(assessment.trial.calls.is_running) else " in which both variations ran"
-    return f"No signal is open, and no harm shows {where}in the last 1, 3 and 7 days{when}."
+    places = []
+    segments = {
+        (segment.attribute, segment.value)
+        for metric in assessment.deciding_metrics
+        for stats in [assessment.trial.metrics[metric.name]]
+        for segment in (*stats.segments, *stats.recent_segments)
+        if _has_enough(segment.pair, metric)
+    }
+    if len(segments) > 1:
+        places.append(f"in {len(segments)} segments")
+    if _is_compared(assessment, lambda stats: stats.recent.values()):
+        when = "" if all(assessment.trial.calls.is_running) else " in which both variations ran"
+        places.append(f"in the last 1, 3 and 7 days{when}")
+
+    is_worse = any(assessment.verdict(metric) == "worse" for metric in assessment.deciding_metrics)
+    if is_worse or not places:
+        return "No signal is open, and no threshold is exceeded."
+    return f"No signal is open, and no harm shows {' or '.join(places)}."
+
+
+def _is_compared(assessment: CandidateAssessment, pairs_of: Callable[[MetricStats], Iterable[SamplePair]]) -> bool:
+    """Return whether any of these samples of any deciding metric is large enough to show harm."""
+    return assessment.is_comparable and any(
+        _has_enough(pair, metric)
+        for metric in assessment.deciding_metrics
+        for pair in pairs_of(assessment.trial.metrics[metric.name])
+    )
+
+
+def _has_enough(pair: SamplePair, metric: Metric | RatioMetric) -> bool:
+    return all(has_enough_values(sample, metric) for sample in pair)
 
 
 def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -89,13 +119,14 @@ def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseOb
             limit = threshold.below
         else:
             continue
+        kind = "proportion" if threshold.metric.name in assessment.observed.shares else threshold.metric.kind
         yield assessment.objection(
             "threshold",
             [threshold.metric.name],
             value=rule,
-            amount=amount(bounds.value, threshold.metric.kind),
+            amount=amount(bounds.value, kind),
             side=side,
-            threshold=amount(limit, threshold.metric.kind),
+            threshold=amount(limit, kind),
             breaks=True,
         )
 

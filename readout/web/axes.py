@@ -113,7 +113,7 @@ class TimeAxis:
     def __init__(self, starts: Sequence[datetime], step_s: float, variations: Iterable[str]) -> None:
         self._starts = starts
         self._step = timedelta(seconds=step_s)
-        self.colors = {name: number % _COLOR_COUNT for number, name in enumerate(dict.fromkeys(variations))}
+        self.colors = colors_of(variations)
 
     @property
     def step_name(self) -> str:
@@ -153,3 +153,8 @@ class TimeAxis:
                 ]
                 if dots:
                     yield PlotLine(color, dots)
+
+
+def colors_of(variations: Iterable[str]) -> dict[str, int]:
+    """Return the number of each variation's colour in page.css."""
+    return {name: number % _COLOR_COUNT for number, name in enumerate(dict.fromkeys(variations))}

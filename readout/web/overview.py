@@ -7,7 +7,7 @@ from datetime import date, datetime
 from typing import Final, Literal
 
 from readout import words
-from readout.live.words import leading_rollback
+from readout.live.words import far_worse, leading_rollback
 from readout.result import BaseReadout
 from readout.web.dead_letters import DeadLetterCount
 from readout.web.site import render
@@ -52,17 +52,25 @@ class FlagRow:
     """The rollback that the headline reports."""
     stopped: Sequence[str] = ()
     """The variations whose rollback is verified."""
+    far_worse: Sequence[str] = ()
+    """The metrics whose provisional values are far worse than control's."""
 
     @property
     def has_unstopped_harm(self) -> bool:
         if any(signal.variation not in self.stopped for signal in self.signals):
             return True
-        return self.rollback.status != "rolled_back" if self.rollback else self.proposal in {"pause", "roll_back"}
+        if self.rollback:
+            return self.rollback.status != "rolled_back"
+        return self.proposal in {"pause", "roll_back"} or (self.proposal == "continue" and bool(self.far_worse))
 
     @property
     def needs_decision(self) -> bool:
         step = self.proposal or self.next_step
-        return bool(self.signals or self.rollback) or self.status == "unreadable" or step not in {"continue", None}
+        return (
+            bool(self.signals or self.rollback or self.far_worse)
+            or self.status == "unreadable"
+            or step not in {"continue", None}
+        )
 
 
 def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> FlagRow:
@@ -85,6 +93,7 @@ def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> 
         dead_letters=dict(by_reason),
         rollback=leading_rollback(readout),
         stopped=[str(rollback.variation) for rollback in readout.rollbacks if rollback.status == "rolled_back"],
+        far_worse=[*dict.fromkeys(metric for metric, _ in far_worse(readout))],
     )
 
 

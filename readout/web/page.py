@@ -11,12 +11,12 @@ from markupsafe import Markup
 
 from contracts.flags import ROUTE_DIMENSIONS
 from readout import format as figures
-from readout import words
+from readout import lineup, words
 from readout.gate import words as gate_words
 from readout.live import words as live_words
 from readout.observed import INCIDENTS
 from readout.result import BaseReadout, FullReadout, MetricRow
-from readout.web.axes import TimePlot
+from readout.web.axes import TimePlot, colors_of
 from readout.web.charts import MarginScale
 from readout.web.links import with_links
 from readout.web.plots import ReleasePlots
@@ -40,6 +40,8 @@ def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = 
         "live_words": live_words,
         "right_now": right_now_section(readout.right_now, readout.as_of, readout.units) if readout.right_now else "",
         "linked": partial(with_links, flag_key=readout.flag_key, home=home),
+        "lineup": lineup.entries(readout),
+        "colors": colors_of([*readout.units, *(row.name for row in readout.variations)]),
         "why": why,
         "advice": advice,
         "plots": plots,

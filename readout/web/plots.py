@@ -6,7 +6,7 @@ from itertools import pairwise
 from typing import Final
 
 from contracts.formatting import digits, share
-from readout.format import format_value, label, moment, with_unit
+from readout.format import format_value, is_percentage, label, moment, with_unit
 from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
 from readout.web.axes import BarSection, PlotLine, PlotPoint, StateBand, TimeAxis, TimeMarker, TimePlot, ValueAxis
 from readout.web.causes import INCIDENT_TITLES, TRAFFIC, causes
@@ -102,7 +102,7 @@ class ReleasePlots:
             for name in ("effect", "low", "high")
         )
         color = self.time.colors[row.variation]
-        scale, unit = (100, " in points") if row.kind == "proportion" else (1, "")
+        scale, unit = (100, " in points") if is_percentage(row) else (1, "")
         unit = unit or (f" in {row.measured_in}" if row.measured_in else "")
         return TimePlot(
             title=f"{label(row.name, row.quantile)}: change with {row.variation}{unit}",
@@ -122,11 +122,11 @@ def _axis_limits(values: Sequence[float], row: MetricRow) -> tuple[float, float]
     half_range = max(noise, abs(low + high) / 2 * _MIN_HALF_RANGE)
     bottom = min(low, middle - half_range)
     top = max(high, middle + half_range)
-    return max(bottom, 0) if low >= 0 else bottom, min(top, 1) if row.kind == "proportion" else top
+    return max(bottom, 0) if low >= 0 else bottom, min(top, 1) if is_percentage(row) else top
 
 
 def _tick_formatter(row: MetricRow) -> Callable[[float], str]:
-    return _percent if row.kind == "proportion" else lambda value: with_unit(digits(value), row)
+    return _percent if is_percentage(row) else lambda value: with_unit(digits(value), row)
 
 
 def _percent(value: float) -> str:

@@ -6,12 +6,14 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
 
+import msgspec
 import pytest
 from rich.console import Console
 
 from cli.status import render_status, watch_status
 from contracts.errors import ContractError, TopicsUnfit
 from contracts.records import TopicOffsets
+from contracts.times import to_microseconds
 from operations.status import (
     PartitionStatus,
     PipelineBlocker,
@@ -25,6 +27,7 @@ from operations.status import (
 from pipeline.read.continuity import check_continuity
 from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
+from signals.responses import RollbackRecord
 from signals.rule_progress import RuleProgress
 from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, open_lake
@@ -33,6 +36,7 @@ from sinks.storage import LocalStorage
 from tests.support.dead_letters.lakes import lab_on_disk
 from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, exposure, outcome
 from tests.support.pipeline.worker_states import MINUTE, SECOND
+from tests.support.readout.releases import Play, at
 from tests.support.signals.example import SIGNAL
 
 
@@ -287,3 +291,26 @@ def test_a_full_disk_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, f
     assert [*disk_blockers("s3://bucket/lake")] == []
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=free, total=10**12))
     assert ["disk is full" in blocker.text for blocker in disk_blockers(str(tmp_path))] == [True] * is_full
+
+
+@pytest.mark.slow
+def test_a_verified_rollback_ends_the_harm_until_the_variation_is_restarted(manifest: Manifest, tmp_path: Path) -> None:
+    play = Play(tmp_path / "lake")
+    (tmp_path / "route.yaml").write_text(play.contract().text)
+    SignalStore(play.storage).add(SIGNAL.model_copy(update={"time": to_microseconds(at(0))}))
+
+    def status_after(rollback_status, minute):
+        times = {"changed_at": at(0), "status_at": at(minute / 1440)}
+        record = RollbackRecord(signal_id=SIGNAL.id, variation="candidate", status=rollback_status, detail="", **times)
+        play.storage.replace(record.file_name, msgspec.json.encode(record))
+        settings = Settings(bootstrap_servers="127.0.0.1:1", lake=play.root, flags=tmp_path / "route.yaml")
+        found = read_status(settings, to_microseconds(at(0)) + 10 * MINUTE)
+        return status(state(manifest), harm=found.harm, rolled_back=found.rolled_back, now=found.now)
+
+    assert shown(status_after("changed", 0))[0] == "✗ Harm continues  route"
+    verified = status_after("rolled_back", 1)
+    assert (shown(verified)[0], verified.fine) == ("✓ Rolled back 10 minutes ago, verified  route", True)
+
+    play.expose(5 / 1440, "after the restart", "candidate")
+    play.work()
+    assert shown(status_after("rolled_back", 1))[0] == "✗ Harm continues  route"

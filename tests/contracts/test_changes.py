@@ -160,3 +160,27 @@ def test_changes_come_worst_first() -> None:
         ("owner: ai_platform", "owner: x"), ("[locale, plan]", "[plan]"), ("support_model_b", "support_model_c")
     )
     assert [change.effect for change in diff(EXAMPLE, new)] == ["breaking", "epoch", "additive"]
+
+
+@pytest.mark.parametrize(
+    ("edit", "restarts"),
+    [
+        pytest.param(("candidate: 0.5", "candidate: 0.4"), False, id="ramp"),
+        pytest.param(("- regulated_accounts", "- {plan: team}"), False, id="exclusion"),
+        pytest.param(("decision, from: 2026-06-29", "decision, from: 2026-06-30"), False, id="a later decision"),
+        pytest.param(("ab, from: 2026-06-05", "ab, from: 2026-06-04"), False, id="an earlier start"),
+        pytest.param(("ab, from: 2026-06-05", "ab, from: 2026-06-19"), True, id="a later start"),
+        pytest.param(("support_model_b", "model_c"), True, id="another model"),
+        pytest.param(("unit: conversation_id", "unit: user"), True, id="another unit"),
+        pytest.param(("route_2026_06", "route_2026_07"), True, id="another experiment"),
+    ],
+)
+def test_the_edits_of_a_release_restart_no_comparison(edit, restarts):
+    [change] = diff(EXAMPLE, edited(edit))
+    assert change.restarts == restarts
+
+
+@pytest.mark.parametrize(("control", "restarts"), [("p2", False), ("p1", True), ("p3", True)])
+def test_a_route_may_change_without_a_restart_only_if_control_changes_alike(control, restarts):
+    text = "flag: {key: f, type: json, variations: {control: {promptVersion: %s}, new: {promptVersion: %s}}}"
+    assert {change.restarts for change in diff(text % ("p1", "p1"), text % (control, "p2"))} == {restarts}

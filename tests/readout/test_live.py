@@ -117,8 +117,8 @@ def test_an_outage_shows_one_failure_rate_and_its_rollback_is_the_headline_until
     ("rules", "presences", "sentence"),
     [
         (RULES, [], "No responder has been seen:"),
-        (RULES, [(1, "notifies"), (1, "rolls_back")], "would roll this flag back"),
-        (RULES, [(1, "notifies"), (9, "rolls_back")], "would only notify"),
+        (RULES, [(1, "notifies"), (1, "rolls_back")], "If a rule fires, the responder rolls"),
+        (RULES, [(1, "notifies"), (9, "rolls_back")], "only notifies"),
         (RULES, [(9, "rolls_back")], "No responder has been seen since 11:51"),
         (RULES, [(1, "rolls_back", {"route": False})], "cannot change this flag"),
         ({"quality": {"metric": "solved", "worseBy": "10%"}}, [], "No rule watches failed requests"),
@@ -129,6 +129,28 @@ def test_the_readout_describes_the_rollback_rules_and_the_responder(tmp_path, ru
     now = at(0.5)
     seen = [ResponderPresence(now - timedelta(minutes=minutes), *fields) for minutes, *fields in presences]
     assert sentence in describe_protection(protection_of(Play(tmp_path, rollbackWhen=rules).contract(), seen, now), now)
+
+
+@pytest.mark.parametrize(
+    ("state", "has_control", "rules"),
+    [("internal", True, ["unanswered"]), ("canary", True, ["quality", "unanswered"]), ("ab", False, ["unanswered"])],
+)
+def test_only_rules_that_can_fire_are_listed(tmp_path, state, has_control, rules):
+    quality = {"quality": {"metric": "solved", "worseBy": "10%"}}
+    contract = Play(tmp_path, rollbackWhen=quality | RULES, states=[(state, 0)]).contract()
+    protection = protection_of(contract, [], at(1), has_control=has_control)
+    assert sorted(protection.rules) == rules
+    assert ("quality" in describe_protection(protection, at(1))) == ("quality" in rules)
+
+
+def test_the_page_names_the_models_and_the_split_and_draws_no_unfinished_minute(tmp_path):
+    play = Play(tmp_path, allocation=split(0.25))
+    for number in range(37):  # the tenth minute has one request of four
+        play.expose(number * MINUTE / 4, f"u{number}", "control" if number % 4 else "candidate")
+    html = page(play.read(close=False))
+    assert re.search(r"candidate</b> gpt-4.1<small>27% of the last hour&#39;s requests, 25% planned", html)
+    chart = html[html.index("<figcaption>Requests") : html.index("<figcaption>Unanswered")]
+    assert re.findall(r"00:0\d: (\d+)", chart) == ["3"] * 8 + ["1"] * 8
 
 
 @pytest.mark.parametrize(("lost_seconds", "is_declared"), [(range(50, 75), True), (range(0, 120, 3), False)])

@@ -259,7 +259,7 @@ def test_exposures_that_do_not_say_what_ran_leave_the_route_unchecked(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 5, 2_000, gain=0.2, ran=dict.fromkeys(["modelRoute", "promptVersion", "retrievalProfile"]))
     result = play.read()
-    assert (result.proposal, result.proofs[1].status) == ("expand", "shown")
+    assert (result.proposal, result.proofs[1].status) == ("expand", "not_shown")
     assert result.proofs[1].text == "The route is unchecked, since candidate's exposures do not say what ran."
 
 

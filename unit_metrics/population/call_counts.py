@@ -10,7 +10,7 @@ from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans
 from unit_metrics.query.metrics import MAX_COUNT
 from unit_metrics.unit_values.first_exposures import ENTRY_COLUMN_PATTERN, FirstExposures
-from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, min_by_group
+from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, first_rows, min_by_group
 from unit_metrics.unit_values.requests import find_last_attempts
 
 
@@ -78,6 +78,8 @@ def describe_calls(
         "active_seconds": (-min_by_group(-pairs.age, pairs.entry, pairs.entry_count) // 1_000_000).astype(np.int32),
     }
 
+    columns |= _describe_last_calls(entering)
+
     within = {window: pairs.within(window, calls, grows_until) for window in windows}
     for window, pairs_in_window in within.items():
         steps = pairs_in_window.having(roles.is_answered)
@@ -88,6 +90,18 @@ def describe_calls(
         ran = served.having(calls["routes"] & (1 << route) > 0).counts
         columns[f"ran_{route}_{window}"] = np.rint(100.0 * ran / served.counts).astype(np.uint8)
     return columns
+
+
+def _describe_last_calls(entering: FirstExposures) -> dict[str, Any]:
+    """Return the time and variation of the last call of each entry's unit, in the first of `EntryQuery.scopes`."""
+    calls = entering.calls
+    time = np.where(calls["scopes"] & 1 > 0, calls["time"], 0)
+    last = first_rows(calls.unit, calls.unit_count, ~time, calls["variation"])
+
+    row_of_unit = np.zeros(calls.unit_count, np.int64)
+    row_of_unit[calls.unit[last]] = last
+    rows = row_of_unit.take(entering.unit)
+    return {"last_at": time.take(rows), "last_variation": calls["variation"].take(rows)}
 
 
 def _count_all_answers(entering: FirstExposures, roles: _AttemptRoles) -> npt.NDArray[np.uint8]:

@@ -109,6 +109,11 @@ class UnitGroup:
         is_member: Booleans = self["segment_bits"] & (1 << self.entries.query.segments.index(segment)) > 0
         return is_member
 
+    def was_last_in(self, variation: str) -> Booleans:
+        """Return which units had a variation in their last call of the compared phase."""
+        is_last: Booleans = self["last_variation"] == [*self.entries.variations].index(variation)
+        return is_last
+
     def metric_column(self, metric: str, part: str = "") -> Any:  # noqa: ANN401 - the type depends on the column
         """Return a metric's value, or another of its parts, such as `_size`; None if the metric has no such part."""
         column = self.entries.metric_columns[metric] + part

@@ -24,6 +24,7 @@ from unit_metrics.query.metrics import EventName, MetricColumn, MetricGroup, gro
 from unit_metrics.query.parallel_queries import run_queries_in_parallel
 from unit_metrics.query.session import with_threads
 from unit_metrics.query.templates import render
+from unit_metrics.unit_values import answers
 from unit_metrics.unit_values.eligibility import is_excluded_sql, matches_sql
 from unit_metrics.unit_values.first_exposures import FirstExposures, count_members
 from unit_metrics.unit_values.measuring import measure
@@ -194,6 +195,8 @@ class EntryReader:
             "fact_has_excluded_value": matches_sql(contract.excluded_values, "map_entries(facts.attributes)"),
             "variations": self.variations,
             "sources": self._sources,
+            "answers": answers,
+            "compared_faults": answers.faults_without_metric(contract),
             "offline": self.history.spans_of_states(["offline"]),
             "other_units": sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
             "has_old_events": traffic.unit.where(lambda name: name is None).any(),

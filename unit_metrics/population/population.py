@@ -142,6 +142,8 @@ class ExperimentPopulation:
             RELEASE_SCOPE: history.spans_of_states(["internal", *_PUBLIC_STATES]),
         }
 
+        # Recent traffic begins with the phase, so that a restarted test is not judged by its first attempt.
+        since = min((span.since for span in scopes[PHASE_SCOPE]), default=since)
         candidates_until = self._ran_until(self.candidates)
         both_until = min(self._ran_until([self.control]), candidates_until)
         for name, days in RECENT_SCOPES.items():

@@ -12,6 +12,7 @@ from contracts.flags import ALLOWED_EARLINESS, Metric
 from sinks.formats.arrays import Booleans
 from unit_metrics.query.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
 from unit_metrics.unit_values.aggregating import Numbers, aggregate_groups, as_counted
+from unit_metrics.unit_values.answers import count_faults
 from unit_metrics.unit_values.first_exposures import FirstExposures
 from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, first_rows, min_by_group
 
@@ -44,6 +45,7 @@ def measure(  # noqa: PLR0913 - options of the query
     }
 
     matched = pairs.where(~is_mismatched)
+    measured |= count_faults(matched, readings)
     for column in (column for source in sources for column in source.columns):
         in_window = matched.within(column.metric.window, readings, grows_until)
         for part, values in _summarise(column, in_window, readings, with_calls=with_calls):

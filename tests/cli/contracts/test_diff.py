@@ -55,7 +55,23 @@ def test_each_change_is_a_line_and_each_effect_is_explained(diff: Run) -> None:
     assert ended.out.splitlines() == [
         'new/route.yaml:12: new epoch: flag.variations.candidate.modelRoute: "support_model_b" became "other"',
         "1 new epoch: do not pool facts from before and after the change",
+        "a comparison restarts, and its units so far stop counting: flag.variations.candidate.modelRoute",
     ]
+
+
+@pytest.mark.parametrize(
+    ("edit", "code"),
+    [
+        (["candidate: 0.5", "candidate: 0.4"], ExitCode.FINE),
+        (["support_model_b", "other"], ExitCode.WRONG),
+        (["[locale, plan]", "[plan]"], ExitCode.WRONG),
+    ],
+    ids=["ramp", "restart", "breaking"],
+)
+def test_the_check_for_restarts_passes_a_ramp(diff: Run, edit: list[str], code: ExitCode) -> None:
+    change(*edit)
+    ended = diff("--fail-on", "restart")
+    assert (ended.code, "keeps its results" in ended.out) == (code, code == ExitCode.FINE)
 
 
 def test_equal_files_have_no_changes(diff: Run) -> None:
@@ -77,6 +93,7 @@ def test_the_json_has_every_change(diff: Run) -> None:
             "line": 3,
             "field": "flag.key",
             "what": "removed: support_answer_model_route",
+            "restarts": False,
         }
     ]
 

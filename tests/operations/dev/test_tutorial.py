@@ -66,7 +66,7 @@ def test_the_tutorial_ends_in_a_verified_rollback(language, tmp_path, monkeypatc
                 Path("outage").touch()
                 until(lambda: "rolled back: " in log.read_text(), 150, "the rollback")
                 until(lambda: re.search(r"<h1>Rolled back [^<]+, verified", get(page).text), 60, "the headline")
-                assert "A responder would roll this flag back" in get(page).text
+                assert "the responder rolls this flag back" in get(page).text
         finally:
             dev.send_signal(signal.SIGINT)
             assert dev.wait(60) == 0, log.read_text()

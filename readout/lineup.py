@@ -1,0 +1,54 @@
+"""What each variation runs and how much traffic it gets, on the terminal and at the top of the page."""
+
+from typing import Final, NamedTuple
+
+from contracts.formatting import share
+from readout.format import unit_name
+from readout.result import BaseReadout
+
+_PART_NAMES: Final = {"model_route": "", "prompt_version": "prompt", "retrieval_profile": "retrieval"}
+
+
+class LineupEntry(NamedTuple):
+    """A variation, such as `candidate`, `gpt-5`, `4.8% of requests in the last hour, 5% planned`."""
+
+    name: str
+    runs: str
+    split: str
+
+
+def describe_route_part(part: str, value: str) -> str:
+    """Return a part of a route, as in `gpt-5`, `prompt v2` or `reasoningEffort high`."""
+    return f"{_PART_NAMES.get(part, part.removeprefix('settings.'))} {value}".strip()
+
+
+def entries(readout: BaseReadout) -> list[LineupEntry]:
+    """Return each variation with its observed and its planned share."""
+    shares, whole = _observed_shares(readout)
+    rows = []
+    for row in readout.variations:
+        observed = [f"{share(shares.get(row.name, 0))} of {whole}"] if shares else []
+        planned = [] if row.planned_share is None else [f"{share(row.planned_share)} planned"]
+        rows.append(LineupEntry(row.name, row.runs, ", ".join([*observed, *planned])))
+    return rows
+
+
+def in_one_line(readout: BaseReadout) -> str:
+    """Return the variations, as in `control (gpt-4.1) 95%, candidate (gpt-5) 5% of users`."""
+    shares, whole = _observed_shares(readout)
+    names = {row.name: f"{row.name} ({row.runs})" if row.runs else row.name for row in readout.variations}
+    if not shares:
+        return ", ".join(names.values())
+    return ", ".join(f"{title} {share(shares.get(name, 0))}" for name, title in names.items()) + f" of {whole}"
+
+
+def _observed_shares(readout: BaseReadout) -> tuple[dict[str, float], str]:
+    """Return each variation's share of the last hour's requests, or else of all units, and the name of that whole."""
+    lately = readout.right_now.variations if readout.right_now else {}
+    counts = {name: summary.requests for name, summary in lately.items()}
+    whole = "the last hour's requests"
+    if not any(counts.values()):
+        counts = dict(readout.units)
+        whole = unit_name(readout.unit)
+    total = sum(counts.values())
+    return {name: count / total for name, count in counts.items() if total}, whole
