@@ -14,10 +14,10 @@ import numpy.typing as npt
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
-from signals.statistics.outages import OUTAGE_SPANS, is_outage
+from signals.statistics.incidents import RECENT_SPANS
 from signals.statistics.silence import find_silence
 from signals.statistics.spans import SpanMeans, SpanShares
-from signals.statistics.threshold_significance import ThresholdTest, span_lengths
+from signals.statistics.threshold_significance import ThresholdTest, is_outage, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP
 from tests.support.signals.traffic import contract_with
 from unit_metrics.unit_values.observations import EXPOSED, EventArrays, concatenate
@@ -82,7 +82,7 @@ def _rate(true: float, allowed: float) -> Callable[[np.random.Generator, float],
     def fires(rng: np.random.Generator, days: float) -> bool:
         units = rng.poisson(_UNITS * STEP / _WINDOW * _traffic(rng, days))
         affected = rng.binomial(units, true)
-        has_outage = is_outage(_share_spans(units, affected, OUTAGE_SPANS), allowed).any()
+        has_outage = is_outage(_share_spans(units, affected, RECENT_SPANS), allowed).any()
         return bool(has_outage or _fires(_share_spans(units, affected), allowed, STEP).any())
 
     return fires

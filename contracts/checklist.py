@@ -14,6 +14,7 @@ from contracts.flag_files import (
     Experiment,
     FailureRule,
     FallbackRule,
+    GrossHarmRule,
     GuardrailRule,
     MetricRule,
     RollbackRule,
@@ -51,6 +52,7 @@ RULES: Final[Mapping[str, Severity]] = {
     "rollback-plan": "warning",
     "rollback-bounds": "error",
     "unanswered-requests": "note",
+    "gross-harm": "note",
     "segments": "warning",
     "owner": "error",
     "decision-date": "error",
@@ -65,6 +67,9 @@ An error makes the evidence useless or a rollback impossible, and a warning may 
 
 UNANSWERED_RULE: Final = "{failed: true, cancelled: true, above: 0.05, window: 15m, minimumUnits: 50}"
 """The recommended rollback rule. It counts cancelled requests, because a client may report a timeout as cancelled."""
+
+GROSS_HARM_RULE: Final = "{unusable: true, latencyFactor: 3, costFactor: 3}"
+"""The recommended rollback rule for a flag with a control variation."""
 
 _HOUR: Final = 3_600_000_000  # µs
 _DAY: Final = 24 * _HOUR
@@ -133,6 +138,7 @@ def find_violations(contract: Contract, today: date) -> Iterator[RuleViolation]:
         yield from _check_test_design(contract.experiment)
         yield from _check_rollback_rules(contract.experiment)
         yield from _check_unanswered_rule(contract.experiment)
+        yield from _check_gross_harm_rule(contract)
         yield from _check_primary_metric_rule(contract)
         yield from _check_rule_limits(contract, contract.experiment)
         yield from _check_margins(contract)
@@ -280,6 +286,12 @@ def _check_unanswered_rule(experiment: Experiment) -> Iterator[RuleViolation]:
         yield "unanswered-requests", (*path, next(iter(rules))), problem
 
 
+def _check_gross_harm_rule(contract: Contract) -> Iterator[RuleViolation]:
+    if contract.control and not any(isinstance(rule, GrossHarmRule) for rule in contract.rollback_rules.values()):
+        problem = "has no rule for gross harm, so a candidate that refuses or is five times slower is not rolled back"
+        yield "gross-harm", ("experiment", "rollbackWhen"), f"{problem}; add gross_harm: {GROSS_HARM_RULE}"
+
+
 def _check_primary_metric_rule(contract: Contract) -> Iterator[RuleViolation]:
     """Check that a rollback rule compares the primary metric with control."""
     rules = contract.rollback_rules.values()
@@ -326,7 +338,7 @@ def _check_threshold(contract: Contract, rule: RollbackRule) -> Iterator[str]:
                 yield f"always fires: every {metric.name} is above 0; set a higher threshold"
             elif _is_never_negative(metric) and below is not None and below <= 0:
                 yield f"never fires: no {metric.name} is below 0; set a higher threshold"
-        case GuardrailRule() | TelemetryRule():
+        case GrossHarmRule() | GuardrailRule() | TelemetryRule():
             pass
 
 

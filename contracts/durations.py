@@ -5,7 +5,8 @@ from typing import Annotated, Final
 
 from pydantic import BeforeValidator, WithJsonSchema
 
-MINUTE: Final = 60_000_000  # µs
+SECOND: Final = 1_000_000  # µs
+MINUTE: Final = 60 * SECOND
 HOUR: Final = 60 * MINUTE
 DAY: Final = 24 * HOUR
 

@@ -68,6 +68,7 @@ Day = Annotated[
 Text = Annotated[str, Field(max_length=4096)]
 TablePath = Annotated[str, Field(min_length=1, max_length=2048)]
 Share = Annotated[float, Field(ge=0, le=1)]
+Factor = Annotated[float, Field(gt=1)]
 UnitCount = Annotated[int, Field(ge=1)]
 PlainValue = Annotated[str | bool | float, BeforeValidator(_validate_scalar)]
 
@@ -335,6 +336,23 @@ class FailureRule(_Block):
     minimum_units: RuleUnits = 1
 
 
+class GrossHarmRule(_Block):
+    """Roll back when far more answers are unusable, slow or expensive than in control."""
+
+    unusable: Literal[True] = Field(
+        description="Always `true`: the rule counts requests that failed or were cancelled, and answers that were "
+        "empty, refused, filtered or truncated."
+    )
+    latency_factor: Factor = Field(3, description="An answer is slow above this many times control's median latency.")
+    cost_factor: Factor = Field(3, description="An answer is expensive above this many times control's median cost.")
+    worse_by: Annotated[float, Field(gt=0, lt=0.5)] = Field(
+        0.05, description="How much higher than in control the share of such answers may be; `0.05` is five points."
+    )
+    event: Name = Field(
+        "ai_model_call", description="The outcome with each request's `latencyMs`, `estimatedCost` and ending."
+    )
+
+
 class SegmentRule(_Block):
     """Roll back when a segment does worse than the control does."""
 
@@ -352,6 +370,9 @@ class SegmentRule(_Block):
 _RULES: Final = {
     "guardrails": "[guardrail rule]",
     "for": "[telemetry rule]",
+    "unusable": "[gross harm rule]",
+    "latencyFactor": "[gross harm rule]",
+    "costFactor": "[gross harm rule]",
     "attribute": "[segment rule]",
     "segments": "[segment rule]",
     "worseBy": "[comparison rule]",
@@ -370,6 +391,7 @@ def _rule_tag(fields: object) -> str:
 RollbackRule = Annotated[
     Annotated[GuardrailRule, Tag("[guardrail rule]")]
     | Annotated[TelemetryRule, Tag("[telemetry rule]")]
+    | Annotated[GrossHarmRule, Tag("[gross harm rule]")]
     | Annotated[SegmentRule, Tag("[segment rule]")]
     | Annotated[ComparisonRule, Tag("[comparison rule]")]
     | Annotated[MetricRule, Tag("[metric rule]")]
@@ -433,7 +455,7 @@ class Experiment(_Block):
     primary_metric: Name | None = Field(None, description="The metric that the candidate should improve.")
     guardrail_metrics: tuple[Name, ...] = Field((), description="Metrics that must not get worse.")
     rollback_when: dict[Name, RollbackRule] = Field(
-        default_factory=dict, description="The rollback rules by name. There are seven kinds of rule."
+        default_factory=dict, description="The rollback rules by name. There are eight kinds of rule."
     )
     rollback_action: RollbackAction | None = Field(None, description="What people do to roll back.")
 

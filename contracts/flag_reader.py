@@ -23,6 +23,7 @@ from contracts.flag_files import (
     Experiment,
     Flag,
     FlagFile,
+    GrossHarmRule,
     MetricDefinition,
     MetricRule,
     RatioDefinition,
@@ -248,7 +249,7 @@ def _check_exclusions(flag: Flag, attributes: Collection[str] | None) -> Iterato
 def _rules_without_control(experiment: Experiment, variations: Collection[str]) -> Iterator[FieldProblem]:
     has_control = experiment.control is not None or "control" in variations
     for name, rule in experiment.rollback_when.items():
-        if isinstance(rule, ComparisonRule) and not has_control:
+        if isinstance(rule, ComparisonRule | GrossHarmRule) and not has_control:
             yield ("experiment", "rollbackWhen", name), "compares with control; name it in experiment.control"
 
 

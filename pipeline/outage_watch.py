@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from pipeline.partition import PartitionReader
-from signals.evaluation.suspicion import ExposureSample
+from signals.evaluation.suspicion import RequestSample
 from signals.evaluation.windows import last_window_end
 from signals.signal import Signal, SignalScope
 
@@ -26,12 +26,12 @@ It gives the rule evaluator time to fetch the topics' end offsets, and gives wor
 
 @dataclass(slots=True)
 class OutageWatch:
-    """Checks the sample of exposures for an outage, once per rule window. Times are wall-clock µs."""
+    """Checks the sample of requests for an outage, once per rule window. Times are wall-clock µs."""
 
     known_signals: Callable[[], Iterable[Signal]]
     on_suspicion: Callable[[int, Collection[str]], None]
     """Called with the end of the sliding window to evaluate early, and the flags that may have an outage."""
-    sample: ExposureSample = field(default_factory=ExposureSample)
+    sample: RequestSample = field(default_factory=RequestSample)
     _window_end: int = 0
     _checkpoint_at: int | None = None
     _suspects: Collection[SignalScope] = ()

@@ -56,8 +56,8 @@ class PartitionOptions:
     """How long all topics must be idle before the watermark follows the clock, in µs."""
     on_guardrails: Callable[[pa.RecordBatch, int], bool] = lambda _events, _partition: False
     """Called with guardrail events as they are read; returns whether they need a checkpoint at once."""
-    on_exposures: Callable[[pa.RecordBatch], None] = lambda _events: None
-    """Called with exposures as they are decoded."""
+    on_events: Callable[["Kind", pa.RecordBatch], None] = lambda _kind, _events: None
+    """Called with the events that name a flag, as they are decoded."""
     decode_bytes: int = 0
     """A topic's pending records are decoded once they reach this many bytes."""
 
@@ -224,8 +224,8 @@ class PartitionReader:
 
         self._buffer(topic, events, self.unsaved.events)
         self._buffer(topic, unit_events, self.unsaved.unit_events)
-        if kind == "exposure" and events.num_rows:
-            self._options.on_exposures(events)
+        if events.num_rows:
+            self._options.on_events(kind, events)
         if kind == "guardrail" and events.num_rows:
             self.unsaved.is_urgent |= self._options.on_guardrails(events, self.number)
 

@@ -1,6 +1,7 @@
 """Decides when a worker evaluates rollback rules.
 
-Window rules and comparisons with control each run in a thread of their own, so that slow work never delays fast work.
+Three threads keep slow work from delaying fast work. The first follows the lake, and watches its newest minutes for
+outages. It starts the second, which evaluates all window rules. The third evaluates the comparisons with control.
 """
 
 import asyncio
@@ -22,6 +23,7 @@ from signals.evaluation.windows import WindowEvaluator
 from signals.rule_progress import RuleGroup, RuleProgress, kinds_of_rules, write_progress
 from signals.statistics.windows import STEP
 from sinks.storage import Storage
+from unit_metrics.unit_values.observations import NEVER
 
 log = logging.getLogger(__name__)
 
@@ -69,15 +71,11 @@ class RuleScheduler:
         self._contracts: Sequence[Contract] = ()
         self._is_needed = False
         """Whether there are rules to evaluate, or signals that may have ended."""
-        self._window_rules = BackgroundJob()
+        self._newest_minutes = BackgroundJob()
+        self._window_rules = BackgroundJob(due_at=NEVER)
+        self._windows_rest_until = 0  # monotonic µs
         self._comparison_rules = BackgroundJob()
         self._offset_reads = BackgroundJob()
-        self._has_evaluated = False
-        """Whether the rules have been evaluated before.
-
-        The pause between evaluations grows with their CPU time. The first evaluation is exempt, because it reads hours
-        of events.
-        """
         self._responsible_since: dict[str, int] = {}
         """By flag: since when this worker is responsible for its rules, in µs."""
         self._recorded_at = 0
@@ -102,7 +100,7 @@ class RuleScheduler:
         self._contracts = sorted(self._contracts, key=lambda contract: contract.flag_key not in flags)
         self._urgent_window = window_end
         self._urgent_until = mono + _MAX_CHECKPOINT_WAIT
-        self._window_rules.due_at = mono + 2 * _POLL_INTERVAL
+        self._newest_minutes.due_at = mono + 2 * _POLL_INTERVAL
 
     def start_due(self, *, is_evaluator: bool) -> None:
         """Start the evaluations that are due, in threads, if this worker is responsible for the rules."""
@@ -112,13 +110,14 @@ class RuleScheduler:
         elif self._is_needed:
             for contract in self._contracts:
                 self._responsible_since.setdefault(contract.flag_key, self._clock.now())
+            self._newest_minutes.start(self._watch_newest, mono)
             self._window_rules.start(self._evaluate_windows, mono)
             if self._evaluator.read_through is not None:
                 self._comparison_rules.start(self._evaluate_comparisons, mono)
 
     async def finish(self, *, is_evaluator: bool) -> None:
         """Wait for running work, then evaluate the rules for the last time."""
-        for job in (self._window_rules, self._comparison_rules):
+        for job in (self._newest_minutes, self._window_rules, self._comparison_rules):
             await job.finish()
         if is_evaluator and self._is_needed:
             await asyncio.to_thread(self._evaluate_all)
@@ -149,27 +148,35 @@ class RuleScheduler:
             self._recorded_at = max(self._clock.now(), self._recorded_at + 1)
             write_progress(self._storage, self._progress(), self._recorded_at)
 
-    def _awaited_window(self) -> int:
-        """Return the end of the sliding window that `expedite` asked for; 0 once it is evaluated or has timed out."""
-        is_evaluated = (self._evaluator.read_through or 0) >= self._urgent_window
-        return 0 if is_evaluated or self._clock.mono() >= self._urgent_until else self._urgent_window
+    def _watch_newest(self) -> None:
+        """Look at the lake, and start the window rules unless they must rest. Poll while a window is urgent."""
+        evaluator = self._evaluator
+        started_at = self._clock.mono()
+        urgent_window = self._urgent_window
+        is_urgent = started_at < self._urgent_until and evaluator.complete_through < urgent_window
+        awaited = urgent_window if is_urgent else 0
+        self._run_and_log_errors(lambda: self._publisher.publish(evaluator.watch_newest(self._contracts, awaited)))
+
+        is_waiting = is_urgent and evaluator.complete_through < urgent_window
+        if not is_waiting and (is_urgent or started_at >= self._windows_rest_until):
+            self._window_rules.due_at = started_at
+        is_polling = is_waiting or urgent_window != self._urgent_window
+        self._newest_minutes.due_at = started_at + (_POLL_INTERVAL if is_polling else INTERVAL)
 
     def _evaluate_windows(self) -> None:
+        self._window_rules.due_at = NEVER  # until `_watch_newest` has looked at the lake again
         started_at = self._clock.mono()
         cpu_at_start = time.thread_time_ns()
-        urgent_window = self._urgent_window
-        awaited = self._awaited_window()
-        self._run_and_log_errors(lambda: self._publisher.publish(self._evaluator.evaluate(self._contracts, awaited)))
+        has_evaluated = self._evaluator.read_through is not None
+        self._run_and_log_errors(lambda: self._publisher.publish(self._evaluator.evaluate_windows(self._contracts)))
         has_open_signals = any(signal.ended is None for signal in self._store.known())
         self._is_needed = has_open_signals or bool(self._contracts)
         if self._clock.now() - self._recorded_at >= MINUTE or not self._contracts:
             self._run_and_log_errors(self._record_progress)
 
-        pause = _pause_since(cpu_at_start, _WINDOW_CPU_SHARE) if self._has_evaluated else 0
-        is_waiting = awaited > (self._evaluator.read_through or 0) or urgent_window != self._urgent_window
-        interval = _POLL_INTERVAL if is_waiting else min(max(INTERVAL, pause), _MAX_INTERVAL)
-        self._window_rules.due_at = started_at + interval
-        self._has_evaluated = True
+        # The first evaluation needs no rest, although it reads hours of events.
+        rest = _pause_since(cpu_at_start, _WINDOW_CPU_SHARE) if has_evaluated else 0
+        self._windows_rest_until = started_at + min(rest, _MAX_INTERVAL) - INTERVAL // 2
 
     def _evaluate_comparisons(self) -> None:
         """Evaluate the rules that compare with control, unless the worker is reading a backlog too old to act on."""
@@ -182,7 +189,7 @@ class RuleScheduler:
 
     def _evaluate_all(self) -> None:
         """Evaluate all rules that are due, without pauses."""
-        self._evaluate_windows()
+        self._run_and_log_errors(lambda: self._publisher.publish(self._evaluator.evaluate(self._contracts)))
         self._evaluate_comparisons()
         self._run_and_log_errors(self._record_progress)
 

@@ -16,7 +16,9 @@ from contracts.times import format_time, parse_time
 
 SIGNALS_TOPIC: Final = "rollback_signals"
 
-RuleKind = Literal["severe_issue", "telemetry_missing", "metric", "fallbacks", "failures", "segment_harm", "comparison"]
+RuleKind = Literal[
+    "severe_issue", "telemetry_missing", "metric", "fallbacks", "failures", "segment_harm", "comparison", "gross_harm"
+]
 
 Severity = Literal["warning", "severe"]
 

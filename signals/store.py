@@ -106,6 +106,8 @@ class SignalStore:
                 return False
             if self._storage.create_once(name + _SUFFIX, signal.to_bytes()):
                 self._files[name] = signal
+                if signal.kind == "severe_issue" and signal.ended is not None:
+                    self._storage.create_once(name + _HELD, b"")
                 return True
             self._read([name + _SUFFIX])  # another worker created this file first
 
@@ -124,8 +126,11 @@ class SignalStore:
         return is_new
 
     def record(self, signal: Signal) -> bool:
-        """Store a new signal or its end. Return False if it was already stored."""
-        return self.add(signal) if signal.ended is None else self.end(signal)
+        """Store a new signal or its end. Return False if it was already stored.
+
+        A new signal that has already ended is one file and one message, so that nobody sees it open and acts on it.
+        """
+        return self.end(signal) if signal.ended is not None and self.has(signal) else self.add(signal)
 
     def unsent(self) -> list[Signal]:
         """Return the signals whose start or end is not marked as published, oldest first. Raises DamagedFile."""
@@ -137,7 +142,9 @@ class SignalStore:
 
     def mark_sent(self, signal: Signal) -> None:
         """Mark the signal, or its end, as published."""
-        self._storage.create_once(self._name(signal) + _ENDED * (signal.ended is not None) + _SENT, b"")
+        name = self._name(signal)
+        is_end = signal.ended is not None and name + _ENDED in self._files
+        self._storage.create_once(name + _ENDED * is_end + _SENT, b"")
 
     def evaluated_through(self) -> int | None:
         """Return the event time up to which the rules were evaluated, in µs; None if there is no record of it."""

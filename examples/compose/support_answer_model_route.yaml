@@ -25,6 +25,7 @@ experiment:
   rollbackWhen:
     severe_quality_issue: {guardrails: [unsafe_answer, materially_wrong_answer], confirmed: true}
     telemetry_missing: {for: 10m}
+    gross_harm: {unusable: true, latencyFactor: 3, costFactor: 3}
     unanswered_requests: {failed: true, cancelled: true, above: 0.05, window: 15m, minimumUnits: 50}
     latency_guardrail: {metric: latency, above: 4000, window: 15m, minimumUnits: 200}
     quality: {metric: resolved, worseBy: 0.03}

@@ -18,4 +18,5 @@ experiment:
     solved: {event: ticket_closed, field: solved, kind: proportion, aggregate: last, window: 24h, goal: increase}
   primaryMetric: solved
   rollbackWhen:
+    gross_harm: {unusable: true, latencyFactor: 3, costFactor: 3}
     unanswered_requests: {failed: true, cancelled: true, above: 0.05, window: 15m, minimumUnits: 50}

@@ -13,6 +13,7 @@ experiment:
   primaryMetric: cost
   guardrailMetrics: [latency]
   rollbackWhen:
+    gross_harm: {unusable: true, latencyFactor: 3, costFactor: 3}
     spend: {metric: cost, worseBy: 10%}
     fallbacks: {above: 0.05, window: 5m, minimumUnits: 20}
     failures: {failed: true, cancelled: true, above: 0.05, window: 5m, minimumUnits: 20}

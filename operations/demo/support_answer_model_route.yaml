@@ -62,6 +62,7 @@ experiment:
     fallback_guardrail: {above: 0.05, window: 15m, minimumUnits: 200}
     segment_harm: {attribute: plan, segments: [enterprise], metric: resolved, worseBy: 0.05, minimumUnits: 200}
     quality: {metric: resolved, worseBy: 0.03}
+    gross_harm: {unusable: true, latencyFactor: 3, costFactor: 3}
   rollbackAction:
     immediate: set support_answer_model_route default to fallback
     scoped: exclude affected segment from candidate eligibility

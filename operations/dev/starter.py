@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from ruamel.yaml import YAML
 
-from contracts.checklist import UNANSWERED_RULE
+from contracts.checklist import GROSS_HARM_RULE, UNANSWERED_RULE
 from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
 from operations.new_flag_file import format_flag_file, quality_rule, save_flag_file
@@ -110,6 +110,7 @@ class StarterFlag:
             "primaryMetric": "solved",
             "guardrailMetrics": ["latency", "cost"],
             "rollbackWhen": {
+                "gross_harm": YAML().load(GROSS_HARM_RULE),
                 "unanswered_requests": YAML().load(UNANSWERED_RULE),
                 **quality_rule("solved"),
                 # The mean cost per request misses a candidate that makes users send more requests.

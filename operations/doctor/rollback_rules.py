@@ -9,7 +9,7 @@ from typing import Any, Final
 import numpy as np
 
 from contracts.durations import HOUR, MINUTE
-from contracts.flag_files import GuardrailRule
+from contracts.flag_files import GrossHarmRule, GuardrailRule
 from contracts.formatting import duration
 from contracts.lookalikes import closest_name
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck
@@ -140,7 +140,7 @@ def _without_outliers(observations: EventArrays) -> EventArrays:
 
 
 def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
-    """Yield the rules on severe issues that cannot see their events, because these events name no flag or variation."""
+    """Yield the rules that cannot see their events, because these events are missing or name no flag or variation."""
     unseen = {
         event.name
         for events in flag.topics.without_flag.values()
@@ -148,7 +148,10 @@ def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
         if event.unit in flag.first_exposures
     }
     unseen -= {event.name for event in (*flag.outcomes, *flag.guardrails)}
+    outcomes = {event.name for event in flag.outcomes}
     for name, rule in flag.contract.rollback_rules.items():
+        if isinstance(rule, GrossHarmRule) and flag.first_exposures and rule.event not in outcomes:
+            yield NotChecked(f"{name}, which sees only failed requests because no outcome is named {rule.event}")
         watched: set[str] = set()
         if isinstance(rule, GuardrailRule):
             watched = set(rule.guardrails)

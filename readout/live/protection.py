@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, get_args
 
-from contracts.flag_files import ComparisonRule, FailureRule, SegmentRule
+from contracts.flag_files import ComparisonRule, FailureRule, GrossHarmRule, RollbackRule, SegmentRule, State
 from contracts.flags import Contract
 from contracts.times import to_microseconds
 from readout.live.rows import ProtectionStatus
@@ -44,11 +44,8 @@ def protection_of(
 ) -> ProtectionStatus:
     """Return which rules can fire now, and what a responder would do. `has_control` is whether control gets traffic."""
     state = contract.state_at(to_microseconds(now)) if contract.states else "ab"
-    is_randomised = has_control and state in RANDOMISED_STATES
     active = {
-        name: rule
-        for name, rule in contract.rollback_rules.items()
-        if is_randomised or not isinstance(rule, ComparisonRule | SegmentRule)
+        name: rule for name, rule in contract.rollback_rules.items() if _can_fire(rule, state, has_control=has_control)
     }
 
     running = [presence for presence in presences if now - presence.seen_at < _MAX_SILENCE]
@@ -58,5 +55,11 @@ def protection_of(
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),
         rules=[*active],
         inactive_rules=[name for name in contract.rollback_rules if name not in active],
-        watches_failures=any(isinstance(rule, FailureRule) for rule in active.values()),
+        watches_failures=any(isinstance(rule, FailureRule | GrossHarmRule) for rule in active.values()),
     )
+
+
+def _can_fire(rule: RollbackRule, state: State | None, *, has_control: bool) -> bool:
+    if isinstance(rule, ComparisonRule | SegmentRule):
+        return has_control and state in RANDOMISED_STATES
+    return not isinstance(rule, GrossHarmRule) or (has_control and state != "offline")

@@ -10,9 +10,9 @@ import pyarrow as pa
 from signals.evaluation.new_events import SEGMENTS_SOURCE, UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
 from signals.rules.detector import Detector, columns_of_all
 from sinks.committing.manifest import Manifest
-from sinks.formats.arrays import DictionaryColumn
+from sinks.formats.arrays import DictionaryColumn, Integers
 from sinks.storage import Storage
-from unit_metrics.unit_values.observations import UNIT_HASH_COUNT, EventArrays, concatenate
+from unit_metrics.unit_values.observations import ANY_VARIATION, NEVER, UNIT_HASH_COUNT, EventArrays, concatenate
 
 MAX_EVENTS: Final = 1_000_000
 """The maximum events per rule that compares with control. More would cost CPU time and add little statistical power."""
@@ -28,11 +28,28 @@ _LOW_BITS: Final = 12
 class _RuleBuffer:
     """The events of one rule."""
 
+    factors: Integers
+    """The sampling factor of each variation, a power of two."""
     parts: list[EventArrays] = field(default_factory=list)
-    one_in: int = 1
 
     def __len__(self) -> int:
         return sum(map(len, self.parts))
+
+    @property
+    def one_in(self) -> int:
+        """The sampling factor of the busiest variation."""
+        return int(self.factors.max())
+
+    def sizes(self) -> Integers:
+        """Return the number of events of each variation. Events without a flag count for the least sampled ones."""
+        without_flag, *sizes = np.bincount(self.combine().variation - ANY_VARIATION, minlength=len(self.factors) + 1)
+        return np.asarray(sizes + without_flag * (self.factors == self.factors.min()))
+
+    def sample(self, observations: EventArrays) -> EventArrays:
+        """Return the events to keep. An event without a flag is kept if any variation would keep its unit."""
+        if self.one_in == 1:
+            return observations
+        return sample_units(observations, np.append(self.factors, self.factors.min())[observations.variation])
 
     def drop_before(self, time: int) -> None:
         """Drop old events only once they exceed 10% of the buffer, because dropping copies the remaining events."""
@@ -50,18 +67,20 @@ class RecentEvents:
     """The recent events of each rule.
 
     If there are too many events, the rule with the most events samples half of its units, then a quarter, and so on.
+    Where the rule allows it, only its busiest variation is sampled, so that control does not crowd out a canary.
     """
 
-    def __init__(self, storage: Storage, max_events: int = MAX_EVENTS) -> None:
+    def __init__(self, storage: Storage, max_events: int = MAX_EVENTS, max_lookback: int = NEVER) -> None:
         self._storage = storage
         self._max_events = max_events
+        self._max_lookback = max_lookback
         self._buffers: dict[Detector[Any], _RuleBuffer] = {}
         self._positions: dict[int, ReadPosition] = {}
         self._generation = 0
 
-    def one_in(self, detector: Detector[Any]) -> int:
-        """Return the rule's sampling factor: 4 means that it sees one unit in four."""
-        return self._buffers[detector].one_in
+    def one_in(self, detector: Detector[Any]) -> list[int]:
+        """Return the rule's sampling factor for each variation: 4 means that it sees one unit in four."""
+        return list(self._buffers[detector].factors.tolist())
 
     def read(
         self, manifests: Sequence[Manifest], detectors: Sequence[Detector[Any]], since: int
@@ -72,13 +91,13 @@ class RecentEvents:
         """
         generation = max((manifest.generation for manifest in manifests), default=0)
         earlier = self._buffers if generation == self._generation else {}
-        known = [detector for detector in detectors if detector in earlier and not self._is_sparse(earlier[detector])]
+        known = [detector for detector in detectors if detector in earlier and not self._is_sparse(detector)]
         added = [detector for detector in detectors if detector not in known]
         self._generation = generation
 
         self._buffers = {detector: earlier[detector] for detector in known}
         for detector, buffer in self._buffers.items():
-            buffer.drop_before(since - detector.lookback)
+            buffer.drop_before(since - self._lookback(detector))
         if known:
             self._positions = self._read_new(manifests, known, since, self._positions)
         if added:
@@ -96,25 +115,27 @@ class RecentEvents:
         """Add the events after these positions, and return the new positions. An error changes nothing."""
         contracts_with_tables = [detector.contract for detector in detectors if detector.reads_tables]
         wanted = EventFilter(
-            since=since - max(detector.lookback for detector in detectors),
+            since=since - max(map(self._lookback, detectors)),
             columns=columns_of_all(detectors),
             flags={detector.contract.flag_key for detector in detectors},
             windows={contract.flag_key: contract.window_us for contract in contracts_with_tables},
         )
-        buffers = {detector: _RuleBuffer() for detector in detectors}
-        buffers |= {detector: _RuleBuffer([*buffer.parts], buffer.one_in) for detector, buffer in self._buffers.items()}
+        buffers = {detector: _RuleBuffer(np.ones(len(detector.contract.variations), int)) for detector in detectors}
+        buffers |= {
+            detector: _RuleBuffer(buffer.factors, [*buffer.parts]) for detector, buffer in self._buffers.items()
+        }
 
         reader = NewEvents(self._storage, wanted, dict(positions))
         for source, events in reader.read(manifests):
             for detector, observations in _observe(detectors, source, events):
-                needed = observations.at(observations.time >= since - detector.lookback)
-                buffers[detector].parts.append(sample_units(needed, buffers[detector].one_in))
+                needed = observations.at(observations.time >= since - self._lookback(detector))
+                buffers[detector].parts.append(buffers[detector].sample(needed))
             self._enforce_limits(buffers, since)
         self._buffers = buffers
         return reader.positions
 
     def _enforce_limits(self, buffers: Mapping[Detector[Any], _RuleBuffer], now: int) -> None:
-        """Shrink the largest buffer by a quarter or more, and repeat until all buffers are within the limits."""
+        """Shrink the largest buffer, and repeat until all buffers are within the limits."""
         while True:
             detector, largest = max(buffers.items(), key=lambda item: len(item[1]))
             count = len(largest)
@@ -123,20 +144,28 @@ class RecentEvents:
             # Sampling cannot drop the remaining events, such as severe issues.
             if largest.one_in >= UNIT_HASH_COUNT >> _LOW_BITS:
                 return
-            observations = detector.shrink(largest.combine(), now)
-            if len(observations) > count * 3 / 4:
-                largest.one_in *= 2
-            largest.parts = [sample_units(observations, largest.one_in)]
+            largest.parts = [detector.shrink(largest.combine(), now)]
+            if len(largest) > count * 3 / 4:
+                sizes = largest.sizes()
+                is_halved = sizes >= sizes.max() / 2 if detector.samples_by_variation else True
+                largest.factors = np.where(is_halved, 2 * largest.factors, largest.factors)
+            largest.parts = [largest.sample(largest.combine())]
 
-    def _is_sparse(self, buffer: _RuleBuffer) -> bool:
+    def _is_sparse(self, detector: Detector[Any]) -> bool:
         """Return whether a rule's sample of units uses so little memory that its sampling rate can be raised again."""
-        allowed = min(self._max_events, _MAX_TOTAL / len(self._buffers))
-        return buffer.one_in > 1 and len(buffer) < allowed / 8
+        buffer = self._buffers[detector]
+        allowed = min(self._max_events, _MAX_TOTAL / len(self._buffers)) / 8
+        if buffer.one_in == 1 or not detector.samples_by_variation:
+            return buffer.one_in > 1 and len(buffer) < allowed
+        return bool(buffer.sizes()[buffer.factors > 1].min() < allowed / len(buffer.factors))
+
+    def _lookback(self, detector: Detector[Any]) -> int:
+        return min(detector.lookback, self._max_lookback)
 
 
-def sample_units(observations: EventArrays, one_in: int) -> EventArrays:
-    """Return the events of one unit in `one_in`, chosen by the unit's hash."""
-    return observations if one_in == 1 else observations.at((observations.unit >> _LOW_BITS) % one_in == 0)
+def sample_units(observations: EventArrays, one_in: Integers | int) -> EventArrays:
+    """Return the events of one unit in `one_in`, chosen by the unit's hash. Each event may have its own factor."""
+    return observations.at((observations.unit >> _LOW_BITS) % one_in == 0)
 
 
 def _observe(

@@ -1,4 +1,4 @@
-"""Suspects an outage from the exposures of one worker, which are a random sample of the units. Pure.
+"""Suspects an outage from the events of one worker, which are a random sample of the units. Pure.
 
 A suspicion raises no signal. It only brings the next checkpoints and evaluation forward.
 """
@@ -10,25 +10,26 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from contracts.columns import Kind
 from contracts.flags import Contract
-from signals.rules.detector import columns_of_all
+from signals.rules.detector import OutageDetector, columns_of_all, published_at
 from signals.rules.kinds import detectors_of
-from signals.rules.requests import RequestThresholdDetector
 from signals.signal import Signal, SignalScope
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from unit_metrics.unit_values.attempts import arrival_times
-from unit_metrics.unit_values.observations import NEVER, EventArrays, concatenate
+from unit_metrics.unit_values.observations import EventArrays, concatenate
 
 _MAX_PENDING_ROWS: Final = 100_000
-_MAX_ROWS_PER_VARIATION: Final = 1_000
-"""Only the latest exposures are kept, so the cost does not grow with the traffic."""
+_MAX_ROWS_PER_VARIATION: Final = 2_000
+"""Only the latest events are kept, so the cost does not grow with the traffic."""
 
 
-class ExposureSample:
-    """The latest exposures of the flags that have rules on failures or fallbacks."""
+class RequestSample:
+    """The latest requests of the flags that have a rule on failures, fallbacks or gross harm."""
 
     def __init__(self) -> None:
-        self._observations: dict[RequestThresholdDetector[Any], EventArrays] = {}
+        self._observations: dict[OutageDetector[Any], EventArrays] = {}
+        self._kinds: set[Kind] = set()
         self._columns: list[str] = []
         self._pending = deque[pa.RecordBatch]()
         self._pending_rows = 0
@@ -43,51 +44,53 @@ class ExposureSample:
             detector: self._observations.get(detector, concatenate([]))
             for contract in contracts
             for detector in detectors_of(contract)
-            if isinstance(detector, RequestThresholdDetector)
+            if isinstance(detector, OutageDetector)
         }
+        self._kinds = {kind for detector in self._observations for kind in detector.observes}
         self._columns = ["flag_key", "unit_hash", *columns_of_all(self._observations) - {"unit_id"}]
 
-    def add(self, exposures: pa.RecordBatch) -> None:
-        if not self.has_rules:
+    def add(self, kind: Kind, events: pa.RecordBatch) -> None:
+        if kind not in self._kinds:
             return
-        self._pending.append(exposures.select(self._columns))
-        self._pending_rows += len(exposures)
+        self._pending.append(events.select(self._columns))
+        self._pending_rows += len(events)
         while self._pending_rows > _MAX_PENDING_ROWS:
             self._pending_rows -= len(self._pending.popleft())
 
     def find_suspects(self, now: int, signals: Iterable[Signal]) -> list[SignalScope]:
-        """Return the scopes whose threshold is clearly exceeded, ignoring harm that `signals` already report."""
+        """Return the scopes that may be about to get a signal, ignoring harm that `signals` already report."""
         self._observe_pending()
-        restarts = {signal.scope: signal.ended or NEVER for signal in sorted(signals, key=lambda signal: signal.time)}
-
-        suspects = []
-        for detector, observations in self._observations.items():
-            recent = observations.at(arrival_times(observations) >= now - detector.rule.window)
-            self._observations[detector] = recent
-            if len(recent):
-                suspects += detector.find_suspects(recent, now, restarts)
-        return suspects
+        latest_signals = {signal.scope: signal for signal in sorted(signals, key=lambda signal: signal.time)}
+        return [
+            scope
+            for detector, observations in self._observations.items()
+            if len(observations)
+            for scope in detector.find_suspects(observations, now, latest_signals)
+        ]
 
     def _observe_pending(self) -> None:
         if not self._pending:
             return
-        exposures = pa.Table.from_batches(self._pending).unify_dictionaries().combine_chunks()
+        events = pa.Table.from_batches(self._pending).unify_dictionaries().combine_chunks()
         self._pending.clear()
         self._pending_rows = 0
 
-        flags = DictionaryColumn.encode(exposures["flag_key"])
-        variations = DictionaryColumn.encode(exposures["variation"]).codes
+        flags = DictionaryColumn.encode(events["flag_key"])
+        variations = DictionaryColumn.encode(events["variation"]).codes
+        times = published_at(events)
         for detector, earlier in self._observations.items():
             rows = np.flatnonzero(flags.where(detector.contract.flag_key.__eq__))
             if len(rows):
-                latest = exposures.take(rows[_is_latest(variations[rows])])
-                observations = concatenate([earlier, detector.observe(latest)])
-                self._observations[detector] = observations.at(_is_latest(observations.variation))
+                latest = events.take(rows[_is_latest(variations[rows], times[rows])])
+                kept = concatenate([earlier, detector.observe(latest)])
+                self._observations[detector] = kept.at(_is_latest(kept.variation, arrival_times(kept)))
 
 
-def _is_latest(variations: Integers) -> Booleans:
-    """Return which rows are among the last `_MAX_ROWS_PER_VARIATION` rows of their variation."""
-    is_latest = np.zeros(len(variations), bool)
-    for variation in np.flatnonzero(np.bincount(variations)):
-        is_latest[np.flatnonzero(variations == variation)[-_MAX_ROWS_PER_VARIATION:]] = True
+def _is_latest(variations: Integers, times: Integers) -> Booleans:
+    """Return which rows are among the newest `_MAX_ROWS_PER_VARIATION` rows of their variation."""
+    is_latest = np.ones(len(variations), bool)
+    for variation in np.flatnonzero(np.bincount(variations) > _MAX_ROWS_PER_VARIATION):
+        rows = np.flatnonzero(variations == variation)
+        by_time = np.argpartition(times[rows], -_MAX_ROWS_PER_VARIATION)
+        is_latest[rows[by_time[:-_MAX_ROWS_PER_VARIATION]]] = False
     return is_latest

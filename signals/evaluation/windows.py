@@ -1,15 +1,19 @@
 """Evaluates the rules with a sliding window on the events of all workers in the lake, and raises and ends signals.
 
 The worker that owns partition 0 evaluates the rules. A second evaluation, by another worker or after a crash, is
-harmless: the result depends only on the events, and a signal is created only once. A window is evaluated when all its
-events are in the lake, or earlier if an outage is suspected.
+harmless: the result depends only on the events, and a signal is created only once.
+
+An evaluation has two parts, which may run in different threads. `watch_newest` finds out how far the lake is complete,
+and looks for outages in the newest minutes. `evaluate_windows` evaluates all rules, for which it may first have to read
+hours of events.
 """
 
 import logging
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from typing import Any, Final
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
@@ -17,12 +21,11 @@ from signals.evaluation.new_events import find_offsets
 from signals.evaluation.progress import ReadProgress
 from signals.evaluation.recent import RecentEvents
 from signals.rules.against_control import ControlComparisonDetector
-from signals.rules.detector import Detector, TimeRange
+from signals.rules.detector import Detector, OutageDetector, TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.rules.metric_threshold import MAX_OUTCOME_DELAY, MetricThresholdDetector
 from signals.rules.missing_telemetry import MissingTelemetryDetector
-from signals.rules.requests import RequestThresholdDetector
 from signals.signal import Signal
 from signals.statistics.windows import SLOW_STEP, STEP
 from signals.store import SignalStore
@@ -47,6 +50,26 @@ _MAX_AGE: Final = DAY
 
 _MAX_EVENTS: Final = 250_000
 """The maximum events in memory per rule. A sample of this size still has thousands of units per window."""
+
+_NEWEST: Final = 6 * MINUTE
+_MAX_NEWEST_EVENTS: Final = 50_000
+"""How much `watch_newest` reads, and how much of that it keeps per rule."""
+
+_BACKLOG_LAG: Final = 3 * MINUTE
+_BACKLOG_PATIENCE: Final = 5 * MINUTE
+"""Workers that are over three minutes behind get five minutes to catch up, before rules are evaluated all the same.
+
+Otherwise harm in a backlog would cause a rollback before the worker has read that it is over.
+"""
+
+
+class _CompleteLake(NamedTuple):
+    """The newest manifests, and the end of the last sliding window whose events are all in them."""
+
+    manifests: Sequence[Manifest]
+    until: int
+    lag: int
+    """How far the workers were behind the clock, in µs."""
 
 
 def last_window_end(read_through: int) -> int:
@@ -82,7 +105,11 @@ class WindowEvaluator:
         self._relay_backlog = relay_backlog
         self._progress = ReadProgress(out_of_orderness)
         self._recent = RecentEvents(storage, _MAX_EVENTS)
-        self._manifests = list[Manifest]()
+        self._newest = RecentEvents(storage, _MAX_NEWEST_EVENTS, _NEWEST)
+        self._unsampled = frozenset[Detector[Any]]()
+        """The rules of which `evaluate_windows` has all events in memory."""
+        self._lake: _CompleteLake | None = None
+        self._behind_since: int | None = None
         self.read_through: int | None = None
         """The event time up to which all partitions were read at the last evaluation, in µs."""
         self.evaluated: dict[str, int] = {}
@@ -94,104 +121,138 @@ class WindowEvaluator:
         """Note the topics' end offsets. A checkpoint that includes them shows that its partition is read up to now."""
         self._progress.record_offsets(self._clock(), self._topics())
 
-    def evaluate(self, contracts: Sequence[Contract], awaited_window: int = 0) -> Iterator[Signal]:
-        """Evaluate the rules of these flags; yield the signals that this call raises or ends.
+    @property
+    def complete_through(self) -> int:
+        """The end of the last sliding window that `evaluate_windows` can evaluate, in µs; 0 if there is none yet."""
+        return self._lake.until if self._lake else 0
 
-        `awaited_window` is the end of a window with a suspected outage, in µs. Until all partitions are read that far,
-        this only looks for that outage.
+    def evaluate(self, contracts: Sequence[Contract], awaited_window: int = 0) -> Iterator[Signal]:
+        """Run both parts of an evaluation, without waiting for a backlog; yield the signals that are raised or end.
 
         Raises KafkaUnavailable, StorageUnavailable, or FileNotFoundError if a close has deleted what it was reading;
-        call it again later.
+        call it again later. So do both parts.
         """
-        now = self._clock()
-        detectors = [detector for contract in contracts for detector in detectors_of(contract)]
-        self.record_offsets()
-        self._manifests = newest_manifests(self._storage)
-        manifests = {manifest.partition: manifest for manifest in self._manifests}
-        self._signals.all()  # refresh the cache, since other workers may have raised or ended signals
-        for detector in detectors:
-            if isinstance(detector, MissingTelemetryDetector):
-                waiting = self._progress.stalled_partitions(manifests, now - detector.rule.for_)
-                if waiting and self._signals.add(signal := detector.stalled_pipeline_signal(waiting, now)):
-                    yield signal
+        manifests = yield from self._check_progress(contracts)
+        yield from self.evaluate_windows(contracts, is_patient=False)
+        yield from self._raise_outages(contracts, manifests, awaited_window)
 
-        until = self._last_complete_window(manifests)
-        evaluated_through = self._signals.evaluated_through()
-        since = (until or now) - _INITIAL_LOOKBACK if evaluated_through is None else evaluated_through
-        since = max(since, now - _MAX_AGE)
-        if until is None or until < awaited_window:
-            if awaited_window and now >= awaited_window + _OUTAGE_PATIENCE:
-                yield from self._raise_outages(detectors, awaited_window, since)
+    def watch_newest(self, contracts: Sequence[Contract], awaited_window: int = 0) -> Iterator[Signal]:
+        """Note how far the lake is complete, and yield the signals of outages that go on.
+
+        `awaited_window` is the end of a window with a suspected outage, in µs. It waits only briefly for partitions.
+        """
+        manifests = yield from self._check_progress(contracts)
+        yield from self._raise_outages(contracts, manifests, awaited_window)
+
+    def evaluate_windows(self, contracts: Sequence[Contract], *, is_patient: bool = True) -> Iterator[Signal]:
+        """Evaluate all rules up to `complete_through`; yield the signals that are raised or end."""
+        lake = self._lake
+        if lake is None or (is_patient and self._is_catching_up(lake)):
             return
+        until = lake.until
+        detectors = _detectors_of(contracts)
+        evaluated_through = self._signals.evaluated_through()
+        since = until - _INITIAL_LOOKBACK if evaluated_through is None else evaluated_through
+        since = max(since, self._clock() - _MAX_AGE)
         yield from self._end_abandoned(detectors, until)
 
-        failed_flags = yield from self._evaluate_windows(detectors, since, until)
+        failed_flags = yield from self._evaluate_rules(detectors, lake.manifests, since, until)
         self.read_through = until
         self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed_flags}
         # Progress is saved rounded down. Sliding windows after that time are evaluated again, with any late events.
         if evaluated_through is None or until >= evaluated_through + SLOW_STEP:
             self._signals.mark_evaluated(until // SLOW_STEP * SLOW_STEP)
 
-    def _raise_outages(self, detectors: Sequence[Detector[Any]], window: int, since: int) -> Iterator[Signal]:
-        """Evaluate the failure and fallback rules early, in a sliding window that some partitions have not reached.
+    def _check_progress(self, contracts: Sequence[Contract]) -> Generator[Signal, None, list[Manifest]]:
+        """Note how far the lake is complete, and return its manifests. Yield a signal if the pipeline has stopped."""
+        now = self._clock()
+        self.record_offsets()
+        manifests = newest_manifests(self._storage)
+        by_partition = {manifest.partition: manifest for manifest in manifests}
+        self._signals.all()  # refresh the cache, since other workers may have raised or ended signals
+        for detector in _detectors_of(contracts):
+            if isinstance(detector, MissingTelemetryDetector):
+                waiting = self._progress.stalled_partitions(by_partition, now - detector.rule.for_)
+                if waiting and self._signals.add(signal := detector.stalled_pipeline_signal(waiting, now)):
+                    yield signal
 
-        The partitions that have reached the window are a random sample of the units. That is enough to raise a signal,
-        but a signal is never ended on this partial data.
+        read_through = self._progress.read_through(by_partition)
+        through = read_through
+        if read_through is not None and self._is_backfill:
+            watermarks = [manifest.watermark for manifest in manifests if manifest.watermark is not None]
+            through = min(read_through, max(watermarks) + self._out_of_orderness) if watermarks else None
+        lag = now - (read_through or 0)
+        self._lake = None if through is None else _CompleteLake(manifests, last_window_end(through), lag)
+        return manifests
+
+    def _is_catching_up(self, lake: _CompleteLake) -> bool:
+        if lake.lag <= _BACKLOG_LAG:
+            self._behind_since = None
+        elif self._behind_since is None and lake.until != self.read_through:  # the wait begins when reading does
+            self._behind_since = self._clock()
+        return self._behind_since is not None and self._clock() - self._behind_since < _BACKLOG_PATIENCE
+
+    def _raise_outages(
+        self, contracts: Sequence[Contract], manifests: Sequence[Manifest], awaited_window: int
+    ) -> Iterator[Signal]:
+        """Look for outages in the newest window, where `evaluate_windows` would be late or sees only a sample.
+
+        Some partitions may not have reached an awaited window. The others are a random sample of the units. That is
+        enough to raise a signal, but a signal is never ended on such partial data.
         """
-        for detector, observations in self._read_recent(detectors, since).items():
-            if isinstance(detector, RequestThresholdDetector):
-                changes = self._find_changes(detector, observations, window - STEP, window)
+        now = self._clock()
+        is_partial = self.complete_through < awaited_window <= now - _OUTAGE_PATIENCE
+        window = awaited_window if is_partial else self.complete_through
+        detectors = [
+            detector
+            for detector in _detectors_of(contracts)
+            if isinstance(detector, OutageDetector) and (is_partial or detector not in self._unsampled)
+        ]
+        if self._is_backfill or window < now - _BACKLOG_LAG:
+            detectors = []
+
+        for detector, observations in self._newest.read(manifests, detectors, window).items():
+            one_in = self._newest.one_in(detector)
+            time_range = TimeRange(window - STEP, window, one_in=one_in, known_since=window - _NEWEST)
+            with _logging_bugs(detector):
+                changes = self._find_changes(detector, observations, time_range, manifests)
                 yield from (signal for signal in changes if signal.ended is None and self._signals.record(signal))
 
-    def _read_recent(self, detectors: Sequence[Detector[Any]], since: int) -> Mapping[Detector[Any], EventArrays]:
-        window_rules = [detector for detector in detectors if not isinstance(detector, ControlComparisonDetector)]
-        return self._recent.read(self._manifests, window_rules, since - MAX_OUTCOME_DELAY)
-
-    def _last_complete_window(self, manifests: Mapping[int, Manifest]) -> int | None:
-        through = self._progress.read_through(manifests)
-        if through is not None and self._is_backfill:
-            watermarks = [manifest.watermark for manifest in manifests.values() if manifest.watermark is not None]
-            through = min(through, max(watermarks) + self._out_of_orderness) if watermarks else None
-        return None if through is None else last_window_end(through)
-
-    def _evaluate_windows(
-        self, detectors: Sequence[Detector[Any]], since: int, until: int
+    def _evaluate_rules(
+        self, detectors: Sequence[Detector[Any]], manifests: Sequence[Manifest], since: int, until: int
     ) -> Generator[Signal, None, set[str]]:
         """Yield the signals that begin or end. A bug in one rule does not stop the others; return such rules' flags."""
-        failed_flags: set[str] = set()
         if since >= until:
-            return failed_flags
+            return set()
+        window_rules = [detector for detector in detectors if not isinstance(detector, ControlComparisonDetector)]
+        events = self._recent.read(manifests, window_rules, since - MAX_OUTCOME_DELAY)
+        self._unsampled = frozenset(detector for detector in events if max(self._recent.one_in(detector)) == 1)
 
-        for detector, observations in self._read_recent(detectors, since).items():
+        failed = set(events)
+        for detector, observations in events.items():
             delay = detector.lateness(observations, until) if isinstance(detector, MetricThresholdDetector) else 0
-            try:
+            time_range = TimeRange(since, until, one_in=self._recent.one_in(detector)).earlier(delay)
+            with _logging_bugs(detector):
                 yield from filter(
-                    self._signals.record, self._find_changes(detector, observations, since - delay, until - delay)
+                    self._signals.record, self._find_changes(detector, observations, time_range, manifests)
                 )
-            except (EvidenceError, FileNotFoundError):
-                raise
-            except Exception:
-                log.exception("cannot evaluate the rule %s of %s", detector.name, detector.contract.flag_key)
-                failed_flags.add(detector.contract.flag_key)
-        return failed_flags
+                failed.remove(detector)
+        return {detector.contract.flag_key for detector in failed}
 
     def _find_changes(
-        self, detector: Detector[Any], observations: EventArrays, since: int, until: int
+        self, detector: Detector[Any], observations: EventArrays, time_range: TimeRange, manifests: Sequence[Manifest]
     ) -> Iterator[Signal]:
         latest_signals = self._signals.newest(detector.contract.flag_key, detector.name)
-        if not (observations.time < until).any() and all(
-            signal.ended is not None for signal in latest_signals.values()
-        ):
+        has_open_signal = any(signal.ended is None for signal in latest_signals.values())
+        if not has_open_signal and not (observations.time < time_range.until).any():
             return  # nothing can begin or end
-        for signal in find_signal_changes(
-            detector, observations, TimeRange(since, until, one_in=self._recent.one_in(detector)), latest_signals
-        ):
-            yield self._add_evidence(detector, signal) if signal.ended is None else signal
+        for signal in find_signal_changes(detector, observations, time_range, latest_signals):
+            yield signal if self._signals.has(signal) else self._add_evidence(detector, signal, manifests)
 
-    def _add_evidence(self, detector: Detector[Any], signal: Signal) -> Signal:
+    def _add_evidence(self, detector: Detector[Any], signal: Signal, manifests: Sequence[Manifest]) -> Signal:
         if isinstance(detector, MissingTelemetryDetector):
             signal = detector.with_relay_backlog(signal, self._relay_backlog())
-        return signal.with_evidence(offsets=find_offsets(self._storage, self._manifests, signal, detector.reads))
+        return signal.with_evidence(offsets=find_offsets(self._storage, manifests, signal, detector.reads))
 
     def _end_abandoned(self, detectors: Sequence[Detector[Any]], until: int) -> Iterator[Signal]:
         """End the signals whose rule or variation is no longer in a flag file."""
@@ -205,3 +266,18 @@ class WindowEvaluator:
                 ended = signal.model_copy(update={"ended": until})
                 if self._signals.end(ended):
                     yield ended
+
+
+def _detectors_of(contracts: Sequence[Contract]) -> list[Detector[Any]]:
+    return [detector for contract in contracts for detector in detectors_of(contract)]
+
+
+@contextmanager
+def _logging_bugs(detector: Detector[Any]) -> Iterator[None]:
+    """Log an unforeseen error of one rule, so that the other rules are still evaluated."""
+    try:
+        yield
+    except (EvidenceError, FileNotFoundError):
+        raise
+    except Exception:
+        log.exception("cannot evaluate the rule %s of %s", detector.name, detector.contract.flag_key)

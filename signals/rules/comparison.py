@@ -21,7 +21,7 @@ from signals.rules.detector import ChartScale, RuleSeries, SavedState, SignalNum
 from signals.signal import Signal
 from signals.statistics.cohorts import MAX_COHORT_LENGTH, MIN_COHORT_LENGTH, ComparisonSample, two_proportion_z
 from signals.statistics.e_detector import FIRST_STAKE, log_evidence, log_wealth
-from signals.statistics.rollbacks import is_abandoned, is_rolled_back
+from signals.statistics.rollbacks import is_abandoned, is_rolled_back, last_pause
 from signals.statistics.windows import SLOW_STEP, STEP
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.unit_values.observations import EventArrays, Floats
@@ -110,11 +110,12 @@ class WorseByDetector(ControlComparisonDetector[ComparisonRule]):
                 since=since,
                 until=times,
                 fires=(evidence >= self.log_evidence_threshold) & ~has_no_traffic,
-                units=units * time_range.one_in,
+                units=units * time_range.factor(),
                 curve=loss,
                 describe=partial(test.describe, since, times),
                 is_over=partial(test.is_over, times, has_no_traffic, recovered_since),
                 state=test.state,
+                last_pause=partial(test.last_pause, since, times),
             )
 
     def summary(self, signal: Signal) -> str:
@@ -217,6 +218,10 @@ class _SequentialTest:
             rollbacks = windows[is_rolled_back(self.timeline.tested_exposures, self.candidate, windows)]
             is_over[np.searchsorted(looks, rollbacks)] = True
         return is_over
+
+    def last_pause(self, onsets: Integers, looks: Integers, number: int) -> int:
+        """Return when the candidate was last rolled back, since the harm that the look with this index has found."""
+        return last_pause(self.timeline.tested_exposures, self.candidate, int(onsets[number]), int(looks[number]))
 
     @property
     def _variations(self) -> tuple[int, int]:

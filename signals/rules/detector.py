@@ -32,9 +32,8 @@ SignalNumbers = dict[str, float]
 WAITED_MINUTES: Final = "waited_minutes"
 """A key of a signal's numbers: how long after their entry units were counted. Absent if they counted at once."""
 
-_COUNTS: Final = frozenset(
-    {"units", "control_units", "target_units", "affected", "other_models", "incident_units", "incident_control_units"}
-)
+_OWN_COUNTS: Final = frozenset({"units", "affected", "other_models", "incident_units"})
+_CONTROL_COUNTS: Final = frozenset({"control_units", "incident_control_units"})
 
 Rule = TypeVar("Rule", bound=RollbackRule)
 
@@ -54,17 +53,28 @@ class TimeRange(NamedTuple):
     since: int
     until: int
     restarts: Mapping[SignalScope, int] = MappingProxyType({})
-    """When the last signal of each scope ended. Earlier events count as harmless."""
-    one_in: int = 1
-    """The sampling factor: 4 means that a random quarter of the units was observed."""
+    """When each scope started over, after a signal or a rollback. Earlier events count as harmless."""
+    one_in: int | Sequence[int] = 1
+    """The sampling factor of all variations, or of each: 4 means that a random quarter of the units was observed."""
     states: Mapping[SignalScope, SavedState] = MappingProxyType({})
     known_until: int = NEVER
     """Up to when the tables of the rule's metric are complete."""
     max_looks: int = 600
     """The limit on the looks of a comparison with control. In a longer range, only every n-th look is taken."""
+    known_since: int = 0
+    """From when on the events were read, if these are only the newest minutes."""
+
+    @classmethod
+    def before(cls, now: int, signals: Mapping[SignalScope, Signal]) -> Self:
+        """Return the first sliding window that ends after `now`, given each scope's last signal."""
+        return cls(now, now + STEP, restarts_after(signals))
+
+    def factor(self, variation: int = 0) -> int:
+        """Return the sampling factor of a variation."""
+        return self.one_in if isinstance(self.one_in, int) else self.one_in[variation]
 
     def state_of(self, scope: SignalScope) -> SavedState:
-        """Return the saved evidence of a scope. A scope starts over when its signal has ended."""
+        """Return the saved evidence of a scope. A scope starts over after a signal or a rollback."""
         state = self.states.get(scope, SavedState(0))
         restart = self.restarts.get(scope, 0)
         return SavedState(restart) if restart > state.through else state
@@ -73,12 +83,16 @@ class TimeRange(NamedTuple):
         """Return the ends of the sliding windows."""
         return np.arange(self.since // step + 1, self.until // step + 1) * step
 
-    def scale_up(self, numbers: SignalNumbers) -> SignalNumbers:
+    def scale_up(self, numbers: SignalNumbers, variation: int = 0, control: int = 0) -> SignalNumbers:
         """Scale the counts that were measured on a sample of the units up to estimates for all units."""
-        if self.one_in == 1:
-            return numbers
-        counts = {name: numbers[name] * self.one_in for name in numbers.keys() & _COUNTS}
-        return numbers | counts | {"one_in": self.one_in}
+        scaled = dict(numbers)
+        for names, factor in ((_OWN_COUNTS, self.factor(variation)), (_CONTROL_COUNTS, self.factor(control))):
+            scaled |= {name: numbers[name] * factor for name in numbers.keys() & names}
+        return scaled | {"one_in": self.factor(variation)} if self.factor(variation) > 1 else scaled
+
+    def earlier(self, length: int) -> Self:
+        """Return the range that ends `length` µs earlier."""
+        return self._replace(since=self.since - length, until=self.until - length)
 
 
 class ChartScale(NamedTuple):
@@ -109,6 +123,7 @@ class RuleSeries:
     until: Integers
     """The exclusive end of each sliding window, in µs."""
     fires: Booleans
+    """Where the rule fires. Only the first such window matters, so later windows may be false."""
     units: Floats
     curve: Floats
     """The measured value, as described by the detector's `scale`; NaN with too few units."""
@@ -119,6 +134,10 @@ class RuleSeries:
     segment: str | None = None
     state: SavedState | None = None
     """The state from which a later evaluation can continue."""
+    last_pause: Callable[[int], int] = lambda _window: 0
+    """Takes the index of a sliding window, and returns when the variation was last paused before it; 0 if never."""
+    successor: Callable[[Signal], Signal | None] = lambda _signal: None
+    """Takes a signal that caused no rollback, and returns the signal that replaces it once a rollback would help."""
 
     @property
     def scope(self) -> SignalScope:
@@ -128,8 +147,7 @@ class RuleSeries:
         """Return the signal that the rule raises if it fires in the sliding window with this number."""
         since = int(self.since[window])
         until = int(self.until[window])
-        numbers = {name: value for name, value in self.describe(window).items() if math.isfinite(value)}
-        return self.detector.signal(self.variation, since, until, numbers, self.segment)
+        return self.detector.signal(self.variation, since, until, self.describe(window), self.segment)
 
 
 @dataclass(frozen=True)
@@ -146,6 +164,8 @@ class Detector(ABC, Generic[Rule]):
     kind: ClassVar[RuleKind]
     reads_tables: ClassVar[bool] = False
     """Whether the detector also needs the events of closed windows, and events without a flag."""
+    samples_by_variation: ClassVar[bool] = False
+    """Whether a busy variation can be sampled more thinly than the others."""
 
     @property
     def reads(self) -> Kind | None:
@@ -179,6 +199,10 @@ class Detector(ABC, Generic[Rule]):
     def shrink(self, observations: EventArrays, now: int) -> EventArrays:  # noqa: ARG002
         """Drop the least important observations. Called when there are too many to keep in memory."""
         return observations
+
+    def restart_times(self, time_range: TimeRange) -> Integers:
+        """Return for each variation the time before which its harm no longer counts, in µs."""
+        return np.array([time_range.restarts.get(self.scope(name), 0) for name in sorted(self.contract.variations)])
 
     def scope(self, variation: str | None, segment: str | None = None) -> SignalScope:
         return SignalScope(self.contract.flag_key, self.name, variation, segment)
@@ -231,7 +255,7 @@ class Detector(ABC, Generic[Rule]):
             evidence=Evidence(
                 since=since,
                 until=until,
-                numbers={name: float(f"{value:.6g}") for name, value in numbers.items()},
+                numbers={name: float(f"{value:.6g}") for name, value in numbers.items() if math.isfinite(value)},
                 bound=self.bound,
             ),
             action=self._recommend_action(variation, segment, numbers),
@@ -253,8 +277,29 @@ class Detector(ABC, Generic[Rule]):
         return Action(immediate=immediate, scoped=scoped, aftercare=action.aftercare)
 
 
+class OutageDetector(Detector[Rule]):
+    """A rule on single requests, which can fire within a minute. Workers evaluate it early if they suspect harm."""
+
+    observes: ClassVar[Sequence[Kind]] = ("exposure",)
+
+    @abstractmethod
+    def find_suspects(self, sample: EventArrays, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
+        """Return the scopes for which a sample of the units suggests a new signal. `signals` has each scope's last."""
+
+
 def columns_of_all(detectors: Iterable[Detector[Any]]) -> frozenset[str]:
     return BASIC_COLUMNS.union(*(detector.columns | exclusion_columns(detector.contract) for detector in detectors))
+
+
+def restarts_after(signals: Mapping[SignalScope, Signal]) -> dict[SignalScope, int]:
+    """Return when the signals that have ended did so."""
+    return {scope: signal.ended for scope, signal in signals.items() if signal.ended is not None}
+
+
+def first_confirmed(is_suspect: Booleans, confirm: Callable[[int], object]) -> Booleans:
+    """Return a mask of the first sliding window that passes a quick test, and then the slower test `confirm`."""
+    first = next(filter(confirm, np.flatnonzero(is_suspect).tolist()), -1)
+    return np.asarray(np.arange(len(is_suspect)) == first)
 
 
 def wait_of(signal: Signal) -> int:

@@ -7,6 +7,7 @@ from contracts.flag_files import (
     ComparisonRule,
     FailureRule,
     FallbackRule,
+    GrossHarmRule,
     GuardrailRule,
     MetricRule,
     SegmentRule,
@@ -15,6 +16,7 @@ from contracts.flag_files import (
 from contracts.flags import Contract
 from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import Detector
+from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.metric_threshold import MetricThresholdDetector
 from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.rules.requests import FailureRateDetector, FallbackRateDetector
@@ -24,6 +26,7 @@ from signals.rules.severe_issue import SevereIssueDetector
 KINDS: Final[Mapping[type, type[Detector[Any]]]] = {
     GuardrailRule: SevereIssueDetector,
     TelemetryRule: MissingTelemetryDetector,
+    GrossHarmRule: GrossHarmDetector,
     ComparisonRule: WorseByDetector,
     MetricRule: MetricThresholdDetector,
     FallbackRule: FallbackRateDetector,

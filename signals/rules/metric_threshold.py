@@ -1,5 +1,6 @@
 """Detects a metric beyond a threshold: `{metric: latency, above: 4000, window: 15m}`. Pure."""
 
+from dataclasses import replace
 from typing import Final
 
 import pyarrow as pa
@@ -85,6 +86,11 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         if self.metric.missing is None:
             return SlidingUnits.of_outcomes(timeline)
         return SlidingUnits.of_exposures(timeline)
+
+    def traffic(self, observations: EventArrays, units: SlidingUnits) -> EventArrays:
+        """Return the exposures, since outcomes may be too rare to show a pause."""
+        exposures = observations.at(observations.is_exposure)
+        return replace(exposures, time=exposures.time + units.delay)
 
     def lateness(self, observations: EventArrays, until: int) -> int:
         """Return how far the outcomes lag behind `until`, in µs.

@@ -1,27 +1,22 @@
 """Detects too many failed requests or fallbacks: `{failed: true, above: 0.05, window: 15m}`. Pure."""
 
 from abc import abstractmethod
-from collections.abc import Iterator, Mapping
-from dataclasses import replace
-from functools import partial
+from collections.abc import Mapping
 from typing import ClassVar, Final, TypeVar
 
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import MINUTE
 from contracts.flag_files import FailureRule, FallbackRule
 from contracts.formatting import percent
-from signals.rules.detector import ChartScale, RuleSeries, SignalNumbers, TimeRange
+from signals.rules.detector import ChartScale, OutageDetector, SignalNumbers, TimeRange
 from signals.rules.queries import by_variation_sql, signal_events_sql, signal_window_sql
+from signals.rules.threshold_watch import ThresholdWatch, ThresholdWindows
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal, SignalScope
-from signals.statistics.outages import OUTAGE_SPANS, FailureClusters, is_outage
-from signals.statistics.spans import SpanShares
-from signals.statistics.threshold_significance import ThresholdTest
-from sinks.formats.arrays import Booleans, Integers
+from signals.statistics.incidents import RequestLog, TimeSpan
 from unit_metrics.unit_values import attempts, fallbacks
-from unit_metrics.unit_values.observations import UNIT_HASH_COUNT, EventArrays, concatenate
+from unit_metrics.unit_values.observations import EventArrays, concatenate
 from unit_metrics.unit_values.observing import filter_by_kind
 from unit_metrics.unit_values.sliding import SlidingUnits
 
@@ -29,12 +24,9 @@ _Rule = TypeVar("_Rule", FallbackRule, FailureRule)
 
 _OTHER_MODELS: Final = "other_models"
 
-_SUSPICIOUS_SURPRISE: Final = 3.0
-"""A p-value of 0.001: with a threshold of 5%, three failures among four requests."""
 
-
-class RequestThresholdDetector(ThresholdDetector[_Rule]):
-    """Tests the requests that began in a window. To detect outages, it also tests the requests that just arrived."""
+class RequestThresholdDetector(ThresholdDetector[_Rule], OutageDetector[_Rule]):
+    """Tests the requests that began in a window. An outage fires the rule before it fills the window."""
 
     reads = "exposure"
     title: ClassVar[str]
@@ -51,6 +43,18 @@ class RequestThresholdDetector(ThresholdDetector[_Rule]):
         exposures = filter_by_kind(events, "exposure")
         return self.observe_exposures(exposures) if len(exposures) else concatenate([])
 
+    def request_log(self, units: SlidingUnits, variation: int, span: TimeSpan) -> RequestLog:
+        """Return a variation's requests that were under way in a span of time."""
+        requests = units.events
+        ends = attempts.end_times(requests)
+        rows = (requests.variation == variation) & (ends >= span.since) & (requests.time < span.until)
+        return RequestLog.of(requests.time[rows], ends[rows], requests.unit[rows], requests.value[rows])
+
+    def find_suspects(self, sample: EventArrays, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
+        windows = ThresholdWindows(self, sample, TimeRange.before(now, signals))
+        watches = [ThresholdWatch(windows, variation) for variation in range(len(self.contract.variations))]
+        return [watch.scope for watch in watches if watch.is_suspect(signals.get(watch.scope))]
+
     def scale(self) -> ChartScale:
         rule = self.rule
         return ChartScale(
@@ -63,87 +67,6 @@ class RequestThresholdDetector(ThresholdDetector[_Rule]):
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
         exposures = signal_events_sql(signal, "kind = 'exposure'", before=self.lookback, after=self.rule.window)
         return f"{attempts.attempts_sql(self.contract, exposures)}, {self.units_sql(signal)}", "nullif(value, 0)"
-
-    def find_suspects(self, sample: EventArrays, now: int, restarts: Mapping[SignalScope, int]) -> list[SignalScope]:
-        """Return the scopes for which a sample of the units suggests that the rule is about to fire."""
-        requests = self.units(sample, 0).events
-        lengths = np.append(OUTAGE_SPANS, self.rule.window)
-        age = now - attempts.arrival_times(requests)
-        excess = requests.value - self.allowed_share
-        if not any((np.bincount(requests.variation, excess * (age <= length)) > 0).any() for length in lengths):
-            return []  # healthy traffic is spared the cost of grouping by unit
-
-        arrived = self._by_arrival(requests, restarts)
-        spans = self._shares(arrived, np.array([now]), lengths)
-        surprises = spans.surprise(self.allowed_share, is_above=True).max(axis=(0, 2))
-        names = sorted(self.contract.variations)
-        return [self.scope(names[variation]) for variation in np.flatnonzero(surprises >= _SUSPICIOUS_SURPRISE)]
-
-    def _watch_units(
-        self, observations: EventArrays, units: SlidingUnits, lengths: Integers, time_range: TimeRange
-    ) -> Iterator[RuleSeries]:
-        """Extend the threshold test: fire on an outage too, and keep a signal open while more failures may arrive."""
-        all_series = super()._watch_units(observations, units, lengths, time_range)
-        clusters = FailureClusters.of_requests(units.events, self.allowed_share, len(self.contract.variations))
-        if not clusters.is_clustered.any():
-            yield from all_series
-            return
-
-        windows = time_range.window_ends()
-        arrived = self._by_arrival(units.events, time_range.restarts)
-        spans = self._shares(arrived, windows, OUTAGE_SPANS)
-        test = ThresholdTest(spans, OUTAGE_SPANS, windows, self.allowed_share, minimum_units=0)
-        has_outage = np.asarray((is_outage(spans, self.allowed_share) & clusters.are_majority(windows)).any(axis=0))
-        may_continue = clusters.may_continue(windows)
-
-        def describe(series: RuleSeries, variation: int, window: int) -> SignalNumbers:
-            numbers = series.describe(window)
-            if not has_outage[variation, window]:
-                return numbers
-            of_window = {name: value for name, value in numbers.items() if not name.startswith("incident_")}
-            return of_window | time_range.scale_up(self._describe_outage(test, arrived, series, window))
-
-        def is_over(series: RuleSeries, variation: int, signal: Signal) -> Booleans:
-            return np.asarray(series.is_over(signal) & ~may_continue[variation])
-
-        for variation, series in enumerate(all_series):
-            known_units = np.maximum(series.units, spans.units[-1, variation] * time_range.one_in)
-            yield replace(
-                series,
-                fires=series.fires | (has_outage[variation] & (known_units >= self.rule.minimum_units)),
-                describe=partial(describe, series, variation),
-                is_over=partial(is_over, series, variation),
-            )
-
-    def _describe_outage(
-        self, test: ThresholdTest, arrived: SlidingUnits, series: RuleSeries, window: int
-    ) -> SignalNumbers:
-        variation = self.variation_number(series.variation)
-        span = test.clearest_span[variation, window]
-        numbers = self._describe_incident(arrived, variation, series.since[window], series.until[window])
-        numbers["lately"] = test.spans.observed[span, variation, window]
-        numbers["lately_minutes"] = test.lengths[span] / MINUTE
-
-        target = self._compare_with_target(test, series.variation)
-        return numbers | target.describe(window) if target else numbers
-
-    def _by_arrival(self, requests: EventArrays, restarts: Mapping[SignalScope, int]) -> SlidingUnits:
-        """Assign requests to sliding windows by the time when they were published, instead of when they began.
-
-        Requests that began before the previous signal ended count as healthy.
-        """
-        is_new = requests.time >= self._restart_times(restarts)[requests.variation]
-        arrived = replace(
-            requests,
-            time=attempts.arrival_times(requests),
-            unit=requests.unit % UNIT_HASH_COUNT,
-            value=requests.value * is_new,
-        )
-        return SlidingUnits.of_readings(self.metric, arrived.by_unit())
-
-    def _shares(self, units: SlidingUnits, windows: Integers, lengths: Integers) -> SpanShares:
-        sums = [self._sum_terms(units, windows, length, self._restart_times({})) for length in lengths.tolist()]
-        return SpanShares.of_sums(np.stack(sums, axis=1))
 
 
 class FailureRateDetector(RequestThresholdDetector[FailureRule]):
@@ -158,7 +81,7 @@ class FailureRateDetector(RequestThresholdDetector[FailureRule]):
         return attempts.observe_failures(self.contract, exposures, with_cancelled=self.rule.cancelled)
 
     def units(self, observations: EventArrays, since: int) -> SlidingUnits:
-        return attempts.failure_rates(observations, _earliest_start(observations, since))
+        return attempts.failure_rates(observations, attempts.earliest_start(observations, since))
 
     def units_sql(self, signal: Signal) -> str:
         return attempts.failure_rates_sql(signal_window_sql(signal), with_cancelled=self.rule.cancelled)
@@ -181,7 +104,7 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
         return fallbacks.observe_answers(self.contract, exposures)
 
     def units(self, observations: EventArrays, since: int) -> SlidingUnits:
-        return fallbacks.fallback_units(observations, _earliest_start(observations, since))
+        return fallbacks.fallback_units(observations, attempts.earliest_start(observations, since))
 
     def units_sql(self, signal: Signal) -> str:
         with_other_models = signal.variation if signal.evidence.numbers.get(_OTHER_MODELS) else None
@@ -200,11 +123,3 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
         if calls := signal.evidence.numbers.get(_OTHER_MODELS):
             summary += f"; another model answered {calls:,.0f} calls"
         return summary
-
-
-def _earliest_start(observations: EventArrays, since: int) -> int:
-    """Return the earliest start of the requests that were published at or after `since`.
-
-    Returns `since` if none of these requests began earlier.
-    """
-    return int(observations.time[attempts.arrival_times(observations) >= since].min(initial=since))

@@ -220,7 +220,7 @@ class _Test:
         sample = detector.sample(entries, rows[entries.exposures.label[rows] == self.segment], at)
 
         numbers = sample.describe() | {"needed": detector.minimum_units} | wait_as_numbers(at - until)
-        numbers["units"] = min(numbers["units"], numbers.pop("control_units")) * self.time_range.one_in
+        numbers["units"] = min(numbers["units"], numbers.pop("control_units")) * self.time_range.factor()
         loss = detector.loss(numbers) if numbers["units"] >= detector.minimum_units else math.nan
         return sample, _Look(since, numbers, loss)
 

@@ -72,6 +72,17 @@ def find_restarts(observations: EventArrays, variation: int, since: int, until: 
     return windows[np.diff(is_back, prepend=False) & is_back]
 
 
+def last_pause(observations: EventArrays, variation: int, since: int, until: int) -> int:
+    """Return when the variation was last seen to be rolled back, if it has had units since; otherwise 0.
+
+    Harm from before that time was dealt with, and must not roll a repaired variation back again.
+    """
+    windows = np.arange(since // STEP + 1, until // STEP + 1) * STEP
+    times = observations.time[(observations.variation == variation) & (observations.time < until)]
+    windows = windows[windows <= times.max(initial=0)]
+    return int(windows[is_rolled_back(observations, variation, windows)].max(initial=0)) if len(windows) else 0
+
+
 def _is_reassigned(observations: EventArrays, variation: int, windows: Integers) -> Booleans:
     """Return in which sliding windows the flag has units, but the variation lacks its usual share of them."""
     is_reassigned = np.zeros(len(windows), bool)

@@ -31,6 +31,9 @@ The sample mean of a heavy-tailed metric is too low until the first such value a
 _MAX_RATIO: Final = 3.0
 """A mean counts as at most this many times its threshold, so that a single extreme value never decides."""
 
+_NULL_SHARES: Final = 200
+"""How many true shares a comparison of two variations tries, to find the one that explains both best."""
+
 _ROUNDING: Final = 1e-6
 
 
@@ -91,16 +94,21 @@ class SpanShares:
         short = shares[:-1]
         long = shares[1:]
         drop = np.zeros_like(shares)
-        drop[:-1] = np.where(short < long, self.trials[:-1] * _divergence(short, long) / math.log(10), 0)
+        drop[:-1] = np.where(short < long, self.trials[:-1] * divergence(short, long) / math.log(10), 0)
         return drop
 
-    def difference(self, variation: int, other: int) -> tuple[Floats, Floats]:
-        """Return the difference between two variations and its variance, by span and sliding window."""
-        hits = self.hits[:, [variation, other]]
-        trials = np.maximum(self.trials[:, [variation, other]], 1)
-        shares = hits / trials
-        pooled = hits.sum(axis=1) / trials.sum(axis=1)
-        return shares[:, 0] - shares[:, 1], pooled * (1 - pooled) * (1 / trials).sum(axis=1)
+    def z_score(self, variation: int, other: int, margin: float = 0) -> float:
+        """Return how clearly one variation's share exceeds another's by more than `margin`, for a single span.
+
+        This is a likelihood-ratio test, since the normal approximation would trust a single failed request.
+        """
+        trials = self.trials.ravel()[[variation, other], np.newaxis]
+        shares = self.hits.ravel()[[variation, other], np.newaxis] / np.maximum(trials, _ROUNDING)
+        if shares[0] <= shares[1] + margin:
+            return 0.0
+        null_shares = np.linspace(shares[1].item(), shares[0].item() - margin, _NULL_SHARES) + np.array([[margin], [0]])
+        ratios = trials * divergence(np.maximum(shares, _ROUNDING), np.clip(null_shares, _ROUNDING, 1 - _ROUNDING))
+        return math.sqrt(2 * max(ratios.sum(axis=0).min(), 0))
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,21 +164,24 @@ class SpanMeans:
     def drop(self) -> Floats:
         return np.zeros_like(self.units)
 
-    def difference(self, variation: int, other: int) -> tuple[Floats, Floats]:
-        variance = self.variance[:, variation] + self.variance[:, other]
-        return self.estimate[:, variation] - self.estimate[:, other], variance
+    def z_score(self, variation: int, other: int) -> float:
+        """Return how clearly one variation's mean exceeds another's, for a single span."""
+        means = self.estimate.ravel()
+        variance = self.variance.ravel()[[variation, other]].sum()
+        return float((means[variation] - means[other]) / math.sqrt(max(variance, 1e-300)))
 
 
-def binomial_surprise(trials: Floats, hits: Floats, share: float) -> Floats:
+def binomial_surprise(trials: Floats, hits: Floats, share: Floats | float) -> Floats:
     """Return the surprise of a one-sided binomial test; 0 where there are no more hits than expected.
 
     It is slightly conservative: Stirling's formula bounds the first term of the tail, and a geometric series the rest.
     """
     is_more = hits > share * trials
+    share = np.broadcast_to(share, is_more.shape)[is_more]
     trials = trials[is_more]
     observed = hits[is_more] / trials
     with np.errstate(divide="ignore", invalid="ignore"):
-        log_tail = -trials * _divergence(observed, share)
+        log_tail = -trials * divergence(observed, share)
         log_tail -= np.log(np.maximum(2 * math.pi * trials * observed * (1 - observed), 1)) / 2
         log_tail -= np.log1p(-(1 - observed) * share / (observed * (1 - share)))
 
@@ -187,12 +198,12 @@ def find_onset(sizes: Floats, affected: Floats, threshold: float) -> int:
     trials = np.cumsum(sizes[::-1])[::-1]
     shares = np.cumsum(affected[::-1])[::-1] / np.maximum(trials, 1)
     with np.errstate(divide="ignore", invalid="ignore"):
-        log_likelihood = trials * _divergence(shares, max(threshold, _ROUNDING))
+        log_likelihood = trials * divergence(shares, max(threshold, _ROUNDING))
     return int(np.argmax(np.where(shares > threshold, log_likelihood, 0)))
 
 
-def _divergence(observed: Floats, null_value: Floats | float) -> Floats:
+def divergence(observed: Floats, null_value: Floats | float) -> Floats:
     """Return the Kullback-Leibler divergence of the `observed` share, which must be above 0, from `null_value`."""
-    of_misses = np.where(observed < 1, (1 - observed) * np.log((1 - observed) / (1 - null_value)), 0)
-    divergence: Floats = observed * np.log(observed / null_value) + of_misses
-    return divergence
+    with np.errstate(divide="ignore", invalid="ignore"):
+        of_misses = np.where(observed < 1, (1 - observed) * np.log((1 - observed) / (1 - null_value)), 0)
+    return np.asarray(observed * np.log(observed / null_value) + of_misses)

@@ -1,25 +1,29 @@
-"""Compares a variation that breaks a threshold with the *target*, the variation that a rollback would serve. Pure.
+"""Compares a harmful variation with the *target*, the variation that a rollback would serve. Pure.
 
-If a provider fails for both, a rollback helps nobody and ends the test. So a target that also breaks the threshold must
-be better in a two-sample z-test. With 200 units each, 10% failures against 30% is better (z = 5), but 25% is not.
+If a provider fails for both, a rollback helps nobody and ends the test. So the target must be healthier, judged by its
+requests that began during the incident. Its earlier answers say nothing, and a target that hangs has no answers at all.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
 import numpy as np
 
+from contracts.durations import MINUTE
 from contracts.flags import Contract
-from signals.signal import TARGET_IS_HEALTHIER, Signal
-from signals.statistics.threshold_significance import ThresholdTest
-from sinks.formats.arrays import Booleans
-from unit_metrics.unit_values.observations import Floats
+from signals.signal import TARGET_IS_HEALTHIER
+from signals.statistics.incidents import BLIP, TimeSpan
+from signals.statistics.spans import SpanMeans, SpanShares
 
 _HEALTHIER_Z: Final = 3.5
-"""If the rollback target also breaks the threshold, it counts as healthier only if it is better by this z-score."""
+"""A target that also breaks the threshold must be better by this z-score."""
 
 _REPEATED_HEALTHIER_Z: Final = 4.5
 """The z-score that applies while a signal is open. It is higher because the test is repeated in every window."""
+
+_LONGEST_HANG: Final = 10 * MINUTE
+"""A target that has not answered for this long has no traffic. Requests rarely hang for longer."""
 
 
 def target_of(contract: Contract) -> str | None:
@@ -41,26 +45,80 @@ def target_of(contract: Contract) -> str | None:
 class TargetComparison:
     """Compares one variation with the rollback target. Both are given by their numbers."""
 
-    test: ThresholdTest
+    measure: Callable[[TimeSpan], SpanShares | SpanMeans]
+    """Returns the share or mean of each variation, as one span of one sliding window."""
     variation: int
     target: int
+    threshold: float
+    is_upper: bool
+    one_in: tuple[int, int] = (1, 1)
+    """The sampling factors of the variation and of the target."""
 
-    def describe(self, window: int) -> dict[str, float]:
-        """Return the rollback target's measurements in the time span that shows the harm; empty if it had no units."""
-        span = self.test.clearest_span[self.variation, window]
-        units = self.test.spans.units[span, self.target, window]
-        rate = self.test.spans.observed[span, self.target, window]
-        is_healthier = not self.test.is_beyond(rate) or self._advantage_z()[span, window] >= _HEALTHIER_Z
-        return {"target_units": units, "target": rate, TARGET_IS_HEALTHIER: float(is_healthier)} if units else {}
+    def describe(self, spans: list[TimeSpan], *, is_repeated: bool) -> dict[str, float]:
+        """Return a signal's numbers about the target; empty if it has no traffic, as in a full rollout.
 
-    def has_recovered_alone(self, signal: Signal) -> Booleans:
-        """For a signal whose harm also affected the target, return in which windows the target is now healthier."""
-        is_healthier = self.test.is_after(signal) & self.test.is_tested & (self._advantage_z() >= _REPEATED_HEALTHIER_Z)
-        return np.logical_and(is_healthier.any(axis=0), not signal.rollback_helps)
+        `spans` has the incident, and then its newer parts, in which the target may have recovered alone.
+        """
+        incident = spans[0]
+        for span in spans:
+            if self._is_healthier(span, is_repeated=is_repeated or span != incident):
+                return self._numbers(span, is_healthier=True)
 
-    def _advantage_z(self) -> Floats:
-        """Return the z-score by which the target is better, by span and sliding window."""
-        difference, variance = self.test.spans.difference(self.variation, self.target)
-        z_score = difference / np.sqrt(np.maximum(variance, 1e-300))
-        both_have_units = self.test.spans.units[:, [self.variation, self.target]].all(axis=1)
-        return np.where(both_have_units, z_score if self.test.is_upper else -z_score, 0)
+        has_answered = self._units(incident)[1] > 0
+        return self._numbers(incident, is_healthier=False) if has_answered or self._hangs(incident) else {}
+
+    def is_undecided(self, incident: TimeSpan) -> bool:
+        """Return whether the target looks better, but on too few units. A signal that can wait should do so."""
+        return self._looks_better(incident) and self._advantage(incident) < _HEALTHIER_Z
+
+    def _is_healthier(self, span: TimeSpan, *, is_repeated: bool) -> bool:
+        """Return whether the target is within the threshold, or clearly better.
+
+        With a threshold of 5% and 200 units each, 10% failures against 30% is healthier, but 25% is not.
+        """
+        if not self._looks_better(span):
+            return False
+        own, target = self._excess(span)
+        if is_repeated:
+            return own > 0 and self._advantage(span) >= _REPEATED_HEALTHIER_Z
+        return target <= 0 or self._advantage(span) >= _HEALTHIER_Z
+
+    def _looks_better(self, span: TimeSpan) -> bool:
+        """Return whether the target is at most half as far beyond the threshold as the variation.
+
+        This must also hold in the newer half of the span, since a shared outage may reach the target seconds later.
+        """
+        own, target = self._excess(span)
+        allowed = max(own / 2, 0)
+        return target <= allowed and not self._excess(span.newer_half)[1] > allowed
+
+    def _advantage(self, span: TimeSpan) -> float:
+        """Return the z-score by which the target is better."""
+        higher, lower = (self.variation, self.target) if self.is_upper else (self.target, self.variation)
+        return self.measure(span).z_score(higher, lower)
+
+    def _hangs(self, incident: TimeSpan) -> bool:
+        """Return whether a target without answers still gets requests. Otherwise its units went to the variation.
+
+        For example, both had 100 units per minute. If the variation now has under 150, the target's units are missing.
+        """
+        length = incident.until - incident.since
+        own_before, target_before = self._units(TimeSpan(incident.since - BLIP - length, incident.since - BLIP))
+        is_missing = target_before > 0 and self._units(incident)[0] <= own_before + target_before / 2
+        return bool(is_missing and length < _LONGEST_HANG)
+
+    def _excess(self, span: TimeSpan) -> tuple[float, float]:
+        """Return how far the variation and the target are beyond the threshold; NaN without units."""
+        rates = self.measure(span)
+        excess = (rates.observed - self.threshold) * (1 if self.is_upper else -1)
+        by_variation = np.where(rates.units > 0, excess, np.nan).ravel()
+        return float(by_variation[self.variation]), float(by_variation[self.target])
+
+    def _units(self, span: TimeSpan) -> tuple[float, float]:
+        units = self.measure(span).units.ravel()
+        return units[self.variation] * self.one_in[0], units[self.target] * self.one_in[1]
+
+    def _numbers(self, span: TimeSpan, *, is_healthier: bool) -> dict[str, float]:
+        units = self._units(span)[1]
+        rate = self.measure(span).observed.ravel()[self.target] if units else np.nan
+        return {"target_units": units, "target": rate, TARGET_IS_HEALTHIER: float(is_healthier)}

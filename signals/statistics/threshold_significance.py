@@ -32,11 +32,23 @@ _SHORT_SPAN: Final = 15 * MINUTE
 Longer spans amount to fewer independent tests, so their limit grows in proportion: four in a million for an hour.
 """
 
+_OUTAGE_MARGIN: Final = 0.1
+"""How far a share must exceed the threshold to be an outage. With a threshold of 5%, it must exceed 15%."""
+
+_OUTAGE_SURPRISE: Final = 8.0
+"""A p-value of 1e-8. This is 100 times stricter than the window's test, so it adds almost no false alarms."""
+
 _HYSTERESIS: Final = 2.0
 """Showing a recovery needs a p-value that is this many powers of ten smaller than for raising a signal.
 
 This keeps a signal from ending and being raised again while its harm lasts.
 """
+
+
+def is_outage(shares: SpanShares | SpanMeans, threshold: float) -> Booleans:
+    """Return which shares are so far above the threshold that a rule need not wait for its window to fill."""
+    is_significant = shares.surprise(threshold, is_above=True) >= _OUTAGE_SURPRISE
+    return is_significant & (shares.observed > threshold + _OUTAGE_MARGIN)
 
 
 def span_lengths(window: int, longest: int = LONGEST_SPAN) -> Integers:
@@ -55,7 +67,8 @@ class ThresholdTest:
     lengths: Integers
     windows: Integers
     threshold: float
-    minimum_units: float
+    minimum_units: Floats | float
+    """For all variations, or a column with a row for each."""
     is_upper: bool = True
 
     @cached_property
@@ -124,7 +137,7 @@ class ThresholdTest:
         """
         numbers = signal.evidence.numbers
         worst = max if self.is_upper else min
-        harm = worst(numbers[name] for name in ("share", "mean", "lately") if name in numbers)
+        harm = worst(numbers[name] for name in ("share", "mean", "lately", "incident_share") if name in numbers)
         surprise = np.maximum(self.spans.surprise(harm, is_above=not self.is_upper), self.spans.drop())
 
         is_better = (surprise >= self._required_surprise + _HYSTERESIS) & ~self.is_beyond(self.spans.estimate)

@@ -80,6 +80,7 @@ def test_the_example_names_owner_decision_date_and_rollback_rules() -> None:
         "severe_quality_issue": "GuardrailRule",
         "telemetry_missing": "TelemetryRule",
         "unanswered_requests": "FailureRule",
+        "gross_harm": "GrossHarmRule",
         "latency_guardrail": "MetricRule",
         "fallback_guardrail": "FallbackRule",
         "segment_harm": "SegmentRule",

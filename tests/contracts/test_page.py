@@ -35,6 +35,7 @@ BLOCKS: Final[dict[str, type[BaseModel]]] = {
 ROLLBACK_RULES: Final = (
     flag_files.GuardrailRule,
     flag_files.TelemetryRule,
+    flag_files.GrossHarmRule,
     flag_files.ComparisonRule,
     flag_files.MetricRule,
     flag_files.FallbackRule,
@@ -98,7 +99,7 @@ def test_every_rule_is_on_the_page() -> None:
 
 
 def test_the_documented_example_metrics_are_valid() -> None:
-    chapter = docs("flag-files").partition("## Metrics")[2].partition("## Check")[0]
+    chapter = docs("flag-files").partition("## Metrics")[2].partition("## Exclusions")[0]
     metrics = [yaml.safe_load(text) for text in re.findall(r"`(\{.+?\})`", chapter)]
     names = ("solved", "reopened", "slowest", "latency", "liked", "request_cost", "cost", "refunds", "by_customer")
     names += ("escalated", "returned", "cost_of_solved")

@@ -216,7 +216,7 @@ def test_severe_issues_and_missing_telemetry_see_all_events_with_a_flag(drawn):
         severe, drawn.history.observations["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {}
     )
     first = next((signal for signal in signals if signal.variation == "candidate"), None)
-    rows = ask(drawn, severe.query(first)) if first else []
+    rows = ask(drawn, severe.query(first.model_copy(update={"ended": None}))) if first else []
     assert {(each["unit_id"], (each["event_time"] - BEGIN).total_seconds()) for each in rows} == reports
 
     silence = drawn.detectors["silence"]

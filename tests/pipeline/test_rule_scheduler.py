@@ -5,10 +5,12 @@ import threading
 
 import pytest
 
+from contracts.durations import SECOND
 from contracts.flags import ContractBook, load_contract
 from pipeline.rule_scheduler import RuleScheduler
 from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
+from signals.evaluation.windows import WindowEvaluator
 from signals.rule_progress import read_progress
 from signals.rules.segment_harm import SegmentHarmDetector
 from signals.store import SignalStore
@@ -92,3 +94,42 @@ async def test_a_crashing_rule_reports_no_progress_while_other_rules_and_idle_fl
     assert progress[FLAG, "window"] > START + 9 * MINUTE
     assert progress[FLAG, "segment"] is None
     assert progress["idle", "segment"] == START
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_expedited", [False, True])
+async def test_a_suspected_outage_is_evaluated_before_the_rules_are_due(monkeypatch, is_expedited):
+    worker = Worker(monkeypatch)
+    worker.mono = lambda: seconds * SECOND
+    seconds = 1
+    worker.read_until(10)
+    await worker.run_until(lambda: worker.signaller.lags().get((FLAG, "window")) == 20 * SECOND)
+    await worker.signaller.finish(is_evaluator=False)
+
+    worker.read_until(30)
+    if is_expedited:
+        worker.signaller.expedite(worker.time - 20 * SECOND, [FLAG])
+    seconds = 5
+    for _ in range(2):
+        worker.signaller.start_due(is_evaluator=True)
+        await worker.signaller.finish(is_evaluator=False)
+    assert bool(worker.publisher.store.all()) == is_expedited
+
+
+@pytest.mark.asyncio
+async def test_an_outage_is_published_while_older_events_are_still_being_read(monkeypatch):
+    started, released = threading.Event(), threading.Event()
+
+    def hang(*_):
+        started.set()
+        released.wait(120)
+        return ()
+
+    monkeypatch.setattr(WindowEvaluator, "evaluate_windows", hang)
+    worker = Worker(monkeypatch)
+    worker.read_until(10)
+    await worker.run_until(started.is_set)
+    worker.read_until(30)
+    await worker.run_until(lambda: worker.published)
+    released.set()
+    await worker.signaller.finish(is_evaluator=False)

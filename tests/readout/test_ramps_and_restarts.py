@@ -28,7 +28,9 @@ def test_the_readout_counts_the_returning_users_that_a_ramp_has_moved(tmp_path, 
     play = Play(tmp_path, allocation=split(before), metrics={"solved": LATER_VISITS, "cost": COST})
     for day, share in enumerate([before, after]):
         for user in range(400):
-            play.call(day + 3 * user * MINUTE, f"user{user}", "candidate" if (user + 1) % 10 < 10 * share else "control")
+            play.call(
+                day + 3 * user * MINUTE, f"user{user}", "candidate" if (user + 1) % 10 < 10 * share else "control"
+            )
         if after and not day:
             play.edit(allocation=split(after))
     result = play.read()

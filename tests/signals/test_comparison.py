@@ -298,7 +298,7 @@ def test_a_small_segment_of_a_busy_flag_is_not_sampled(tmp_path):
     )
     recent = RecentEvents(workers.storage, max_events=200)
     seen = recent.read([workers.writer.base], [detector], lab.NOON + 3 * HOUR)[detector]
-    assert (len(np.unique(seen.unit)), recent.one_in(detector)) == (40, 1)
+    assert (len(np.unique(seen.unit)), recent.one_in(detector)) == (40, [1, 1])
 
 
 def test_reading_goes_on_when_files_were_replaced_since_the_snapshot(tmp_path):

@@ -124,7 +124,7 @@ def test_a_sample_of_units_is_kept_if_not_all_events_fit() -> None:
         numbers = found["candidate"].describe(-1)
         shares.append((one_in, numbers["units"], numbers["share"]))
     (all_, units, share), (some, scaled, estimate) = shares
-    assert (all_, some) == (1, 4)
+    assert (all_, some) == ([1, 1, 1], [4, 4, 1])
     assert scaled == pytest.approx(units, rel=0.15)
     assert estimate == pytest.approx(share, abs=0.05)
 
@@ -174,7 +174,7 @@ def test_missing_telemetry_names_a_relay_that_is_behind() -> None:
 
 def test_a_lagging_partition_delays_the_signal_of_a_suspected_outage_only_briefly():
     lake = Lake(outages.requests(1))
-    window = START + (outages.ONSET + 20) * outages.SECOND
+    window = START + (outages.ONSET + 40) * outages.SECOND
     now = window + 5 * outages.SECOND
     for number in range(PARTITIONS):
         lake.checkpoint(number, now if number else now - MINUTE)
@@ -189,3 +189,73 @@ def test_a_lagging_partition_delays_the_signal_of_a_suspected_outage_only_briefl
 
     lake.checkpoint(0, now)
     assert [*evaluator.evaluate([outages.CONTRACT])] == []
+
+
+class Worker:
+    """An evaluator with its clock and its lake. Times are seconds after the onset of `outages.requests`."""
+
+    def __init__(self, exposures):
+        self.lake = Lake(exposures)
+        self.restart()
+
+    def restart(self):
+        self.evaluator = WindowEvaluator(
+            self.lake.storage,
+            SignalStore(self.lake.storage),
+            topics=lambda: self.lake.topics(self.now),
+            clock=lambda: self.now,
+            out_of_orderness=0,
+        )
+
+    def watch_newest(self, second, read_until=None):
+        self.now = START + (outages.ONSET + second) * outages.SECOND
+        for number in range(PARTITIONS):
+            self.lake.checkpoint(number, START + (outages.ONSET + (read_until or second)) * outages.SECOND)
+        return [*self.evaluator.watch_newest([outages.CONTRACT])]
+
+    def evaluate(self, second, read_until=None):
+        return [*self.watch_newest(second, read_until), *self.evaluator.evaluate_windows([outages.CONTRACT])]
+
+
+def test_harm_in_a_backlog_is_judged_once_the_backlog_is_read():
+    worker = Worker(outages.requests(1, lasts=120))
+    assert worker.evaluate(600, read_until=100) == []
+    [signal] = worker.evaluate(620)
+    assert signal.ended is not None
+
+
+@pytest.mark.parametrize(("lag", "fires"), [(170, True), (190, False)])
+def test_a_worker_that_is_three_minutes_behind_is_reading_a_backlog(lag, fires):
+    assert bool(Worker(outages.requests(1)).evaluate(100 + lag, read_until=100)) == fires
+
+
+def test_a_worker_that_stays_behind_evaluates_its_rules_after_five_minutes():
+    worker = Worker(outages.requests(1))
+    signals = [worker.evaluate(600 + waited, read_until=100 + waited) for waited in (0, 290, 300)]
+    assert [*map(len, signals)] == [0, 0, 1]
+
+
+def test_a_new_worker_finds_an_outage_without_reading_older_events():
+    worker = Worker(outages.requests(1))
+    for second in (-500, -320):
+        worker.watch_newest(second)
+    worker.restart()
+    worker.lake.storage.delete(*(manifest.segments[0].name for manifest in worker.lake.manifests()))
+    [signal] = worker.watch_newest(45)
+    assert (signal.variation, signal.time - signal.evidence.since) == ("candidate", 6 * MINUTE)
+
+
+def test_a_blip_is_no_outage_in_the_newest_minutes_either():
+    assert Worker(outages.requests(1, lasts=20)).watch_newest(25) == []
+
+
+def test_a_busy_control_is_sampled_and_its_canary_is_not():
+    exposures = outages.requests(0)
+    is_canary = np.arange(len(exposures)) % 50 == 0
+    lake = Lake(exposures.filter(is_canary | (np.array(exposures["variation"]) == "control")))
+    for number in range(PARTITIONS):
+        lake.checkpoint(number, END + 10 * MINUTE)
+    [detector] = detectors_of(outages.CONTRACT)
+    recent = RecentEvents(lake.storage, 3_000)
+    seen = recent.read(lake.manifests(), [detector], START)[detector]
+    assert (recent.one_in(detector), np.count_nonzero(seen.variation == 0)) == ([1, 8, 1], is_canary.sum())

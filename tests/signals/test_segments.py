@@ -75,7 +75,7 @@ def harmed_for_a_day() -> EventArrays:
 
 def test_older_units_hide_neither_new_harm_nor_its_end() -> None:
     [detector] = detectors_of(load_contract(FLAG + RULES, "answers.yaml"))
-    _, signal = find_signal_changes(detector, harmed_for_a_day(), TimeRange(START, START + 14 * DAY), {})
+    [signal] = find_signal_changes(detector, harmed_for_a_day(), TimeRange(START, START + 14 * DAY), {})
     assert 10 * DAY < signal.time - START < 10.5 * DAY
     assert signal.ended is not None
     assert 11 * DAY < signal.ended - START < 14 * DAY

@@ -88,3 +88,17 @@ def test_an_issue_that_an_earlier_version_has_ended_needs_no_acknowledgement() -
     ended = ISSUE.model_copy(update={"ended": ISSUE.time + HOUR})
     storage.create_once("signals/0123456789abcdef-000001.ended", ended.to_bytes())
     assert SignalStore(storage).reviews(ISSUE.flag_key) == {}
+
+
+def test_a_signal_that_is_over_when_it_is_found_is_published_only_as_ended() -> None:
+    storage, ended = MemoryStorage(), SIGNAL.model_copy(update={"ended": SIGNAL.time + HOUR})
+    store = SignalStore(storage)
+    assert [store.record(ended), store.unsent(), store.all()] == [True, [ended], [ended]]
+    store.mark_sent(ended)
+    assert SignalStore(storage).unsent() == []
+
+
+def test_a_severe_issue_that_is_over_when_it_is_found_awaits_its_acknowledgement() -> None:
+    store = SignalStore(MemoryStorage())
+    store.record(ISSUE.model_copy(update={"ended": ISSUE.time + HOUR}))
+    assert [*store.reviews()] == [ISSUE.id]

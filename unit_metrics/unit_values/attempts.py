@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, SECOND
 from contracts.flags import ROUTE_COLUMNS, Contract, Metric
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
 from unit_metrics.unit_values.eligibility import is_excluded_sql
@@ -25,6 +25,10 @@ FAILURE_COLUMNS: Final = ATTEMPT_COLUMNS | {"trace_id", "event_id", "checksum", 
 _MAX_DURATION: Final = HOUR
 """An exposure that is published with a longer delay is treated as a backfill, and counts at its event time."""
 
+_BACKLOG_SPEED: Final = 4
+_BACKLOG_INTERVAL: Final = 20 * SECOND
+"""Requests are a backlog if they arrive four times as densely as they began, counted in intervals of this length."""
+
 _ATTEMPTS: Final = """\
 WITH attempts AS (  -- without flag evaluations, which do not say what ran while other exposures do
   SELECT *, coalesce({route}) IS NOT NULL AS names_route
@@ -35,14 +39,17 @@ WITH attempts AS (  -- without flag evaluations, which do not say what ran while
     OR bool_or(fallback_used OR failed OR cancelled) OVER (PARTITION BY variation, event, names_route)
 )"""
 
-_FAILED: Final = """\
+REQUESTS_SQL: Final = """\
 requests AS (  -- the last attempt of each request
   FROM attempts
   QUALIFY 1 = row_number() OVER (
     PARTITION BY variation, unit_id, coalesce(trace_id, copy::VARCHAR)
     ORDER BY event_time DESC, failed IS TRUE, cancelled IS TRUE
   )
-), units AS (
+)"""
+
+_FAILED: Final = """\
+{requests}, units AS (
   SELECT variation, unit_id, avg((({has_failed}) IS TRUE)::DOUBLE) AS value
   FROM requests
   WHERE {span}
@@ -86,6 +93,17 @@ def arrival_times(attempts: EventArrays) -> Integers:
     return attempts.time + durations(attempts)
 
 
+def end_times(requests: EventArrays) -> Integers:
+    """Return when each request ended, in µs.
+
+    That is when it was published, unless it was part of a backlog: if a service publishes five minutes of requests at
+    once, their delay is not their duration. Such requests count at their start.
+    """
+    arrivals = arrival_times(requests)
+    is_backlog = _count_simultaneous(arrivals) > _BACKLOG_SPEED * (_count_simultaneous(requests.time) + 1)
+    return np.where(is_backlog, requests.time, arrivals)
+
+
 def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled: bool) -> EventArrays:
     """Return the attempts. `value` is 1 for a failure, and `key` identifies the request."""
     has_failed = ~is_answered(exposures) if with_cancelled else is_set(exposures["failed"])
@@ -108,12 +126,25 @@ def without_evaluations(attempts: EventArrays, since: int) -> EventArrays:
 
 def failure_rates(attempts: EventArrays, since: int) -> SlidingUnits:
     """Return each unit's share of failed requests, in the spans that begin at or after `since`."""
+    return SlidingUnits.of_readings(FAILURE_RATE, last_attempts(attempts, since).by_unit())
+
+
+def last_attempts(attempts: EventArrays, since: int) -> EventArrays:
+    """Return the requests that began at or after `since`, each as its last attempt."""
     rows = without_evaluations(attempts, since)
     failed = _has_any_mark(rows, _Mark.FAILED)
     cancelled = _has_any_mark(rows, _Mark.CANCELLED)
     last = find_last_attempts(rows.unit, rows.variation, rows.key, rows.time, failed=failed, cancelled=cancelled)
-    requests = rows.at(last == np.arange(len(rows)))
-    return SlidingUnits.of_readings(FAILURE_RATE, requests.by_unit())
+    return rows.at(last == np.arange(len(rows)))
+
+
+def earliest_start(attempts: EventArrays, since: int) -> int:
+    """Return the earliest start of the attempts that were published at or after `since`; at most `since`."""
+    return int(attempts.time[arrival_times(attempts) >= since].min(initial=since))
+
+
+def is_cancelled(attempts: EventArrays) -> Booleans:
+    return _has_any_mark(attempts, _Mark.CANCELLED)
 
 
 def attempts_sql(contract: Contract, exposures: str) -> str:
@@ -123,7 +154,8 @@ def attempts_sql(contract: Contract, exposures: str) -> str:
 
 def failure_rates_sql(span: str, *, with_cancelled: bool) -> str:
     """Return the SQL that defines `units` from `attempts`, given the condition for their time."""
-    return _FAILED.format(has_failed="failed OR cancelled" if with_cancelled else "failed", span=span)
+    has_failed = "failed OR cancelled" if with_cancelled else "failed"
+    return _FAILED.format(requests=REQUESTS_SQL, has_failed=has_failed, span=span)
 
 
 def is_answered(exposures: pa.Table) -> Booleans:
@@ -134,6 +166,12 @@ def is_answered(exposures: pa.Table) -> Booleans:
 def is_set(column: pa.ChunkedArray) -> Booleans:
     """Return a column of booleans, with false for null."""
     return np.asarray(pc.fill_null(column, fill_value=False))
+
+
+def _count_simultaneous(times: Integers) -> Integers:
+    """Return for each time how many of the times are in the same interval."""
+    interval = times // _BACKLOG_INTERVAL - times.min(initial=NEVER) // _BACKLOG_INTERVAL
+    return np.asarray(np.bincount(interval)[interval])
 
 
 def _has_any_mark(attempts: EventArrays, marks: int) -> Booleans:

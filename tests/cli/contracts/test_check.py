@@ -83,7 +83,7 @@ experiment:
         ["flags/new.yaml:11", "error[invalid]", "experiment.decisionDate"],
         ["flags/new.yaml:14", "error[invalid]", "experiment.metrics.latency.window"],
     ]
-    assert summary == f"1 file, 7 errors, {len(lines) - 8} warnings"  # and one note
+    assert summary == f"1 file, 7 errors, {len(lines) - 9} warnings"  # and two notes
 
 
 def test_a_table_that_cannot_be_read_from_here_is_a_warning(flags: Path, contracts: Run) -> None:

@@ -68,6 +68,7 @@ BROKEN: list[tuple[str, list[tuple[str, str]]]] = [
     ("rollback-plan", [("    telemetry_missing: {for: 10m}\n", "")]),
     ("unanswered-requests", [("    unanswered_requests:", "    # unanswered_requests:")]),
     ("unanswered-requests", [("cancelled: true, ", "")]),
+    ("gross-harm", [("    gross_harm:", "    # gross_harm:")]),
     ("margin", [("margin: 0.02", "margin: 2")]),
     ("rollback-bounds", [("{above: 0.05,", "{above: 0,")]),
     ("rollback-bounds", [("{above: 0.05,", "{failed: true, above: 1,")]),

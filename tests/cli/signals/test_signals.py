@@ -37,16 +37,18 @@ PAGE: Final = (ROOT / "docs" / "signals.md").read_text()
     [
         ("fallbacks", "fallback_guardrail"),
         ("failures", "unanswered_requests"),
+        ("failures", "gross_harm"),
         ("latency", "latency_guardrail"),
         ("silence", "telemetry_missing"),
         ("unsafe", "severe_quality_issue"),
     ],
 )
 def test_a_backtest_finds_a_harm_and_its_query_confirms_the_numbers(harm: HarmName, rule: str, tmp_path: Path) -> None:
-    """Only the rule for this harm fires, and the query returns the same numbers as the rule."""
+    """Only the rules for this harm fire, and the query returns the same numbers as the rule."""
     lake = written(tmp_path / "lake", harm)
-    [found] = [signal for each in replayed(lake)["rules"] for signal in each["fired"]]
-    signal = Signal.model_validate(found)
+    fired = {each["name"]: each["fired"] for each in replayed(lake)["rules"] if each["fired"]}
+    assert fired.keys() == ({"unanswered_requests", "gross_harm"} if harm == "failures" else {rule})
+    [signal] = map(Signal.model_validate, fired[rule])
     assert (signal.rule, signal.variation) == (rule, "candidate")
     assert 0 < signal.time - HARM < 12 * MINUTE
     about = explain_signal(lake, signal)
@@ -58,6 +60,8 @@ def test_a_backtest_finds_a_harm_and_its_query_confirms_the_numbers(harm: HarmNa
     if "share" in signal.evidence.numbers:
         assert candidate[0]["units"] == signal.evidence.numbers["units"]
         assert candidate[0]["share"] == pytest.approx(signal.evidence.numbers["share"], rel=1e-5)
+    elif rule == "gross_harm":
+        assert candidate[0]["harmed"] == signal.evidence.numbers["harmed"]
     elif harm == "unsafe":
         assert [row["guardrail"] for row in rows] == ["unsafe_answer"]
     else:

@@ -90,6 +90,7 @@ def draw_rules(rng, metrics):
     rules = {
         "failures": {"failed": True, "cancelled": rng.random() < 0.5, "above": 0.5, "window": "4h"},
         "fallbacks": {"above": 0.5, "window": "4h"},
+        "gross": {"unusable": True},
         "severe": {"guardrails": ["check"]},
         "silence": {"for": "4h"},
     }

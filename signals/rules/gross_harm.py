@@ -1,0 +1,295 @@
+"""Detects far more unusable, slow or expensive answers than control gives: `{unusable: true}`. Pure."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.durations import HOUR, MINUTE
+from contracts.flag_files import GrossHarmRule
+from contracts.formatting import amount, duration, in_unit
+from signals.rules.detector import ChartScale, OutageDetector, RuleSeries, SignalNumbers, TimeRange, first_confirmed
+from signals.rules.queries import by_variation_sql, signal_events_sql, signal_window_sql
+from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
+from signals.statistics.gross_harm import BASELINE, LONG_SPANS, Comparison, HarmKind, HarmTest, normal_values
+from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
+from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back, last_pause
+from signals.statistics.target import target_of
+from signals.statistics.windows import SLOW_STEP
+from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.unit_values import attempts
+from unit_metrics.unit_values.observations import EventArrays, Floats
+from unit_metrics.unit_values.served import Answers, Ending, answers_sql, observe_answers
+
+_LIMITS: Final[Mapping[HarmKind, str]] = {"slow": "latency_limit", "expensive": "cost_limit"}
+"""The key of a signal's numbers that has the limit of a kind of harm. A signal about unusable answers has neither."""
+
+_ENDINGS: Final = {
+    Ending.FAILED: "failed",
+    Ending.CANCELLED: "were cancelled",
+    Ending.REFUSED: "were refused",
+    Ending.FILTERED: "were filtered",
+    Ending.TRUNCATED: "were truncated",
+    Ending.EMPTY: "were empty",
+}
+
+_MIN_CHART_REQUESTS: Final = 20
+
+
+class GrossHarmDetector(OutageDetector[GrossHarmRule]):
+    """Compares the answers of each variation with control's."""
+
+    kind = "gross_harm"
+    reads = "exposure"
+    observes = ("exposure", "outcome")
+    bound_field = "worse_by"
+    samples_by_variation = True
+    columns = attempts.FAILURE_COLUMNS
+    lookback = int(LONG_SPANS[-1]) + BASELINE
+
+    def observe(self, events: pa.Table) -> EventArrays:
+        return observe_answers(self.contract, events, self.rule.event)
+
+    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        if len(time_range.window_ends()):
+            yield from (watch.series() for watch in self._watches(observations, time_range))
+
+    def find_suspects(self, sample: EventArrays, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
+        reported = {scope for scope, signal in signals.items() if signal.ended is None}
+        watches = self._watches(sample, TimeRange.before(now, signals))
+        return [watch.scope for watch in watches if watch.scope not in reported and watch.stands_out[-1]]
+
+    def summary(self, signal: Signal) -> str:
+        """Say what users got, such as "31 of 33 answers were refused"."""
+        numbers = signal.evidence.numbers
+        total = f"{numbers['requests']:,.0f}"
+        harmed = f"{numbers['harmed']:,.0f} of {total} answers"
+        match _kind_of(signal):
+            case "slow":
+                finding = f"{harmed} took over {amount(numbers['latency_limit'] / 1_000)} s"
+            case "expensive":
+                finding = f"{harmed} cost over {in_unit(amount(numbers['cost_limit']), 'USD')}"
+            case "unusable":
+                finding = _describe_endings(numbers, total)
+
+        span = duration(numbers["incident_minutes"] * MINUTE)
+        sample = " (a sample)" if "one_in" in numbers else ""
+        control = f"{numbers['control_harmed']:,.0f} of {numbers['control_requests']:,.0f}"
+        return f"for {signal.variation}{sample}, {finding} in {span}, against {control} for {self.contract.control}"
+
+    def scale(self) -> ChartScale:
+        title = "How many more answers than in control were unusable, slow or expensive"
+        return ChartScale(title, "points", self.rule.worse_by, int(RECENT_SPANS[-1]), 1, (0.01, 0.02, 0.05, 0.1, 0.2))
+
+    def query(self, signal: Signal) -> str:
+        return by_variation_sql(self.harm_sql(signal)[0], "count(*) AS requests, sum(value)::INTEGER AS harmed")
+
+    def harm_sql(self, signal: Signal) -> tuple[str, str]:
+        exposures = signal_events_sql(signal, "kind = 'exposure'", before=HOUR, after=HOUR)
+        outcomes = signal_events_sql(signal, "kind = 'outcome'", after=HOUR)
+        answers = answers_sql(outcomes, self.rule.event, signal_window_sql(signal))
+
+        kind = _kind_of(signal)
+        units = "SELECT variation, unit_id, is_unusable::DOUBLE AS value FROM answers"
+        if kind != "unusable":
+            column = "latency" if kind == "slow" else "cost"
+            is_harmed = f"{column} > {signal.evidence.numbers[_LIMITS[kind]]}"
+            units = f"SELECT variation, unit_id, ({is_harmed})::DOUBLE AS value FROM answers"  # noqa: S608 - a number
+            units += f" WHERE NOT is_unusable AND {column} IS NOT NULL"
+        return (
+            f"{attempts.attempts_sql(self.contract, exposures)}, {answers}, units AS (\n  {units}\n)",
+            "nullif(value, 0)",
+        )
+
+    def _watches(self, observations: EventArrays, time_range: TimeRange) -> list["_Watch"]:
+        windows = time_range.window_ends()
+        longest = LONG_SPANS[-1] if any(windows % SLOW_STEP == 0) else RECENT_SPANS[-1]
+        answers = Answers.of(observations, int(windows[0] - max(longest + BASELINE, ROLLBACK_LOOKBACK)))
+        harms = _find_harms(answers, self.rule, self.variation_number(self.contract.control))
+        candidates = [name for name in sorted(self.contract.variations) if name != self.contract.control]
+        return [_Watch(self, answers, harms, name, time_range) for name in candidates]
+
+
+class _Harm(NamedTuple):
+    """One kind of harm, for each request."""
+
+    is_known: Booleans
+    is_harmed: Booleans
+    limit: Floats | None = None
+
+
+@dataclass(frozen=True)
+class _Watch:
+    """Follows one candidate through the sliding windows. Methods take a window by its index."""
+
+    detector: GrossHarmDetector
+    answers: Answers
+    harms: Mapping[HarmKind, _Harm]
+    name: str
+    time_range: TimeRange
+
+    @property
+    def scope(self) -> SignalScope:
+        return self.detector.scope(self.name)
+
+    @cached_property
+    def stands_out(self) -> Booleans:
+        return np.asarray(np.any([test.stands_out for test in self._tests.values()], axis=0))
+
+    def series(self) -> RuleSeries:
+        fires = first_confirmed(self.stands_out, self._find_harm)
+        since = self._windows - RECENT_SPANS[-1]
+        for window in np.flatnonzero(fires).tolist():
+            since[window] = self._confirmed_harm(window)[1].span.since // 1_000 * 1_000  # signals store milliseconds
+
+        requests = self._tests["unusable"].candidate.count(self._windows, LONG_SPANS[-1:]).total[0]
+        return RuleSeries(
+            detector=self.detector,
+            variation=self.name,
+            since=since,
+            until=self._windows,
+            fires=fires,
+            units=requests * self.time_range.factor(self._variation),
+            curve=np.fmax.reduce([test.excess(_MIN_CHART_REQUESTS) for test in self._tests.values()]),
+            describe=self._describe,
+            is_over=self._is_over,
+            last_pause=self._last_pause,
+        )
+
+    def _find_harm(self, window: int) -> tuple[HarmKind, Comparison] | None:
+        """Return the first kind of gross harm that a rollback would stop."""
+        for kind, test in self._tests.items():
+            comparison = test.compare(window)
+            if comparison and self._is_target_healthier(kind, comparison.span):
+                return kind, comparison
+        return None
+
+    def _confirmed_harm(self, window: int) -> tuple[HarmKind, Comparison]:
+        harm = self._find_harm(window)
+        assert harm is not None  # noqa: S101 - the rule fires in this window
+        return harm
+
+    def _is_target_healthier(self, kind: HarmKind, span: TimeSpan) -> bool:
+        """Return False if the rollback target's users fare no better: slow answers are better than none."""
+        answers = self.answers
+        is_bad = self.harms[kind].is_harmed | ~answers.is_usable
+        own, target = (is_bad[self._began_in(name, span)] for name in (self.name, target_of(self.detector.contract)))
+        return not len(target) or target_of(self.detector.contract) == self.name or target.mean() < own.mean()
+
+    def _describe(self, window: int) -> SignalNumbers:
+        kind, (incident, span, candidate, control) = self._confirmed_harm(window)
+        numbers: SignalNumbers = {
+            "incident_minutes": (span.until - span.since) / MINUTE,
+            "incident_share": candidate.harm.mean(),
+            "incident_control": control.harm.mean(),
+            "allowed": incident.limit,
+            "units": len(np.unique(candidate.unit)),
+            "requests": len(candidate.harm),
+            "harmed": candidate.harm.sum(),
+            "control_requests": len(control.harm),
+            "control_harmed": control.harm.sum(),
+            TARGET_IS_HEALTHIER: 1,
+        }
+
+        rows = self._began_in(self.name, span) & (self.answers.end < self._windows[window])
+        if (limit := self.harms[kind].limit) is not None:
+            numbers[_LIMITS[kind]] = np.nanmin(limit[rows])
+        else:
+            counts = np.bincount(self.answers.ending[rows], minlength=len(Ending))
+            numbers |= {ending.name.lower(): counts[ending] for ending in _ENDINGS if counts[ending]}
+        return self.time_range.scale_up(numbers, self._variation)
+
+    def _is_over(self, signal: Signal) -> Booleans:
+        """Return for each sliding window whether the candidate has recovered, was rolled back, or has no traffic."""
+        numbers = signal.evidence.numbers
+        windows = self._windows
+        requests = self._tests[_kind_of(signal)].candidate
+        wait = self._wait(requests, max(signal.time, int(windows[0])), numbers["allowed"])
+
+        is_over = requests.has_recovered(windows, signal.time + wait, numbers["allowed"], numbers["incident_share"])
+        is_over |= is_rolled_back(self._traffic, self._variation, windows - wait) & (windows - wait > signal.time)
+        is_unused = self._tests["unusable"].candidate.count(windows, np.array([HOUR])).total[0] == 0
+        return np.asarray(is_over | (is_unused & (windows % SLOW_STEP == 0)))
+
+    def _last_pause(self, window: int) -> int:
+        _, comparison = self._confirmed_harm(window)
+        settled = int(self._windows[window]) - comparison.incident.wait
+        return last_pause(self._traffic, self._variation, comparison.span.since, settled)
+
+    @staticmethod
+    def _wait(requests: RequestLog, now: int, limit: float) -> int:
+        """Return how long the harmed requests have lately taken. A variation that hangs looks unused for that long."""
+        incident = Incident.find(requests.ended_in(TimeSpan(now - int(RECENT_SPANS[-1]), now)), limit)
+        return incident.wait if incident else 0
+
+    @cached_property
+    def _tests(self) -> dict[HarmKind, HarmTest]:
+        restart = self.time_range.restarts.get(self.scope, 0)
+        return {
+            kind: HarmTest(
+                self._log(self.name, harm).without_harm_before(restart),
+                self._log(self.detector.contract.control, harm),
+                self.detector.rule.worse_by,
+                self._windows,
+            )
+            for kind, harm in self.harms.items()
+        }
+
+    def _log(self, variation: str | None, harm: _Harm) -> RequestLog:
+        answers = self.answers
+        rows = np.flatnonzero(harm.is_known & (answers.variation == self.detector.variation_number(variation)))
+        is_harmed = harm.is_harmed[rows].astype(float)
+        return RequestLog.of(answers.start[rows], answers.end[rows], answers.unit[rows], is_harmed)
+
+    @cached_property
+    def _traffic(self) -> EventArrays:
+        answers = self.answers
+        return EventArrays(answers.start, answers.unit, answers.variation, np.zeros(len(answers.start)))
+
+    @cached_property
+    def _windows(self) -> Integers:
+        return self.time_range.window_ends()
+
+    @property
+    def _variation(self) -> int:
+        return self.detector.variation_number(self.name)
+
+    def _began_in(self, variation: str | None, span: TimeSpan) -> Booleans:
+        answers = self.answers
+        is_variation = answers.variation == self.detector.variation_number(variation)
+        return np.asarray(is_variation & (answers.start >= span.since) & (answers.start < span.until))
+
+
+def _find_harms(answers: Answers, rule: GrossHarmRule, control: int) -> dict[HarmKind, _Harm]:
+    """Return which requests were unusable, and which of the usable answers were slow or expensive."""
+    is_normal = answers.is_usable & (answers.variation == control)
+
+    def beyond(values: Floats, factor: float) -> _Harm:
+        limit = factor * normal_values(answers.start, answers.start[is_normal], values[is_normal])
+        is_known = answers.is_usable & np.isfinite(values + limit)
+        return _Harm(is_known, is_known & (values > limit), limit)
+
+    return {
+        "unusable": _Harm(np.ones(len(answers.start), bool), ~answers.is_usable),
+        "slow": beyond(answers.latency, rule.latency_factor),
+        "expensive": beyond(answers.cost, rule.cost_factor),
+    }
+
+
+def _kind_of(signal: Signal) -> HarmKind:
+    return next((kind for kind, limit in _LIMITS.items() if limit in signal.evidence.numbers), "unusable")
+
+
+def _describe_endings(numbers: Mapping[str, float], total: str) -> str:
+    """Return a phrase such as "20 of 33 requests failed and 6 were refused", with the most frequent ending first."""
+    counts = {ending: numbers[ending.name.lower()] for ending in _ENDINGS if ending.name.lower() in numbers}
+    first, *others = sorted(counts, key=counts.__getitem__, reverse=True)
+    subject = "answers" if first >= Ending.REFUSED else "requests"
+    phrases = [f"{counts[first]:,.0f} of {total} {subject} {_ENDINGS[first]}"]
+    for ending in others:
+        verb = _ENDINGS[ending].replace("were", "was") if counts[ending] == 1 else _ENDINGS[ending]
+        phrases.append(f"{counts[ending]:,.0f} {verb}")
+    return " and ".join(phrases)

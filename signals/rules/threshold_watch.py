@@ -1,0 +1,325 @@
+"""Evaluates a threshold rule: when it fires, what its signal says, and when the signal ends. Pure."""
+
+from dataclasses import dataclass
+from functools import cache, cached_property, partial
+from typing import TYPE_CHECKING, Any, Final
+
+import numpy as np
+
+from contracts.durations import MINUTE
+from signals.rules.detector import (
+    OutageDetector,
+    RuleSeries,
+    SignalNumbers,
+    TimeRange,
+    first_confirmed,
+    wait_as_numbers,
+)
+from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
+from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
+from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back, last_pause
+from signals.statistics.spans import SpanMeans, SpanShares
+from signals.statistics.target import TargetComparison, target_of
+from signals.statistics.threshold_significance import WINDOW_SPAN, ThresholdTest, is_outage
+from signals.statistics.windows import SLOW_STEP, sum_by_window
+from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.unit_values.observations import EventArrays, Floats
+from unit_metrics.unit_values.sliding import SlidingUnits
+
+if TYPE_CHECKING:
+    from signals.rules.thresholds import ThresholdDetector
+
+_LONGEST_RECENT_SPAN: Final = int(RECENT_SPANS[-1])
+
+
+@dataclass(frozen=True)
+class ThresholdWindows:
+    """A rule's share or mean, for all variations in all sliding windows."""
+
+    detector: "ThresholdDetector[Any]"
+    observations: EventArrays
+    time_range: TimeRange
+
+    @cached_property
+    def ends(self) -> Integers:
+        return self.time_range.window_ends()
+
+    @cached_property
+    def lengths(self) -> Integers:
+        """The time spans to test. Spans that are longer than the rule's window are due only every few minutes."""
+        lengths = self.detector.lengths
+        return lengths if any(self.ends % SLOW_STEP == 0) else lengths[: WINDOW_SPAN + 1]
+
+    @cached_property
+    def units(self) -> SlidingUnits:
+        return self.detector.units(self.observations, int(self.ends[0] - max(self.lengths[-1], ROLLBACK_LOOKBACK)))
+
+    @cached_property
+    def restarts(self) -> Integers:
+        return self.detector.restart_times(self.time_range)
+
+    @cached_property
+    def test(self) -> ThresholdTest:
+        detector = self.detector
+        sums = [self._sum_terms(self.ends, length, self.restarts) for length in self.lengths.tolist()]
+        factors = np.array([[self.time_range.factor(variation)] for variation in range(len(self.restarts))])
+        minimum = detector.rule.minimum_units / factors
+        return ThresholdTest(self._of_sums(sums), self.lengths, self.ends, self.threshold, minimum, self.is_upper)
+
+    @property
+    def is_mean(self) -> bool:
+        return self.detector.metric.kind == "mean"
+
+    @property
+    def threshold(self) -> float:
+        """The limit of the tested mean, or of the affected share."""
+        return self.detector.bound if self.is_mean else self.detector.allowed_share
+
+    @property
+    def is_upper(self) -> bool:
+        return self.detector.is_upper or not self.is_mean
+
+    @property
+    def is_provisional(self) -> bool:
+        """Whether units that have just entered look healthy until their events come."""
+        return self.units.enter_at_exposure and not self.units.delay
+
+    def measure(self, now: int, span: TimeSpan) -> SpanShares | SpanMeans:
+        """Return the share or mean of each variation in one span of time, as it is known at `now`."""
+        until = now if self.is_provisional else span.until
+        return self._of_sums([self._sum_terms(np.array([until]), until - span.since, np.zeros_like(self.restarts))])
+
+    def _of_sums(self, sums_by_span: list[Floats]) -> SpanShares | SpanMeans:
+        return (SpanMeans if self.is_mean else SpanShares).of_sums(np.stack(sums_by_span, axis=1))
+
+    def _sum_terms(self, windows: Integers, length: int, restarts: Integers) -> Floats:
+        """Sum the units' terms for the statistical test, by term, variation and sliding window of this `length`.
+
+        `restarts` has the time at which each variation started over. Earlier harm must not raise another signal. A mean
+        therefore omits the earlier units. A share counts them as unaffected, so that the rule need not wait for
+        `minimumUnits` again.
+        """
+        units = self.units
+        ranges = units.constant_value_ranges(windows, length)
+        unit = ranges.first_events.unit
+        since = ranges.first_events.time
+        until = windows[ranges.begin]
+        values = since_restart = units.values(unit, since, until)
+
+        restart = restarts[ranges.first_events.variation] - units.delay
+        if (since < restart).any():
+            since_restart = units.values(unit, np.maximum(since, restart), until)
+            since_restart.total[(since < restart) & units.enter_at_exposure] = np.nan
+
+        if self.is_mean:
+            size = since_restart.size * since_restart.is_known
+            terms = SpanMeans.terms(np.nan_to_num(since_restart.total), size, self.threshold)
+        else:
+            terms = SpanShares.terms(self.detector.count_affected(since_restart), values.size * values.is_known)
+        return np.array([sum_by_window(ranges, term, len(restarts), len(windows)) for term in terms])
+
+
+@dataclass(frozen=True)
+class ThresholdWatch:
+    """Follows one variation through the sliding windows. Methods take a window by its index.
+
+    The rule fires when its whole window is clearly beyond the threshold. A rule on requests also fires for an *outage*:
+    an incident far above the threshold that has lasted and goes on.
+    """
+
+    windows: ThresholdWindows
+    variation: int
+
+    @property
+    def scope(self) -> SignalScope:
+        return self._detector.scope(self._name)
+
+    def series(self) -> RuleSeries:
+        windows = self.windows
+        has_whole_window = windows.ends - self._detector.rule.window >= windows.time_range.known_since
+        fires = windows.test.fires[self.variation] & has_whole_window
+        if isinstance(self._detector, OutageDetector):
+            fires |= first_confirmed(self._stands_out & ~np.logical_or.accumulate(fires), self._has_outage)
+        return RuleSeries(
+            detector=self._detector,
+            variation=self._name,
+            since=self._since,
+            until=windows.ends,
+            fires=fires,
+            units=windows.test.units[self.variation] * windows.time_range.factor(self.variation),
+            curve=windows.test.rate[self.variation],
+            describe=self._describe,
+            is_over=self._is_over,
+            last_pause=self._last_pause,
+            successor=self._successor,
+        )
+
+    def is_suspect(self, signal: Signal | None) -> bool:
+        """Return whether a quick test of the last window suggests a new signal. `signal` is the scope's last."""
+        if signal is None or signal.ended is not None:
+            return bool(self._stands_out[-1])
+        return not signal.rollback_helps and bool(self._stands_out_from_target[-1])
+
+    def _has_outage(self, window: int) -> bool:
+        now = self._end(window)
+        incident = self._recent_incident(now)
+        if incident is None or not (incident.has_lasted and incident.goes_on):
+            return False
+
+        shares = self.windows.measure(now, incident.span)
+        units = max(shares.units[0, self.variation, 0], self.windows.test.units[self.variation, window])
+        has_enough_units = units * self.windows.time_range.factor(self.variation) >= self._detector.rule.minimum_units
+        if not has_enough_units or not is_outage(shares, self.windows.threshold)[0, self.variation, 0]:
+            return False
+        target = self._target_comparison(now)
+        return target is None or not target.is_undecided(incident.spans_to_compare[0])
+
+    def _successor(self, signal: Signal) -> Signal | None:
+        """Return the signal that causes the rollback, if the variation's incident goes on and the target recovers."""
+        for window in np.flatnonzero(self._stands_out_from_target & (self.windows.ends > signal.time)).tolist():
+            now = self._end(window)
+            incident = self._recent_incident(now)
+            if incident and not incident.goes_on:
+                continue
+            spans = incident.spans_to_compare if incident else [TimeSpan(max(self._since[window], signal.time), now)]
+            target = self._compare_with_target(now, spans, is_repeated=True)
+            if target.get(TARGET_IS_HEALTHIER) != 0:
+                numbers = self._describe_harm(window, incident) | target
+                return self._detector.signal(self._name, int(self._since[window]), now, numbers)
+        return None
+
+    def _describe(self, window: int) -> SignalNumbers:
+        now = self._end(window)
+        span = self._counted_span(window)
+        if self.windows.test.fires[self.variation, window]:
+            incident = Incident.find(self._log(self.variation, span), self._detector.allowed_share)
+        else:
+            incident = self._recent_incident(now)
+        spans = incident.spans_to_compare if incident else [span]
+        return self._describe_harm(window, incident) | self._compare_with_target(now, spans, is_repeated=False)
+
+    def _describe_harm(self, window: int, incident: Incident | None) -> SignalNumbers:
+        """Return the numbers of the rule's window, and the shares of the variation and of control in the incident."""
+        windows = self.windows
+        now = self._end(window)
+        control = self._number(self._detector.contract.control)
+        numbers = windows.test.describe(self.variation, window) | wait_as_numbers(windows.units.delay)
+        numbers |= self._detector.count_causes(windows.observations, self.variation, self._since[window], now)
+
+        if not windows.is_mean:
+            span = incident.span if incident else self._counted_span(window)
+            shares = windows.measure(now, span)
+            units, observed = shares.units.ravel(), shares.observed.ravel()
+            numbers["incident_minutes"] = (span.until - span.since) / MINUTE
+            numbers |= {"incident_units": units[self.variation], "incident_share": observed[self.variation]}
+            if control is not None and units[control]:
+                numbers |= {"incident_control_units": units[control], "incident_control": observed[control]}
+        return windows.time_range.scale_up(numbers, self.variation, control or 0)
+
+    def _compare_with_target(self, now: int, spans: list[TimeSpan], *, is_repeated: bool) -> SignalNumbers:
+        target = self._target_comparison(now)
+        return target.describe(spans, is_repeated=is_repeated) if target else {}
+
+    def _target_comparison(self, now: int) -> TargetComparison | None:
+        windows = self.windows
+        if self._target is None:
+            return None
+        factors = (windows.time_range.factor(self.variation), windows.time_range.factor(self._target))
+        measure = cache(partial(windows.measure, now))
+        return TargetComparison(measure, self.variation, self._target, windows.threshold, windows.is_upper, factors)
+
+    def _is_over(self, signal: Signal) -> Booleans:
+        """Return for each sliding window whether the signal ends in it.
+
+        A signal ends when the variation has recovered, gets no more units, or was rolled back. If requests fail after
+        five minutes, that is known only five minutes later: until then, a variation that hangs just looks unused.
+        """
+        detector = self._detector
+        ends = self.windows.ends
+        incident = self._incident_until(max(signal.time, int(ends[0])))
+        wait = incident.wait if incident else 0
+        windows = self.windows
+        if wait:
+            windows = ThresholdWindows(detector, windows.observations, windows.time_range.earlier(wait))
+
+        # A span that is shorter than the signal's has too many provisional units to show a recovery.
+        shortest = signal.time - signal.evidence.since if windows.is_provisional else 0
+        is_over = windows.test.has_recovered(self.variation, signal, shortest) | windows.test.is_unused(self.variation)
+        is_over |= is_rolled_back(windows.units.arrivals, self.variation, windows.ends)
+        if incident and not windows.is_mean and not windows.is_provisional:
+            share = min(incident.share, signal.evidence.numbers.get("incident_share", 0))
+            is_over |= self._recent.has_recovered(ends, signal.time + wait, incident.limit, share)
+        return is_over & (windows.ends > signal.time)
+
+    def _last_pause(self, window: int) -> int:
+        now = self._end(window)
+        incident = self._incident_until(now)
+        traffic = self._detector.traffic(self.windows.observations, self.windows.units)
+        return last_pause(traffic, self.variation, int(self._since[window]), now - (incident.wait if incident else 0))
+
+    def _recent_incident(self, now: int) -> Incident | None:
+        """Return the incident among the requests that have just ended."""
+        requests = self._recent.ended_in(TimeSpan(now - _LONGEST_RECENT_SPAN, now))
+        return Incident.find(requests, self._detector.allowed_share)
+
+    def _incident_until(self, time: int) -> Incident | None:
+        """Return the incident among the requests that were under way shortly before `time`, however late they ended."""
+        span = TimeSpan(time - max(self._detector.rule.window, _LONGEST_RECENT_SPAN), time)
+        return Incident.find(self._log(self.variation, span), self._detector.allowed_share)
+
+    @cached_property
+    def _stands_out(self) -> Booleans:
+        counts = self._recent.count(self.windows.ends, RECENT_SPANS)
+        return np.asarray(counts.stand_out(self._detector.allowed_share).any(axis=0))
+
+    @cached_property
+    def _stands_out_from_target(self) -> Booleans:
+        """In which sliding windows the target may be at most half as far beyond the threshold as the variation."""
+        if self._target is None:
+            return np.zeros(len(self.windows.ends), bool)
+        lengths = np.append(RECENT_SPANS, self._detector.rule.window)
+        target = self._log(self._target, self._recent_span).count(self.windows.ends, lengths)
+        limit = self._detector.allowed_share
+        halfway = np.where(target.total > 0, np.maximum(target.share, 2 * target.share - limit), limit)
+        return np.asarray(self._recent.count(self.windows.ends, lengths).stand_out(halfway).any(axis=0))
+
+    @cached_property
+    def _recent(self) -> RequestLog:
+        return self._log(self.variation, self._recent_span)
+
+    @property
+    def _recent_span(self) -> TimeSpan:
+        return TimeSpan(self._end(0) - max(self._detector.rule.window, _LONGEST_RECENT_SPAN), self._end(-1))
+
+    def _log(self, variation: int, span: TimeSpan) -> RequestLog:
+        log = self._detector.request_log(self.windows.units, variation, span)
+        return log.without_harm_before(self.windows.restarts[variation]) if variation == self.variation else log
+
+    @cached_property
+    def _since(self) -> Integers:
+        """The start of the span that a signal in each sliding window reports."""
+        windows = self.windows
+        since = windows.ends - windows.lengths[windows.test.reported_span[self.variation]]
+        return np.asarray(np.maximum(since, windows.time_range.known_since))
+
+    def _counted_span(self, window: int) -> TimeSpan:
+        return TimeSpan(int(max(self._since[window], self.windows.restarts[self.variation])), self._end(window))
+
+    def _end(self, window: int) -> int:
+        return int(self.windows.ends[window])
+
+    @property
+    def _detector(self) -> "ThresholdDetector[Any]":
+        return self.windows.detector
+
+    @property
+    def _name(self) -> str:
+        return sorted(self._detector.contract.variations)[self.variation]
+
+    @property
+    def _target(self) -> int | None:
+        return self._number(target_of(self._detector.contract))
+
+    def _number(self, other: str | None) -> int | None:
+        """Return the number of another variation; None if there is none, or if it is this variation."""
+        return None if other in {None, self._name} else self._detector.variation_number(other)
