@@ -18,6 +18,7 @@ from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.population import ExperimentPopulation
 from unit_metrics.population.values import GroupValues, ratio_of, values_of
 from unit_metrics.query.metrics import EventName
+from unit_metrics.unit_values.aggregating import are_shares, may_be_share
 
 _MAX_NAMES: Final = 20
 
@@ -51,16 +52,11 @@ def provisional_values(population: ExperimentPopulation, group: UnitGroup, metri
 
 
 def has_share_values(population: ExperimentPopulation, metric: Metric | RatioMetric) -> bool:
-    """Return whether a mean is a share, as a mean of booleans is: its units' values are from 0 to 1, and some are 1."""
-    if isinstance(metric, RatioMetric) or metric.kind != "mean" or metric.measured_in:
+    """Return whether a metric is a mean whose values so far make it a share."""
+    if not may_be_share(metric):
         return False
-    if metric.aggregate in {"sum", "count"}:
-        return False
-    means = np.concatenate(
-        [provisional_values(population, group, metric).means for group in population.groups(metric.unit).values()]
-    )
-    known = means[~np.isnan(means)]
-    return bool(len(known) and known.min() >= 0 and known.max() == 1)
+    groups = population.groups(metric.unit).values()
+    return are_shares(np.concatenate([provisional_values(population, group, metric).means for group in groups]))
 
 
 def _read_metric(

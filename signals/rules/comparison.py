@@ -24,6 +24,7 @@ from signals.statistics.e_detector import FIRST_STAKE, log_evidence, log_wealth
 from signals.statistics.rollbacks import is_abandoned, is_rolled_back, last_pause
 from signals.statistics.windows import SLOW_STEP, STEP
 from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.unit_values.aggregating import are_shares, may_be_share
 from unit_metrics.unit_values.observations import EventArrays, Floats
 from unit_metrics.unit_values.timeline import MetricTimeline, TimelineEntries, may_need_whole_window, reentry_period
 
@@ -44,6 +45,9 @@ _MAX_TABLE_DELAY: Final = 7 * DAY
 
 _RECOVERY_Z: Final = -3.0
 """The z-score which shows that the latest units are within the margin."""
+
+_IS_SHARE: Final = "is_share"
+"""A key of a signal's numbers: the metric is a mean of booleans."""
 
 _CHART_UNITS: Final = 1_000
 _MIN_CHART_UNITS: Final = 30
@@ -121,7 +125,7 @@ class WorseByDetector(ControlComparisonDetector[ComparisonRule]):
     def summary(self, signal: Signal) -> str:
         numbers = signal.evidence.numbers
         margin = self.rule.worse_by
-        is_share = self.metric.kind == "proportion"
+        is_share = self.metric.kind == "proportion" or _IS_SHARE in numbers
         kind: Final = "proportion" if is_share else "mean"
         value = amount(numbers.get("value"), kind)
         control = amount(numbers.get("control"), kind)
@@ -208,7 +212,10 @@ class _SequentialTest:
         entered_until = min(at, self.time_range.known_until) - self.timeline.settling_time
         entries = self.timeline.first_entries(since)
         sample = self.detector.sample(entries, entries.between(since, entered_until, self._variations), at)
-        return self.time_range.scale_up(sample.describe()) | wait_as_numbers(at - entered_until)
+        numbers = self.time_range.scale_up(sample.describe()) | wait_as_numbers(at - entered_until)
+        if may_be_share(self.detector.metric) and are_shares(sample.values.compared_values()[1]):
+            numbers[_IS_SHARE] = 1
+        return numbers
 
     def is_over(self, looks: Integers, has_no_traffic: Booleans, recovered_since: Floats, signal: Signal) -> Booleans:
         """Return at which looks the candidate has recovered, has no traffic, or was just rolled back."""

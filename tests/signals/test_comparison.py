@@ -309,3 +309,47 @@ def test_reading_goes_on_when_files_were_replaced_since_the_snapshot(tmp_path):
     workers.storage.delete(*{segment.name for segment in outdated.segments} - workers.writer.base.state_file_names())
     [detector] = detectors_of(workers.contract)
     assert len(np.unique(RecentEvents(workers.storage).read([outdated], [detector], lab.NOON)[detector].unit)) == 80
+
+
+def hourly_units(solved, pause=(0, 0)):
+    """Return an hour with a unit per second and variation. `solved` gives the candidate's value for each second."""
+    second = np.tile(np.arange(3_600), 2)
+    is_control = np.arange(7_200) >= 3_600
+    exposures = EventArrays(second * MINUTE // 60, np.arange(7_200), is_control * 1, np.full(7_200, EXPOSED))
+    outcomes = replace(exposures, value=np.where(is_control, second % 10 < 7, solved(second)) * 1.0)
+    is_served = is_control | (second < pause[0]) | (second >= pause[1])
+    return concatenate([exposures.at(is_served), outcomes.at(is_served)])
+
+
+def test_a_comparison_starts_over_after_a_rollback_by_another_rule():
+    def solved(second):
+        return (second >= 240) & (second % 10 < 7)
+
+    detector = detector_of("solved")
+    assert signals_of(detector, hourly_units(solved), HOUR)
+    assert signals_of(detector, hourly_units(solved, pause=(240, 420)), HOUR) == []
+
+
+def test_harm_that_returns_after_a_rollback_fires_a_comparison():
+    [signal] = signals_of(detector_of("solved"), hourly_units(lambda second: second < 0, pause=(240, 420)), HOUR)
+    assert signal.evidence.since >= 7 * MINUTE
+
+
+def test_a_value_counts_after_ten_minutes_without_a_further_outcome():
+    [signal] = signals_of(detector_of("solved"), hourly_units(lambda second: second < 0), HOUR)
+    assert signal.time == 15 * MINUTE
+
+
+def test_a_mean_of_booleans_is_stated_as_a_percentage():
+    metric = "m: {event: done, field: ok, kind: mean, aggregate: mean, window: 1d, goal: increase}"
+    [detector] = detectors_of(contract_with("worse: {metric: m, worseBy: 10%}", metric))
+    [signal] = signals_of(detector, hourly_units(lambda second: second < 0), HOUR)
+    assert signal.summary.startswith("m was 0.0% for ")
+    assert " and 70.0% for control" in signal.summary
+
+
+def test_all_comparisons_of_a_flag_share_one_percent_of_false_alarms():
+    rules = "quality: {metric: resolved, worseBy: 0.03}\nspend: {metric: cost, worseBy: 10%}"
+    assert [np.exp(each.log_evidence_threshold) for each in detectors_of(contract_with(rules))] == pytest.approx(
+        [200] * 2
+    )

@@ -8,7 +8,7 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.aggregates import aggregate_traits
-from contracts.flags import Metric
+from contracts.flags import Metric, RatioMetric
 from sinks.formats.arrays import Integers
 
 Numbers = npt.NDArray[np.float64]
@@ -55,3 +55,15 @@ def as_counted_sql(metric: Metric, value: str) -> str:
     if metric.kind == "proportion":  # DuckDB's `greatest` would turn NULL into 0
         return f"CASE WHEN {value} < 0 THEN 0 WHEN {value} > 1 THEN 1 ELSE {value} END"
     return value
+
+
+def may_be_share(metric: Metric | RatioMetric) -> bool:
+    """Return whether a metric could be a mean of booleans, which is shown as a percentage."""
+    is_plain_mean = isinstance(metric, Metric) and metric.kind == "mean" and metric.aggregate not in {"sum", "count"}
+    return is_plain_mean and not metric.measured_in
+
+
+def are_shares(values: Numbers) -> bool:
+    """Return whether units' values look like means of booleans: they are from 0 to 1, and some are 1."""
+    known = values[~np.isnan(values)]
+    return bool(len(known) and known.min() >= 0 and known.max() == 1)

@@ -16,6 +16,7 @@ from contracts.flags import Contract
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_entries
 from sinks.sql_text import literal
 from unit_metrics.unit_values import attempts
+from unit_metrics.unit_values.answers import ANSWER_FAULTS
 from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats, concatenate
 from unit_metrics.unit_values.observing import filter_by_kind, observe_rows, states_at
 from unit_metrics.unit_values.readings import unit_time_keys
@@ -52,7 +53,7 @@ class Ending(IntEnum):
     EMPTY = 6
 
 
-_CALL_ENDINGS: Final = [ending for ending in Ending if ending >= Ending.REFUSED]
+_CALL_ENDINGS: Final = [Ending[fault.upper()] for fault in ANSWER_FAULTS]
 
 
 @dataclass(frozen=True, slots=True)
