@@ -43,7 +43,8 @@ def is_percentage(row: EffectRow | ProvisionalMetric) -> bool:
 
 def format_value(value: float | None, row: EffectRow | ProvisionalMetric) -> str:
     """Return a value of a row's metric with its unit, as in 840 ms or $0.02."""
-    return "–" if value is None else with_unit(amount(value, "proportion" if is_percentage(row) else "mean"), row)
+    number = amount(value, "proportion" if is_percentage(row) else "mean")
+    return number if value is None else with_unit(number, row)
 
 
 def with_unit(number: str, row: EffectRow | ProvisionalMetric) -> str:

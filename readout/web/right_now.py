@@ -55,7 +55,8 @@ def _request_plot(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot
         dict.fromkeys(activity.variations, 0.0) | requests if step.at <= complete_until else {}
         for step, requests in zip(activity.steps, _by_step(activity, attrgetter("requests")), strict=True)
     ]
-    axis = ValueAxis(0, max([_MIN_COUNT_AXIS, *(count for step in counts for count in step.values())]))
+    highest = max((count for step in counts for count in step.values()), default=0)
+    axis = ValueAxis(0, max(highest, _MIN_COUNT_AXIS))
     incomplete_from = next(time.x(step.at) for step in activity.steps if step.at > complete_until)
     yield TimePlot("Requests", axis.ticks(digits), [*time.lines(counts, axis, digits)], incomplete_from=incomplete_from)
 

@@ -2,9 +2,14 @@
 
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from contracts.comparison import ArmStats
+from contracts.times import to_microseconds
+from operations.respond.next_steps import ComputedReadout, NextStepWatcher
+from operations.respond.notifications import Notifier
+from pipeline.runtime.settings import Settings
 from readout import words
 from readout.observed import CurrentSplit, MetricSample, MetricStats, RequestStats
 from readout.readout import readout
@@ -12,7 +17,7 @@ from readout.web.overview import summarize
 from readout.web.page import page
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.observations import EQUAL, in_state, with_metric, with_trial
-from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, metric, said, split, status
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, said, split, status
 from unit_metrics.population.cohort import ControlAndCandidate
 
 FINE = {"refused": False, "filtered": False, "truncated": False, "empty": False}
@@ -185,3 +190,21 @@ def test_a_canary_that_grows_among_returning_users_is_a_problem_until_it_shrinks
     assert result.next_step == "pause"
     assert "candidate has 95% of 300 units" in said(result)
     assert status(visit(0.2, 0.05), "assignment") == "shown"
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
+def test_the_owner_is_told_of_a_canary_that_is_too_large(tmp_path):
+    play = Play(tmp_path / "lake", states=[("canary", 0)], allocation=split(0.05))
+    play.traffic(0, 10 * MINUTE, 100, split(0.95))
+    computed = ComputedReadout(msgspec.to_builtins(play.read(close=False)), 0)
+    (tmp_path / "route.yaml").write_text(play.contract().text)
+
+    told = []
+    watcher = NextStepWatcher(
+        Settings(lake=str(play.root), flags=tmp_path / "route.yaml"), lambda _: computed, Notifier(()), "", told.append
+    )
+    watcher.step(lambda: to_microseconds(at(play.now)))
+    assert [change.detail.partition(": candidate has")[0] for change in told] == [
+        "Pause: candidate of route. The canary is too large"
+    ]
