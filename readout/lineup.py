@@ -10,7 +10,7 @@ _PART_NAMES: Final = {"model_route": "", "prompt_version": "prompt", "retrieval_
 
 
 class LineupEntry(NamedTuple):
-    """A variation, such as `candidate`, `gpt-5`, `4.8% of requests in the last hour, 5% planned`."""
+    """A variation, such as `candidate`, `gpt-5`, `4.8% of users, 5% planned`."""
 
     name: str
     runs: str
@@ -46,7 +46,7 @@ def _observed_shares(readout: BaseReadout) -> tuple[dict[str, float], str]:
     """Return each variation's share of the last hour's requests, or else of all units, and the name of that whole."""
     lately = readout.right_now.variations if readout.right_now else {}
     counts = {name: summary.requests for name, summary in lately.items()}
-    whole = "the last hour's requests"
+    whole = f"the last hour's {sum(counts.values()):,} requests"
     if not any(counts.values()):
         counts = dict(readout.units)
         whole = unit_name(readout.unit)
