@@ -11,7 +11,8 @@ from contracts.flag_files import FailureRule, FallbackRule
 from contracts.formatting import percent
 from signals.rules.detector import ChartScale, OutageDetector, SignalNumbers, TimeRange
 from signals.rules.queries import by_variation_sql, signal_events_sql, signal_window_sql
-from signals.rules.threshold_watch import ThresholdWatch, ThresholdWindows
+from signals.rules.threshold_watch import ThresholdWatch
+from signals.rules.threshold_windows import ThresholdWindows
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal, SignalScope
 from signals.statistics.incidents import RequestLog, TimeSpan

@@ -18,7 +18,8 @@ from contracts.flag_files import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
 from contracts.formatting import amount, duration, percent
 from signals.rules.detector import Detector, RuleSeries, SignalNumbers, TimeRange
-from signals.rules.threshold_watch import ThresholdWatch, ThresholdWindows
+from signals.rules.threshold_watch import ThresholdWatch
+from signals.rules.threshold_windows import ThresholdWindows
 from signals.signal import Signal
 from signals.statistics.incidents import RequestLog, TimeSpan
 from signals.statistics.target import target_of
