@@ -22,9 +22,9 @@ def dev(  # noqa: PLR0913 - the options of the command
     broker_port: Annotated[int, typer.Option(min=0, max=65_535, help="The port of the Kafka broker.")] = BROKER_PORT,
     flags: Annotated[Path, typer.Option(envvar="EVIDENCE_FLAGS", help="The folder of flag files.")] = Path("flags"),
     traffic: Annotated[
-        bool, typer.Option("--traffic", help="Simulate a release with an outage and a rollback.")
+        bool, typer.Option("--traffic", help="Simulate a release that advances, breaks and is rolled back.")
     ] = False,
-    apply: Annotated[bool, typer.Option("--apply", help="Roll flags back in the flag service.")] = False,
+    apply: Annotated[bool, typer.Option("--apply", help="Change flags in the flag service.")] = False,
     service: Annotated[
         ServiceName | None, typer.Option(metavar="NAME", help="The flag service, as for evidence respond.")
     ] = None,

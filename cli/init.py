@@ -1,5 +1,6 @@
 """The command `evidence init`."""
 
+import shlex
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
@@ -7,7 +8,8 @@ from typing import Annotated
 import typer
 
 from cli.console import print_result
-from operations.dev.starter import Language, StarterFlag
+from contracts.errors import ContractError, SettingsError
+from operations.dev.starter import TEST_LENGTH, Language, StarterFlag
 
 
 def init(  # noqa: PLR0913 - the options of the command
@@ -15,17 +17,31 @@ def init(  # noqa: PLR0913 - the options of the command
     *,
     control: Annotated[str, typer.Option(metavar="MODEL", help="The model that answers today.")],
     candidate: Annotated[str, typer.Option(metavar="MODEL", help="The model to test.")],
+    canary: Annotated[
+        str | None, typer.Option(metavar="PERCENT", help="Write a release plan that begins with a canary, such as 5%.")
+    ] = None,
     unit: Annotated[str, typer.Option(metavar="NAME", help="What the flag assigns, such as conversation.")] = "user",
     language: Annotated[
         Language | None, typer.Option(help="The language of the code. Default: TypeScript if there is a package.json.")
     ] = None,
     flags: Annotated[Path, typer.Option(envvar="EVIDENCE_FLAGS", help="The folder of flag files.")] = Path("flags"),
 ) -> None:
-    """Write a flag file that compares two models from now on, and print the code that publishes its events."""
-    starter = StarterFlag(flag, control, candidate, unit)
-    contract = starter.save(flags, datetime.now(UTC))
+    """Write a flag file that compares two models, and print the code that publishes its events.
+
+    Without --canary, the A/B test begins now.
+    """
+    plan = None if canary is None else {"canary": canary, "test": f"{TEST_LENGTH.days}d"}
+    starter = StarterFlag(flag, control, candidate, unit, plan)
+    try:
+        contract = starter.save(flags, datetime.now(UTC))
+    except ContractError as error:
+        if error.field == "experiment.release.canary":
+            raise SettingsError("--canary must be a percentage from 0.1% to 50%, such as 5%") from None
+        raise
     language = language or ("typescript" if Path("package.json").exists() else "python")
 
     print_result(f"Wrote {contract.file}. Publish its events from your service:\n")
     print_result(starter.snippet(language))
     print_result("Then watch them arrive: evidence dev")
+    if plan:
+        print_result(f"And start the canary:   evidence release advance {shlex.quote(flag)}")

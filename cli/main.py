@@ -40,6 +40,7 @@ _GROUPS: Final = {
         "gate": CommandEntry("cli.gate", "gate", "Judge an offline evaluation before any traffic."),
         "plan": CommandEntry("cli.plan", "plan", "Estimate the sample size and duration of a test."),
         "readout": CommandEntry("cli.readout", "readout", "Say whether to expand, continue, pause or roll back."),
+        "release": CommandEntry("cli.release", "release_app", "Take the steps of a release plan, or show them."),
         "serve": CommandEntry("cli.serve", "serve", "Serve readouts, signals and runbooks as web pages."),
         "backtest": CommandEntry("cli.signals.cli", "backtest", "Run a flag's rollback rules on past data."),
     },

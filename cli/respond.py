@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated
 
 import typer
@@ -13,6 +14,8 @@ from cli.console import JsonOption, print_result
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.text import safe_text
+from operations.release.conductor import ReleaseConductor, ReleaseUpdate
+from operations.release.readouts import ReleaseReadouts
 from operations.respond.access import AccessChecks
 from operations.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
 from operations.respond.next_steps import NextStepWatcher, StepChange
@@ -22,12 +25,15 @@ from operations.respond.readout_process import ReadoutProcess
 from operations.respond.responder import STATUS_TITLES, IncidentUpdate, Responder, ResponsePolicy
 from operations.respond.rollback import FlagService
 from operations.respond.services import ServiceName, flag_service
+from operations.respond.splits import SplitService
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.logs import configure
 from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import load
 from sinks.storage import open_storage
+
+_Update = IncidentUpdate | StepChange | ReleaseUpdate
 
 
 def respond(  # noqa: PLR0913 - the options of the command
@@ -58,12 +64,19 @@ def respond(  # noqa: PLR0913 - the options of the command
     grace: Annotated[
         str, typer.Option(metavar="DURATION", help="Escalate if exposures continue this long after a rollback.")
     ] = "2m",
+    check_every: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DURATION",
+            help="How often to check a release plan's readout. Default: 1m, or less often if it is slow.",
+        ),
+    ] = None,
     readouts: Annotated[bool, typer.Option(help="Also notify when a readout's next step changes.")] = True,
     as_json: JsonOption = False,
 ) -> None:
     """Follow rollback signals until stopped: roll the flag back, verify that exposures stop, and notify people.
 
-    It also notifies when the next step of a release changes, but leaves that step to people.
+    It also takes the approved and the automatic steps of release plans, and notifies when another step is due.
     The flag service's API token is read from FLAGS_TOKEN.
     """
     settings = load()
@@ -78,11 +91,12 @@ def respond(  # noqa: PLR0913 - the options of the command
         _parse_duration_option("--grace", grace),
         pages_url,
     )
+    release_interval = _parse_duration_option("--check-every", check_every) if check_every else None
     notifier = Notifier(notify or ())
 
     print_lock = threading.Lock()
 
-    def show(update: IncidentUpdate | StepChange) -> None:
+    def show(update: _Update) -> None:
         with print_lock:
             print_result(_as_json(update) if as_json else _as_text(update))
             sys.stdout.flush()
@@ -98,8 +112,18 @@ def respond(  # noqa: PLR0913 - the options of the command
     process = ReadoutProcess()
     steps = NextStepWatcher(settings, process.compute, notifier, pages_url, show) if readouts else None
     access = AccessChecks(flags, lambda: responder.book, notifier, pages_url) if flags else None
-    presence = PresenceRecorder(open_storage(settings.lake), responder, "rolls_back" if apply else "notifies", access)
-    for background in (steps, access, presence):
+
+    # Steps get a client of their own, so that they use up nothing that a rollback would wait for.
+    step_service = _flag_service(service, url, project, environment) if apply else None
+    splits = step_service if isinstance(step_service, SplitService) else None
+    storage = open_storage(settings.lake)
+    release_readouts = ReleaseReadouts(
+        settings, KafkaReader(settings), process.compute, ThreadPoolExecutor(1), release_interval
+    )
+    conductor = ReleaseConductor(storage, responder.tracker, release_readouts, splits, notifier, pages_url, show)
+
+    presence = PresenceRecorder(storage, responder, "rolls_back" if apply else "notifies", access, splits is not None)
+    for background in (steps, access, presence, responder.tracker, conductor):
         if background is not None:
             threading.Thread(target=background.run, args=(clock, stop), daemon=True).start()
 
@@ -137,7 +161,9 @@ def _parse_duration_option(option: str, text: str) -> int:
     return duration
 
 
-def _as_text(update: IncidentUpdate | StepChange) -> str:
+def _as_text(update: _Update) -> str:
+    if isinstance(update, ReleaseUpdate):
+        return safe_text(f"{update.flag_key} release: {update.detail}")
     if isinstance(update, StepChange):
         return safe_text(f"{update.flag_key} next step: {update.detail} {update.link}")
     return safe_text(
@@ -145,7 +171,9 @@ def _as_text(update: IncidentUpdate | StepChange) -> str:
     )
 
 
-def _as_json(update: IncidentUpdate | StepChange) -> str:
+def _as_json(update: _Update) -> str:
+    if isinstance(update, ReleaseUpdate):
+        return json.dumps({"signal": None, "status": "release", **update._asdict()})
     if isinstance(update, StepChange):
         return json.dumps({"signal": None, "status": "next_step", **update._asdict()})
     return json.dumps(update._asdict() | {"signal": json.loads(update.signal.to_bytes())})

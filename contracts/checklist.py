@@ -159,6 +159,8 @@ def _check_required_fields(contract: Contract) -> Iterator[RuleViolation]:
             value = getattr(value, to_snake(field), None)
         if fields == ["owner"]:
             value = contract.owner  # the flag's owner is enough
+        if fields == ["decisionDate"]:
+            value = value or contract.plan  # a plan sets the date when the test begins
         if not value or (fields[-1] in FREE_TEXT_FIELDS and value.strip().lower() in _PLACEHOLDERS):
             yield rule, (block, *fields), f"is missing; {remedy}"
 
@@ -251,7 +253,7 @@ def _check_test_design(experiment: Experiment) -> Iterator[RuleViolation]:
     if sum(share > 0 for share in (experiment.allocation or {}).values()) <= 1:
         problem = "gives traffic to fewer than two variations; add a split, such as {control: 0.5, candidate: 0.5}"
         yield "allocation", (block, "allocation"), problem
-    states = [entry.state for entry in experiment.states]
+    states = experiment.release.stages if experiment.release else [entry.state for entry in experiment.states]
     if "ab" not in states:
         yield "states", (block, "states"), "has no state ab, so no fact belongs to the test; add it"
     elif not {"internal", "canary"} & set(states[: states.index("ab")]):

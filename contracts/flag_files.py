@@ -19,6 +19,7 @@ from contracts.durations import DAY, Duration
 from contracts.events import EventTime, Name
 from contracts.exclusions import ExclusionEntry
 from contracts.margins import MarginField
+from contracts.release_plan import ReleasePlan
 
 _MAX_WINDOW: Final = 90 * DAY  # events stay on disk until their window closes
 
@@ -287,6 +288,7 @@ class TelemetryRule(_Block):
     """Roll back when exposures or outcomes stop arriving."""
 
     for_: WindowLength = Field(alias="for", description="How long exposures or outcomes may be missing.")
+    roll_back: bool = Field(default=False, description="Whether the signal is severe. By default, it only warns.")
 
 
 RuleWindow = Annotated[WindowLength, Field(description="How far back to look.")]
@@ -434,6 +436,9 @@ class Experiment(_Block):
         default_factory=dict, description="The scores that `evidence gate` judges before any traffic."
     )
     states: tuple[StateEntry, ...] = Field((), description="When the experiment enters each state.")
+    release: ReleasePlan | None = Field(
+        None, description="In place of `states` and `decisionDate`: the plan that `evidence release` follows."
+    )
     control: VariationName | None = Field(
         None, description="The variation that the others are compared with. The default is `control`."
     )
@@ -469,7 +474,8 @@ class FlagFile(_Block):
     )
 
 
-_FIELDS: Final = [field for block in _Block.__subclasses__() for field in block.model_fields.values()]
+_BLOCKS: Final[list[type[BaseModel]]] = [*_Block.__subclasses__(), ReleasePlan]
+_FIELDS: Final = [field for block in _BLOCKS for field in block.model_fields.values()]
 FIELD_NAMES: Final = frozenset(str(field.alias) for field in _FIELDS)
 """The names of all fields of all blocks."""
 

@@ -233,6 +233,7 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
     metrics = content["experiment"].get("metrics")  # may be of any type
     yield from _check_references(experiment, metrics if isinstance(metrics, dict) else ())
     yield from _rules_without_control(experiment, variations)
+    yield from _check_release_plan(experiment, content["experiment"])
     yield from _check_exclusions(flag, experiment.attributes)
 
 
@@ -244,6 +245,28 @@ def _check_exclusions(flag: Flag, attributes: Collection[str] | None) -> Iterato
         if isinstance(excluded, AttributeValue) and excluded.attribute not in attributes:
             problem = f"{excluded.attribute!r} is not in experiment.attributes; add it there"
             yield ("flag", "assignment", "exclusions"), problem
+
+
+def _check_release_plan(experiment: Experiment, fields: Collection[str]) -> Iterator[FieldProblem]:
+    plan = experiment.release
+    if plan is None:
+        return
+    for name in ("states", "decisionDate"):
+        if name in fields:
+            yield ("experiment", name), "cannot be combined with release, whose steps set it; remove one of them"
+    if "internal" in plan.automatic and plan.internal is None:
+        yield ("experiment", "release", "automatic"), "lists internal; name its users in release.internal"
+    for attribute in plan.internal or ():
+        if experiment.attributes is not None and attribute not in experiment.attributes:
+            yield ("experiment", "release", "internal"), f"{attribute!r} is not in experiment.attributes; add it there"
+
+    shares = {name: share for name, share in (experiment.allocation or {}).items() if share}
+    control_share = shares.pop(experiment.control or "control", 0)
+    if not control_share or len(shares) != 1 or control_share + sum(shares.values()) < 1 - _ROUNDING_ERROR:
+        problem = "must divide all users between control and one candidate for a release plan"
+        yield ("experiment", "allocation"), f"{problem}, such as {{control: 0.5, candidate: 0.5}}"
+    elif plan.canary > sum(shares.values()):
+        yield ("experiment", "release", "canary"), "is more than the candidate's share in allocation; lower it"
 
 
 def _rules_without_control(experiment: Experiment, variations: Collection[str]) -> Iterator[FieldProblem]:

@@ -37,6 +37,7 @@ from contracts.flag_files import (
 from contracts.flag_reader import read_flag_file
 from contracts.margins import Margin
 from contracts.model_names import model_name_pattern
+from contracts.release_plan import ReleasePlan
 from contracts.route_settings import read_settings, step_models
 from contracts.times import MAX_TIME, to_microseconds
 from contracts.windows import MetricWindow
@@ -308,6 +309,11 @@ class Contract:
         """The declared share of each variation that has one; empty if the file declares no split."""
         shares = (self.experiment.allocation if self.experiment else None) or {}
         return {name: share for name, share in shares.items() if share}
+
+    @property
+    def plan(self) -> ReleasePlan | None:
+        """The release plan. `contracts.planned_flags` turns such a contract into one with states."""
+        return self.experiment.release if self.experiment else None
 
     @property
     def rollback_rules(self) -> Mapping[str, RollbackRule]:

@@ -17,6 +17,7 @@ from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
+from sinks.committing.step_store import StepStore
 from sinks.storage import open_storage
 
 MAX_DATA_GROWTH: Final = 0.1
@@ -29,7 +30,7 @@ class ReadoutInputs:
 
     at: int
     state: Hashable
-    """Changes with the flag's file, signals, rollbacks or gate results, or the lake's deletions or gaps."""
+    """Changes with the flag's file, signals, rollbacks, steps or gate results, or the lake's deletions or gaps."""
     records: Mapping[Hashable, int]
     """Approximate record counts; see `_count_records`."""
 
@@ -53,6 +54,7 @@ class ReadoutInputsReader:
         self._storage = open_storage(lake)
         self._signals = SignalStore(self._storage)
         self._rollbacks = RollbackReader(self._storage)
+        self._steps = StepStore(self._storage)
 
     def read(self, contracts: Iterable[Contract], now: int) -> dict[str, ReadoutInputs]:
         """Return the inputs of each flag, from one snapshot of the manifests."""
@@ -63,12 +65,14 @@ class ReadoutInputsReader:
         records = _count_records(manifests)
         signals = self._read_signals()
         gate_results = self._storage.list(GATES_DIRECTORY)
+        self._steps.refresh()
 
         inputs = {}
         for contract in contracts:
             flag = contract.flag_key
             gates = sum(name.startswith(directory_of(flag)) for name in gate_results)
-            state = contract.version, contract.state_at(now), frozenset(signals[flag]), gates, deleted_at, gaps
+            steps = len(self._steps.known(flag))
+            state = contract.version, contract.state_at(now), frozenset(signals[flag]), gates, steps, deleted_at, gaps
             inputs[flag] = ReadoutInputs(now, state, records[flag] + records[None])
         return inputs
 

@@ -5,9 +5,11 @@ from typing import NamedTuple
 
 from contracts.errors import SettingsError
 from contracts.flags import Contract
+from contracts.planned_flags import PlannedFlag
 from pipeline.flag_directory import read_flag_files, read_flag_texts
 from sinks.committing.contract_store import ContractStore, releases_of
 from sinks.committing.lineage import read_lake_id
+from sinks.committing.step_store import StepStore
 from sinks.storage import open_storage
 
 
@@ -36,13 +38,14 @@ def local_flag_file(directory: Path, lake: str | Path, flag_key: str) -> LocalFl
     storage = open_storage(str(lake))
     read_lake_id(storage)
     releases = releases_of(storage, flag_key)
-    in_use = [releases[-1].version] if releases else ContractStore(storage).versions()
+    in_use = [releases[-1].file_version] if releases else ContractStore(storage).versions()
     if local.version in in_use:
         return LocalFlagFile()
 
     changed_at = Path(local.file).stat().st_mtime_ns // 1_000
     if releases and changed_at <= releases[-1].changed_at:
         return LocalFlagFile(note=f"Uses the flag file in the lake: {local.file} differs from it, but is older.")
+    newer = PlannedFlag(local, StepStore(storage).read(flag_key)).contract() if local.plan else local
     return LocalFlagFile(
-        local, f"Uses {local.file}, which is newer than the version in the lake. No worker has read it yet."
+        newer, f"Uses {local.file}, which is newer than the version in the lake. No worker has read it yet."
     )

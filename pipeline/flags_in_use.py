@@ -4,6 +4,9 @@ Each worker publishes its local flag files to the lake. If a flag has different 
 was changed last; a text that the lake has never seen counts as changed just now. So a new file applies to all workers
 within seconds, whichever worker gets it first, and a worker with old files changes nothing. A flag without a valid file
 keeps its last version from the lake.
+
+A file with a release plan is published as the ordinary flag file that its steps have made of it, and again after each
+step. The steps come from the lake, so a worker with an old file cannot undo a step.
 """
 
 import logging
@@ -14,7 +17,8 @@ from pathlib import Path
 
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
 from contracts.flags import Contract, ContractBook
-from contracts.times import format_time
+from contracts.planned_flags import PlannedFlag
+from contracts.times import format_time, to_microseconds
 from pipeline.flag_directory import FlagFiles, FlagOrigins, read_flag_files
 from sinks.committing.contract_store import ContractRelease, ContractStore
 from sinks.storage import Storage
@@ -40,7 +44,7 @@ class FlagsInUse:
     @property
     def outdated_count(self) -> int:
         """Number of flag files of this worker that are not used, because another worker has a newer one."""
-        return sum(local not in {None, release.version} for release, local in self._in_use.values())
+        return sum(local not in {None, release.file_version} for release, local in self._in_use.values())
 
     @property
     def invalid_files(self) -> Sequence[str]:
@@ -80,17 +84,40 @@ class FlagsInUse:
             problems.append(f"{error}; the previous flag files stay in use")
         for contract in self._local_files.contracts:
             while (changed_at := self._release_time(contract, releases)) is not None:
-                self._store.save(contract)
                 source = f"{socket.gethostname()}:{contract.file}"
-                self._store.add_release(
-                    ContractRelease(contract.flag_key, contract.version, changed_at, source), len(releases)
-                )
-                releases = self._store.releases()
+                releases = self._publish(contract, changed_at, source, releases)
+        releases = self._publish_steps(releases)
         self._store.index_releases()
         latest = _latest_releases(releases)
         self._book = _book_of(self._store, latest)
         self._log_changes(latest)
         return problems + [f"{error}; {_describe_fallback(error.file, latest)}" for error in self._local_files.errors]
+
+    def _publish(
+        self, file: Contract, changed_at: int, source: str, releases: Sequence[ContractRelease]
+    ) -> Sequence[ContractRelease]:
+        """Add a release of a flag file, unless another worker has added one after `releases`. Return all releases."""
+        release = ContractRelease(file.flag_key, file.version, changed_at, source)
+        self._store.save(file)
+        if file.plan:
+            planned = PlannedFlag(file, self._store.steps.read(file.flag_key))
+            self._store.save(planned.contract())
+            version = planned.contract().version
+            release = ContractRelease(file.flag_key, version, changed_at, source, file.version, len(planned.records))
+        self._store.add_release(release, len(releases))
+        return self._store.releases()
+
+    def _publish_steps(self, releases: Sequence[ContractRelease]) -> Sequence[ContractRelease]:
+        """Publish each plan again whose steps have changed its flag file. Return all releases."""
+        for flag_key, planned in _planned_flags(self._store, _latest_releases(releases)).items():
+            release = _latest_releases(releases)[flag_key]
+            has_new_records = release.plan == planned.file.version and len(planned.records) > release.records
+            if has_new_records and planned.contract().version != release.version:
+                # The file changes with the step, so that the decision date is fixed before the test's first unit.
+                since = planned.history.current.since if planned.history.current else None
+                changed_at = max(release.changed_at, to_microseconds(since) if since else 0)
+                releases = self._publish(planned.file, changed_at, release.source, releases)
+        return releases
 
     def _log_new_problems(self, problems: Sequence[str]) -> None:
         for problem in problems:
@@ -101,13 +128,13 @@ class FlagsInUse:
     def _release_time(self, contract: Contract, releases: Sequence[ContractRelease]) -> int | None:
         """Return a local flag file's change time (µs) if it should replace the lake's version; otherwise None."""
         current = _latest_releases(releases).get(contract.flag_key)
-        if current is not None and current.version == contract.version:
+        if current is not None and current.file_version == contract.version:
             return None
         try:
             changed_at = Path(contract.file).stat().st_mtime_ns // 1_000
         except OSError:  # deleted meanwhile
             changed_at = 0
-        if all(release.version != contract.version for release in releases):
+        if all(release.file_version != contract.version for release in releases):
             return max(changed_at, self._clock())
         return changed_at if current is None or changed_at > current.changed_at else None
 
@@ -123,7 +150,7 @@ class FlagsInUse:
                 continue
             if local_version is None and _file_name(release) not in {Path(file).name for file in self.invalid_files}:
                 log.info("flag %s: this worker has no file for it; using %s", flag, release.source)
-            elif local_version not in {None, release.version}:
+            elif local_version not in {None, release.file_version}:
                 log.warning(
                     "flag %s: %s is not used, because %s was changed later (%s) and applies to all workers; "
                     "give all workers the same file, or touch the local file to use it",
@@ -133,7 +160,7 @@ class FlagsInUse:
                     format_time(release.changed_at),
                 )
             elif local_version is not None and before:
-                log.info("flag %s: using version %s", flag, local_version)
+                log.info("flag %s: using version %s", flag, release.version)
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +169,14 @@ class ReleasedFlags:
 
     book: ContractBook = field(default_factory=ContractBook)
     sources: FlagOrigins = field(default_factory=dict)
+    planned: Mapping[str, PlannedFlag] = field(default_factory=dict)
+    """The flags that have a release plan, by key. `book` has the flag files that they stand for."""
+
+    @property
+    def files(self) -> ContractBook:
+        """The flag files as their authors wrote them, so with their plans."""
+        written = {flag_key: flag.file for flag_key, flag in self.planned.items()}
+        return ContractBook(written.get(contract.flag_key, contract) for contract in self.book)
 
     def with_files(self, directory: Path) -> FlagFiles:
         """Return a directory's flag files, plus the lake's versions of all other flags. Raises SettingsError."""
@@ -153,7 +188,12 @@ class ReleasedFlags:
             for contract in self.book
             if contract.flag_key not in flags and contract.experiment_key not in experiments
         ]
-        return replace(local_files, contracts=ContractBook([*local_files.contracts, *others]))
+        return replace(local_files, contracts=ContractBook([*map(self.with_steps, local_files.contracts), *others]))
+
+    def with_steps(self, file: Contract) -> Contract:
+        """Return a local flag file as workers would use it: with states in place of a release plan."""
+        known = self.planned.get(file.flag_key)
+        return PlannedFlag(file, known.records if known else ()).contract() if file.plan else file
 
 
 def known_flags(directory: Path, storage: Storage) -> FlagFiles:
@@ -168,9 +208,16 @@ def known_flags(directory: Path, storage: Storage) -> FlagFiles:
 
 
 def read_released(store: ContractStore) -> ReleasedFlags:
-    """Return the flag files that workers use. After the first call on a store, this takes one listing."""
+    """Return the flag files that workers use. After the first call on a store, this takes one or two listings."""
     latest = _latest_releases(store.releases())
-    return ReleasedFlags(_book_of(store, latest), _sources(store, latest))
+    return ReleasedFlags(_book_of(store, latest), _sources(store, latest), _planned_flags(store, latest))
+
+
+def _planned_flags(store: ContractStore, latest: Mapping[str, ContractRelease]) -> dict[str, PlannedFlag]:
+    plans = {flag_key: release.plan for flag_key, release in latest.items() if release.plan}
+    if plans:
+        store.steps.refresh()
+    return {key: PlannedFlag(store.load_plan(version), store.steps.known(key)) for key, version in plans.items()}
 
 
 def _latest_releases(releases: Sequence[ContractRelease]) -> dict[str, ContractRelease]:

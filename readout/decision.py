@@ -2,9 +2,11 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from typing import Final, NamedTuple, get_args
 
 from contracts.flags import Metric, RatioMetric
+from contracts.formatting import duration
 from readout.assessment import CandidateAssessment
 from readout.comparison import ComparisonCriteria, compare, looks_worse
 from readout.format import change, future_day, plain, shortlist, unit_name
@@ -263,8 +265,10 @@ class _Adviser:
 
         first = assessment.observed.first
         last = assessment.observed.last
-        if first and last and last - first < MIN_CANARY_TIME:
-            yield from self._reasons_for("short_canary")
+        planned = assessment.observed.plan.canary_time if assessment.observed.plan else None
+        if first and last and last - first < (planned or MIN_CANARY_TIME):
+            length = duration(planned / timedelta(microseconds=1)) if planned else "a whole day"
+            yield from self._reasons_for("short_canary", length=length)
 
         suspects = [
             f"{plain(metric.name)} ({change(assessment.row(metric))})"

@@ -17,7 +17,7 @@ from readout.assessment import assess
 from readout.format import join_names, round_significant, to_second
 from readout.gate.results import current_results
 from readout.live.activity import ActivityReader
-from readout.live.protection import protection_of, rollbacks_in_effect
+from readout.live.protection import protection_of, rollbacks_in_effect, running_responders
 from readout.live.values import has_share_values, read_provisional_metrics
 from readout.observed import (
     FAILURE_RATE,
@@ -36,13 +36,14 @@ from readout.observing.query import analyst_query
 from readout.observing.relay import with_relay_losses
 from readout.observing.segments import choose_attributes, choose_segment_names
 from readout.observing.trials import TrialReader, entry_span, units_per_day
+from readout.release.observing import observe_plan
 from readout.result import TraceRow
 from readout.saved import SavedCheckpoints
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from signals.responses import RollbackReader, read_presences
 from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
-from sinks.committing.contract_store import ContractRelease, releases_of
+from sinks.committing.contract_store import ContractRelease, planned_flag, releases_of
 from sinks.imports import ImportFindings, import_findings
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.snapshot import longest_window_of
@@ -108,7 +109,8 @@ def observe_on(  # noqa: PLR0913 - the options of `observe`
         add_tables(connection, location_of(lake), tables)
     progress("Reading traffic", None)
     history = ExperimentHistory.read(connection, flag_key, experiment, newer)
-    observed = _observe(connection, history, _read_context(lake, flag_key), now, progress)
+    context = _read_context(lake, flag_key)
+    observed = _observe(connection, history, context, now, progress)
     storage = open_storage(str(lake))
     gates = current_results(storage, history.contract)
     observed = replace(observed, gates=gates, early_traffic=[*find_early_traffic(history)])
@@ -117,11 +119,15 @@ def observe_on(  # noqa: PLR0913 - the options of `observe`
 
     rollbacks = RollbackReader(storage).read() if observed.signals else {}
     has_control = all(trial.calls.is_running.control for trial in observed.trials.values())
+    presences = [*read_presences(storage)]
+    if context.releases and (planned := planned_flag(storage, context.releases[-1])):
+        responders = running_responders(presences, now)
+        observed = replace(observed, plan=observe_plan(connection, history, planned, context.signals, responders))
     return replace(
         observed,
         right_now=ActivityReader(storage, history.contract).read(to_microseconds(now)),
         rollbacks=rollbacks_in_effect(observed.signals, rollbacks, history.traffic),
-        protection=protection_of(history.contract, [*read_presences(storage)], now, has_control=has_control),
+        protection=protection_of(history.contract, presences, now, has_control=has_control),
     )
 
 

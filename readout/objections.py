@@ -268,7 +268,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     # Before the test
     "few_units": CauseWording("canary", "{candidate} has {units} of the {minimum} {unit} it needs."),
-    "short_canary": CauseWording("canary", "The canary has not seen a whole day of traffic yet."),
+    "short_canary": CauseWording("canary", "The canary has not seen {length} of traffic yet."),
     "suspect": CauseWording("canary", "It looks worse on {changes}, though that may still be chance."),
     "route_runs": CauseWording("canary", "Its route runs, and every metric receives values."),
     "harmless_canary": CauseWording("canary", "The canary shows no harm."),

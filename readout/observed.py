@@ -12,6 +12,7 @@ from contracts.comparison import ArmStats
 from contracts.exclusions import Exclusion
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
 from readout.live.rows import ProtectionStatus, ProvisionalMetric, RecentActivity
+from readout.release.rows import ObservedPlan
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
 from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings
@@ -392,6 +393,7 @@ class ObservedRelease:
     protection: ProtectionStatus | None = None
     shares: Sequence[str] = ()
     """The metrics of the kind `mean` whose values are shares."""
+    plan: ObservedPlan | None = None
     has_equal_budget: bool = False
     """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
 

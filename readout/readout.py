@@ -24,6 +24,7 @@ from readout.lineup import describe_route_part
 from readout.observed import ObservedRelease, metrics_by_role
 from readout.proofs.evidence import describe_dominants, describe_gaps, describe_responses
 from readout.proofs.hidden_harm import harm_row
+from readout.release.proposal import with_release
 from readout.result import (
     BaseReadout,
     DecisionDetails,
@@ -43,6 +44,11 @@ from readout.winners import choose_winner
 
 def readout(observed: ObservedRelease) -> BaseReadout:
     """Return the readout of a flag: `FullReadout`, unless there is nothing to compare yet."""
+    result = _readout(observed)
+    return with_release(result, observed.plan) if observed.plan else result
+
+
+def _readout(observed: ObservedRelease) -> BaseReadout:
     contract = load_contract(observed.contract, f"{observed.flag_key}.yaml")
     metrics = (
         replace(metric, has_share_values=metric.name in observed.shares) if isinstance(metric, Metric) else metric
@@ -228,6 +234,8 @@ def _why_no_units(contract: Contract, observed: ObservedRelease, state: State | 
         return f"The test is over: in the state {state}, new units are not compared."
     if state in {None, "offline"}:
         later = [(name, to_datetime(since)) for name, since in contract.states if to_datetime(since) > observed.as_of]
+        if observed.plan:
+            return "The release has not begun."
         if not later:
             return "The experiment is offline; add a live state to the flag file to start it."
         name, begins = later[0]

@@ -14,6 +14,7 @@ from contracts.flag_files import Goal, State
 from contracts.flags import Role, Route
 from contracts.margins import Margin
 from readout.live.rows import ProtectionStatus, ProvisionalMetric, RecentActivity
+from readout.release.rows import ReleaseProgress
 from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings
 
@@ -460,6 +461,8 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     """The responder's newest rollback of each variation that has not been restarted since."""
     protection: ProtectionStatus | None = None
     variations: Sequence[VariationRow] = ()
+    release: ReleaseProgress | None = None
+    """Null unless the flag file has a release plan."""
 
 
 class FullReadout(BaseReadout, frozen=True, kw_only=True):

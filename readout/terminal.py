@@ -16,6 +16,7 @@ from readout import lineup, words
 from readout.format import change, day, format_value, interval, label, moment, plain, trace_address
 from readout.gate import words as gate_words
 from readout.live import words as live_words
+from readout.release import words as release_words
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, GateResult, MarginRow, MetricRow
 from readout.web.charts import MarginScale
 
@@ -52,7 +53,8 @@ def render_readout(readout: BaseReadout, width: int, trace_url: str | None = Non
     if why:
         parts.append(Text(safe_text(why)))
     if rollback := live_words.leading_rollback(readout):
-        restart = "" if rollback.status == "still_exposed" else f"To restart: {live_words.RESTART}\n"
+        how = safe_text(live_words.how_to_restart(readout))
+        restart = "" if rollback.status == "still_exposed" else f"To restart: {how}\n"
         parts.append(Text(f"{restart}More: evidence signals {rollback.signal_id[:8]}"))
     if commands := words.commands(readout):
         lines = "".join(f"\n{safe_text(command)}" for command in commands)
@@ -293,6 +295,8 @@ def _decision(readout: BaseReadout) -> Table:
 
     deadline = f", by {day(decision.date)}" if decision.date else ""
     rows["State"] = Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states")
+    if readout.release:
+        rows["Release"] = safe_text(release_words.describe_next(readout.release))
     rows["Decides"] = (decision.owner or "nobody named") + deadline
     rows["To stop"] = decision.stop or "not written in the flag file (rollbackAction.immediate)"
     if readout.protection:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from contracts.formatting import amount, duration
 from contracts.margins import Margin
+from contracts.release_steps import Step
 from readout.format import (
     change,
     day,
@@ -30,6 +31,7 @@ from readout.live.words import (
     stopped_variations,
 )
 from readout.reasons import reasons, shared_reasons, variation_reasons
+from readout.release.words import describe_approval, stop_headline
 from readout.result import STOP_STEPS, BaseReadout, EffectRow, FullReadout, MetricRow, NextStep, SignalRow, TraceRow
 from readout.thresholds import MIN_CONTRAST
 
@@ -99,12 +101,20 @@ def headline(readout: BaseReadout) -> str:
     """Return the rollback that was made, or else the next step, in one short sentence."""
     if rollback := leading_rollback(readout):
         return rollback_headline(rollback, readout.as_of)
+    if stop := _stop_by_hand(readout):
+        return stop_headline(stop)
 
     stopped = stopped_variations(readout)
     unstopped = [name for name, step in readout.next_steps.items() if step in STOP_STEPS and name not in stopped]
     if stopped and unstopped:
         return _HEADLINES["pause"].format(join_names(unstopped))
     return _describe_next_step(readout)
+
+
+def _stop_by_hand(readout: BaseReadout) -> Step | None:
+    """Return the stop of a release plan that is in effect, unless it was the response to a signal."""
+    stop = readout.release.stop if readout.release else None
+    return stop if stop and all(signal.id != stop.signal_id for signal in readout.signals) else None
 
 
 def _describe_next_step(readout: BaseReadout) -> str:
@@ -167,6 +177,8 @@ def summary(readout: BaseReadout) -> str:
     """Explain the next step in one paragraph."""
     if rollback := leading_rollback(readout):
         return explain_rollback(readout, rollback)
+    if stop := _stop_by_hand(readout):
+        return f"{describe_approval(stop)} {stop.detail}".strip()
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
@@ -203,7 +215,7 @@ def action(readout: BaseReadout) -> str | None:
     """Return how to stop the harm; None if the next step stops nothing, or the responder has stopped it."""
     if (rollback := leading_rollback(readout)) and rollback.status != "still_exposed":
         return None
-    if readout.proposal not in {"pause", "roll_back"} or readout.imported:
+    if readout.proposal not in {"pause", "roll_back"} or readout.imported or _stop_by_hand(readout):
         return None
     scoped = readout.decision.scoped if readout.next_step == "exclude_segment" else None
     return scoped or readout.decision.stop or "The flag file does not say how (rollbackAction.immediate)"

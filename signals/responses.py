@@ -40,6 +40,8 @@ class ResponderPresence(msgspec.Struct, frozen=True):
     mode: ResponderMode
     access: Mapping[str, bool] = {}
     """By flag: whether the last check of the access to the flag service has passed."""
+    sets_splits: bool = False
+    """Whether the responder takes the steps of release plans in the flag service."""
 
     def mode_for(self, flag_key: str) -> ResponderMode:
         lacks_access = self.mode == "rolls_back" and self.access.get(flag_key) is False

@@ -88,7 +88,7 @@ class Signal(_Part):
     segment: str | None = Field(None, description="The segment that is harmed, such as `plan=enterprise`.")
     time: Time = Field(description="When the rule fired, in event time.")
     ended: Time | None = Field(None, description="When the harm was over; absent as long as it continues.")
-    severity: Severity = Field(description="`severe` for harm, `warning` for missing telemetry.")
+    severity: Severity = Field(description="`severe` for harm, `warning` for missing telemetry without `rollBack`.")
     summary: str = Field(description="What happened, in one sentence.")
     evidence: Evidence
     action: Action = Action()

@@ -1,6 +1,7 @@
 """Runs the embedded broker, a worker, the responder and the pages together, on loopback and in a temporary folder."""
 
 import os
+import shlex
 import socket
 import subprocess
 import sys
@@ -41,7 +42,9 @@ _FOREIGN_VARIABLES: Final = (PREFIX, "APPRISE_", "FEATBIT_", "FLAGS_", "PAGES_UR
 """The variables that configure a real deployment. The session's processes do not inherit them."""
 
 _QUICK_SETTINGS: Final = {"checkpoint_interval": "1s", "web_port": "0", "log_level": "WARNING"}
-_SAMPLE_FLAG: Final = StarterFlag("answer", "gpt-4.1", "gpt-5")
+_QUICK_RESPONSES: Final = ("--no-readouts", "--verify-for", "10s", "--check-every", "5s")
+_SAMPLE_PLAN: Final = {"canary": "20%", "canaryTime": "20s", "test": "1d", "automatic": ["canary", "ab", "expand"]}
+_SAMPLE_FLAG: Final = StarterFlag("answer", "gpt-4.1", "gpt-5", plan=_SAMPLE_PLAN, window="5s")
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +103,7 @@ class DevSession:
 
         self._start_command(["worker"], variables)
         self._start_command(["serve", "--port", str(port), "--refresh", "2"], variables)
-        respond = ["respond", "--no-readouts", "--verify-for", "10s", "--pages-url", pages_url, *responder_options]
+        respond = ["respond", *_QUICK_RESPONSES, "--pages-url", pages_url, *responder_options]
         self._start_command(respond, variables)
 
         page = f"/{path_segment(first_flag.flag_key)}"
@@ -111,6 +114,8 @@ class DevSession:
         self.show(f"Open        {pages_url}{page}")
         self.show(f"Flag files  {flags}; edits apply at once")
         self.show(f"Lake        {settings.lake}")
+        if any(contract.plan for contract in book):
+            self.show(f"For evidence release, in another terminal: export EVIDENCE_LAKE={shlex.quote(settings.lake)}")
         self.show("All data is temporary: Ctrl-C stops everything, and deletes it.")
         if sample:
             self._play(sample, settings)
@@ -171,11 +176,11 @@ class DevSession:
         consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING) for topic in kinds])
 
         while self._keeps_running():
-            book = read_released(contracts).book
+            files = read_released(contracts).files
             known_versions = {contract.version for contract in event_log.book}
-            if edited := [contract.flag_key for contract in book if contract.version not in known_versions]:
+            if edited := [file.flag_key for file in files if file.version not in known_versions]:
                 self.show(f"Applied the flag file of {', '.join(edited)}.")
-                event_log = EventLog(book, settings)
+                event_log = EventLog(files, settings)
 
             messages = [message for message in consumer.consume(BATCH, WAIT_S) if not message.error()]
             for topic, kind in kinds.items():

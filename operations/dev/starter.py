@@ -1,9 +1,11 @@
 """Generates the flag file of `evidence init`, and the code that publishes its events."""
 
 import json
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 from string import Template
 from typing import Any, Final, Literal
@@ -22,7 +24,10 @@ Language = Literal["python", "typescript"]
 BROKER_PORT: Final = 19_092
 """The default port of `evidence dev`. It differs from Kafka's, so that test events cannot reach a real local broker."""
 
+TEST_LENGTH: Final = timedelta(weeks=4)
+
 _COMMENTS: Final = {
+    "  release:": "`evidence release advance` takes each step, unless you add automatic: [canary, ab, expand].",
     "  allocation:": "The traffic split in your flag service. Any other split is reported as a sample ratio mismatch.",
     "    solved:": "Your outcome: the share of tasks that were solved. Rename the metric, its event and its field.",
     "    latency:": "The clients publish ai_model_call for each request. The margin is the allowed increase.",
@@ -69,9 +74,12 @@ class StarterFlag:
     control: str
     candidate: str
     unit: str = "user"
+    plan: Mapping[str, object] | None = None
+    """The block `release`. Without it, the A/B test begins at once."""
+    window: str = "1d"
 
     def save(self, directory: Path, now: datetime) -> Contract:
-        """Write a flag file whose test begins now. Raises SettingsError if the flag already has a file."""
+        """Write the flag file. Raises SettingsError if the flag already has a file."""
         file = directory / f"{quote(self.key, safe='').lstrip('.')}.yaml"
         contract = load_contract(self._text(now), str(file), is_new=True)
         if existing := file if file.exists() else _find_flag_file(directory, self.key):
@@ -94,18 +102,22 @@ class StarterFlag:
             "assignment": {"unit": self.unit},
             "rollback": {"defaultVariation": "control"},
         }
+        schedule = {
+            "decisionDate": now.date() + TEST_LENGTH,
+            "states": [{"state": "ab", "from": f"{now:%Y-%m-%dT%H:%M}:00Z"}],
+        }
+        metric = partial(_metric, window=self.window)
         experiment = {
             "key": f"{self.key}_test",
             "owner": "your_team",
-            "decisionDate": now.date() + timedelta(weeks=4),
             "cleanup": "Remove the losing model, and archive the flag",
-            "states": [{"state": "ab", "from": f"{now:%Y-%m-%dT%H:%M}:00Z"}],
+            **({"release": {**self.plan}} if self.plan else schedule),
             "allocation": {"control": 0.5, "candidate": 0.5},
             "metrics": {
-                "solved": _metric("task_done", "solved", goal="increase"),
-                "latency": _metric("ai_model_call", "latencyMs", kind="quantile", quantile=0.95, margin="20%"),
-                "cost": _metric("ai_model_call", "estimatedCost", margin="20%"),
-                "total_cost": _metric("ai_model_call", "estimatedCost", aggregate="sum"),
+                "solved": metric("task_done", "solved", goal="increase"),
+                "latency": metric("ai_model_call", "latencyMs", kind="quantile", quantile=0.95, margin="20%"),
+                "cost": metric("ai_model_call", "estimatedCost", margin="20%"),
+                "total_cost": metric("ai_model_call", "estimatedCost", aggregate="sum"),
             },
             "primaryMetric": "solved",
             "guardrailMetrics": ["latency", "cost"],
@@ -127,7 +139,7 @@ class StarterFlag:
 
 
 def _metric(event: str, field: str, **options: object) -> dict[str, Any]:
-    defaults = {"kind": "mean", "aggregate": "mean", "window": "1d", "goal": "decrease"}
+    defaults = {"kind": "mean", "aggregate": "mean", "goal": "decrease"}
     return {"event": event, "field": field, **defaults, **options}
 
 

@@ -19,13 +19,14 @@ from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from operations.respond.notifications import Notification, Notifier
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.settings import Settings
+from readout.release.rows import ReleaseProgress
 from sinks.committing.contract_store import ContractStore
 from sinks.snapshot import active_flags
 from sinks.storage import open_storage
 
 log = logging.getLogger(__name__)
 
-_MAX_CPU_SHARE: Final = 0.1
+MAX_CPU_SHARE: Final = 0.1
 """The share of one core that readouts may use."""
 
 _RENOTIFY_AFTER: Final = 6 * HOUR
@@ -124,7 +125,7 @@ class NextStepWatcher:
                 self._announce_if_changed(flag_key, computed.readout, clock())
                 self._inputs[flag_key] = inputs
         self.failing = sum(self._inputs.get(flag_key) is not inputs for flag_key, inputs in due.items())
-        return max(began + max(MINUTE, round(cpu / _MAX_CPU_SHARE)) - clock(), 0)
+        return max(began + max(MINUTE, round(cpu / MAX_CPU_SHARE)) - clock(), 0)
 
     def _due_flags(self, now: int) -> dict[str, ReadoutInputs]:
         """Return the current inputs of each flag that has recent events and whose readout may have changed."""
@@ -140,7 +141,7 @@ class NextStepWatcher:
 
     def _announce_if_changed(self, flag_key: str, readout: Mapping[str, Any], now: int) -> None:
         step = readout["next_step"]
-        if step is None or _is_reported_as_incident(readout):
+        if step is None or _is_reported_as_incident(readout) or _is_reported_by_release(readout):
             return
         stage = f"{readout['experiment_key']} {readout['epoch']} {readout['state']}"
         announced = self._announced.get(flag_key) or self._load(flag_key)
@@ -205,6 +206,15 @@ def _is_reported_as_incident(readout: Mapping[str, Any]) -> bool:
     reported = {incident["variation"] for incident in (*signals, *readout["rollbacks"])}
     concerned = {name for name, variation_step in readout["next_steps"].items() if variation_step == step}
     return bool(reported) and concerned <= reported
+
+
+def _is_reported_by_release(readout: Mapping[str, Any]) -> bool:
+    """Return whether a release plan covers the next step. It covers all steps but harm for which it has no remedy."""
+    if not readout.get("release"):
+        return False
+    progress = msgspec.convert(readout["release"], ReleaseProgress)
+    is_busy = progress.ready or progress.pending or progress.is_stopped or not progress.is_current
+    return bool(is_busy) or readout["next_step"] not in {*_URGENT, "resume"}
 
 
 def _describe_verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:

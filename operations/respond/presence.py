@@ -27,6 +27,7 @@ class PresenceRecorder:
     responder: Responder
     mode: ResponderMode
     access: AccessChecks | None
+    sets_splits: bool = False
     _written: object = None
 
     def run(self, _clock: Callable[[], int], stop: threading.Event) -> None:
@@ -42,6 +43,6 @@ class PresenceRecorder:
 
         self._written = state
         try:
-            write_presence(self.storage, ResponderPresence(to_datetime(seen_at), self.mode, access))
+            write_presence(self.storage, ResponderPresence(to_datetime(seen_at), self.mode, access, self.sets_splits))
         except EvidenceError as error:
             log.warning("readouts will say that no responder is running: %s", error)

@@ -5,6 +5,7 @@ import logging
 import os
 import subprocess
 import sys
+import threading
 from contextlib import suppress
 from subprocess import PIPE
 from typing import Final
@@ -23,11 +24,19 @@ class ReadoutProcess:
 
     def __init__(self) -> None:
         self._running: subprocess.Popen[bytes] | None = None
+        self._turn = threading.Lock()
         self._is_stopped = False
         self._problems: dict[str, str] = {}
 
     def compute(self, flag_key: str) -> ComputedReadout:
-        """Return the readout of a flag. A failure is logged once."""
+        """Return the readout of a flag. A failure is logged once.
+
+        Callers take turns, because two readouts at once would need twice the memory.
+        """
+        with self._turn:
+            return self._compute(flag_key)
+
+    def _compute(self, flag_key: str) -> ComputedReadout:
         if self._is_stopped:
             return ComputedReadout(None, 0)
         command = [sys.executable, "-m", "evidence_pipeline", "readout", "--json", "--", flag_key]

@@ -19,6 +19,8 @@ from contracts.errors import EvidenceError, KafkaError
 from contracts.flags import Contract, ContractBook
 from contracts.formatting import duration
 from contracts.times import to_datetime
+from operations.release.rollbacks import DoneRollback, ReleaseRollbacks, is_stop
+from operations.release.tracker import ReleaseTracker
 from operations.respond.deadline import CallDeadline
 from operations.respond.journal import ResponseJournal
 from operations.respond.notifications import Notification, Notifier
@@ -61,6 +63,7 @@ _MAX_BACKOFF: Final = MINUTE // 2
 _SIGNAL_LOOK_BACK: Final = 100_000  # how many past records of each partition of the signals topic are read at startup
 _QUIET_GAP_FACTOR: Final = 7  # see `_significant_pause`
 _MAX_QUIET: Final = 30 * MINUTE
+_LEFT_TO_A_PERSON: Final = "The rollback was left to a person"
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +125,9 @@ class Responder:
         self._deadline = CallDeadline()
         self._journal = ResponseJournal(storage, self._deadline, apply=policy.apply)
         self._contracts = ContractStore(storage)
+        self.tracker = ReleaseTracker(storage)
+        """The release plans. Another thread must keep it up to date, or stops by hand go unnoticed."""
+        self._releases = ReleaseRollbacks(self.tracker)
         self._released = ReleasedFlags()
         self._flags_read_at = 0
         self._signals = TopicTail(reader, settings.signals_topic, _SIGNAL_LOOK_BACK)
@@ -157,30 +163,47 @@ class Responder:
         if isinstance(self._policy.service, PolledFlagService):
             self._policy.service.poll()
         try:
-            self._assign_to_incidents(read_signals(self._signals), clock())
-            for incident in self._incidents:
-                if not incident.change and not incident.closed_at and clock() >= incident.retry_at:
-                    self._attempt_rollback(incident, clock)
+            self._respond(clock)
             self._journal.save()
+            self._record_steps()
             self._verify_all(clock())
             self.succeeded_at = clock()
         finally:
             self._report_unverified(clock())
             self._record_rollbacks(clock())
             self._journal.save()
+            self._record_steps()
+
+    def _respond(self, clock: Callable[[], int]) -> None:
+        """Roll back for new signals, and for approved stops even while Kafka is unavailable."""
+        try:
+            self._assign_to_incidents(read_signals(self._signals), clock())
+        finally:
+            stops = [stop for stop in self._releases.requested(clock()) if stop.id not in self._seen]
+            self._assign_to_incidents(stops, clock())
+            for incident in self._incidents:
+                if not incident.change and not incident.closed_at and clock() >= incident.retry_at:
+                    self._attempt_rollback(incident, clock)
 
     def _assign_to_incidents(self, signals: list[Signal], now: int) -> None:
         self._ended.update(signal.id for signal in signals if signal.ended is not None)
         if signals or now - self._flags_read_at >= MINUTE:
             self._read_flag_files()
             self._flags_read_at = now
+        # After a release has restarted, new harm needs a new rollback.
+        self._incidents = [
+            incident
+            for incident in self._incidents
+            if not incident.change or incident.changed_at > self._releases.restarted_at(incident.signals[0].flag_key)
+        ]
 
         for signal in signals:
             if signal.id in self._seen or signal.time < now - DAY:
                 continue
             self._seen.add(signal.id)
             change = self._journal.read(signal, "changed")
-            if self._journal.read(signal, "closed") or (signal.id in self._ended and not change):
+            is_over = signal.time < self._releases.restarted_at(signal.flag_key) if change else signal.id in self._ended
+            if is_over or self._journal.read(signal, "closed"):
                 continue
 
             incident = self._incident_of(signal, now)
@@ -214,7 +237,11 @@ class Responder:
             if waited >= MINUTE:
                 self._report(incident, "retrying", f"The flag is unchanged: {error}. Retrying for up to an hour.")
         except RollbackRefused as error:
-            incident.closed_at = clock()
+            if is_stop(incident.signals[0]):  # it is verified all the same, once a person has changed the flag
+                incident.change = _LEFT_TO_A_PERSON
+                incident.changed_at = clock()
+            else:
+                incident.closed_at = clock()
             self._report(incident, "needs_action", f"No automatic rollback: {error}.")
         else:
             incident.changed_at = clock()
@@ -244,7 +271,9 @@ class Responder:
 
         own_changes = self._own_changes.setdefault(signal.flag_key, [])
         contract = self.book.flags.get(signal.flag_key)
-        rollback = RollbackRequest(signal, incident.target, self._policy.apply, contract, own_changes)
+        known_changes = [*own_changes, *self._releases.own_changes(signal.flag_key, now)]
+        may_restart = self.tracker.flag(signal.flag_key) is not None
+        rollback = RollbackRequest(signal, incident.target, self._policy.apply, contract, known_changes, may_restart)
         try:
             change = roll_back(self._policy.service, rollback)
         except (FlagServiceUnavailable, RollbackRefused) as error:
@@ -371,9 +400,21 @@ class Responder:
                     )
                     self._journal.write_rollback(record)
 
+    def _record_steps(self) -> None:
+        """Record each rollback of a release as a step, so that no later step is taken without a new approval."""
+        for incident in self._incidents:
+            is_verified = "rolled_back" in incident.reported
+            if incident.change and (is_verified or incident.change != _LEFT_TO_A_PERSON):
+                rollback = DoneRollback(incident.signals[0], incident.changed_at, incident.change, is_verified)
+                if self._releases.missing_record(rollback):
+                    with suppress(EvidenceError):  # the next iteration tries again
+                        self._deadline.call(partial(self._releases.record, rollback))
+
     def _read_flag_files(self) -> None:
         with suppress(EvidenceError, FileNotFoundError):  # on an error, keep the versions that were read last
             self._released = self._deadline.call(partial(read_released, self._contracts))
+            if self._released.planned:  # another responder may just have taken a step
+                self._deadline.call(self.tracker.refresh)
         try:
             self.book = self._released.with_files(self._settings.flags).contracts
         except EvidenceError as error:
@@ -383,7 +424,8 @@ class Responder:
 
 
 def _incident_key(signal: Signal) -> tuple[str | None, ...]:
-    return signal.flag_key, signal.variation, signal.segment, signal.severity
+    """Return what the signals of one incident share. Each stop by hand is an incident of its own."""
+    return signal.flag_key, signal.variation, signal.segment, signal.severity, signal.id if is_stop(signal) else None
 
 
 def _harmful_variations(incident: _Incident, variations: set[str | None], contract: Contract | None) -> set[str | None]:
@@ -417,7 +459,9 @@ def _significant_pause(exposures: list[int]) -> int:
 
 def _notification(signals: list[Signal], status: IncidentStatus, detail: str, pages_url: str) -> Notification:
     first = max(signals, key=lambda signal: signal.rollback_helps)
-    lines = [f"Rule {signal.rule}: {signal.summary}." for signal in signals]
+    lines = [
+        f"{'The release was' if is_stop(signal) else f'Rule {signal.rule}:'} {signal.summary}." for signal in signals
+    ]
     lines.append(detail)
 
     advice = first.action.scoped if first.segment else first.action.immediate
@@ -427,5 +471,6 @@ def _notification(signals: list[Signal], status: IncidentStatus, detail: str, pa
         lines.append(f"Next: {advice}")
 
     subject = " of ".join(filter(None, (first.variation, first.flag_key)))
-    link = f"{pages_url.rstrip('/')}/signals/{quote(first.id, safe='')}"
+    page = quote(first.flag_key, safe="") if is_stop(first) else f"signals/{quote(first.id, safe='')}"
+    link = f"{pages_url.rstrip('/')}/{page}"
     return Notification(f"{STATUS_TITLES[status]}: {subject}", lines, link, needs_action=status != "rolled_back")

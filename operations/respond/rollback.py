@@ -1,7 +1,8 @@
 """The interface of flag services: the rollback request, and its errors."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, Protocol, runtime_checkable
 
@@ -45,7 +46,9 @@ class RollbackRequest:
     apply: bool
     contract: Contract | None = None
     own_changes: Sequence[tuple[int, int]] = ()
-    """When our earlier rollbacks of this flag began and ended, in µs. Changes in these intervals are our own."""
+    """When our earlier rollbacks and release steps of this flag began and ended, in µs. Such changes are our own."""
+    may_restart: bool = False
+    """Whether a release plan may restart the flag, and needs its targeting rules for that."""
 
     def variations(self, name: str | None, value: object) -> set[str]:
         """Return the flag file's variations that match a flag service's variation, by its name or else its value."""
@@ -77,13 +80,17 @@ class RollbackRequest:
                 f"a disabled flag is false, which is {self.signal.variation}; change the flag by hand"
             )
 
+    def may_undo_restart(self, changed_at: int) -> bool:
+        """Return whether a change of the flag at this time, in µs, came after the signal and was not our own."""
+        is_own = any(began - _CLOCK_SKEW <= changed_at <= ended + _CLOCK_SKEW for began, ended in self.own_changes)
+        return changed_at > self.signal.time and not is_own
+
     def authorize(self, changed_at: int, change: str, served: str) -> None:
         """Raise RollbackRefused if this is a dry run, or if someone else changed the flag after the signal.
 
         `changed_at` is the flag's last change, in µs. `change` and `served` describe the rollback for a dry run.
         """
-        is_own = any(began - _CLOCK_SKEW <= changed_at <= ended + _CLOCK_SKEW for began, ended in self.own_changes)
-        if changed_at > self.signal.time and not is_own:
+        if self.may_undo_restart(changed_at):
             raise RollbackRefused("the flag was changed after the signal, so someone may have restarted it")
         if not self.apply:
             raise DryRun(change, served)
@@ -106,8 +113,15 @@ class PolledFlagService(Protocol):
 
 def roll_back(service: FlagService, rollback: RollbackRequest) -> str:
     """Like `FlagService.roll_back`; an answer in an unknown form counts as an unavailable service."""
-    try:
+    with expected_answers():
         return service.roll_back(rollback)
+
+
+@contextmanager
+def expected_answers() -> Iterator[None]:
+    """Raise FlagServiceUnavailable for the errors that an answer in an unknown form causes."""
+    try:
+        yield
     except (AttributeError, LookupError, TypeError, ValueError) as error:
         problem = f"the flag service gave an unexpected answer ({type(error).__name__})"
         raise FlagServiceUnavailable(f"{problem}; check --url and --environment") from error

@@ -39,6 +39,10 @@ def rollbacks_in_effect(
     return rollbacks
 
 
+def running_responders(presences: Iterable[ResponderPresence], now: datetime) -> list[ResponderPresence]:
+    return [presence for presence in presences if now - presence.seen_at < _MAX_SILENCE]
+
+
 def protection_of(
     contract: Contract, presences: Sequence[ResponderPresence], now: datetime, *, has_control: bool = True
 ) -> ProtectionStatus:
@@ -48,8 +52,7 @@ def protection_of(
         name: rule for name, rule in contract.rollback_rules.items() if _can_fire(rule, state, has_control=has_control)
     }
 
-    running = [presence for presence in presences if now - presence.seen_at < _MAX_SILENCE]
-    modes = [presence.mode_for(contract.flag_key) for presence in running]
+    modes = [presence.mode_for(contract.flag_key) for presence in running_responders(presences, now)]
     return ProtectionStatus(
         responder=min(modes, key=get_args(ResponderMode).index, default=None),
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from contracts.formatting import amount, duration, share
 from readout.format import format_value, join_names, moment, shortlist
 from readout.live.rows import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
+from readout.release.words import command
 from readout.result import STOP_STEPS, BaseReadout, FullReadout
 from signals.responses import ResponderMode, RollbackRecord, RollbackStatus
 from unit_metrics.unit_values.answers import ANSWER_FAULTS
@@ -34,6 +35,12 @@ class ActivityCell(NamedTuple):
 
     text: str
     share: str = ""
+
+
+def how_to_restart(readout: BaseReadout) -> str:
+    if readout.release is None:
+        return RESTART
+    return f"Fix the cause, and wait for the signal to end. Then run {command('advance', readout.flag_key)}."
 
 
 def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:

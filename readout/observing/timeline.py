@@ -208,7 +208,8 @@ def _changed_fields(before: BaseModel | None, after: BaseModel | None) -> Iterat
 def _changes_the_past(before: Contract, after: Contract, time: int) -> bool:
     """Return whether an edit is retroactive: it changes the exclusions, or a state from over an hour earlier."""
     changes = {since for contract in (before, after) for _, since in contract.states if since < time - HOUR}
-    has_other_states = any(before.state_at(since) != after.state_at(since) for since in changes)
+    states = ({before.state_at(since) or "offline", after.state_at(since) or "offline"} for since in changes)
+    has_other_states = any(len(pair) > 1 for pair in states)
     return has_other_states or set(before.exclusions) != set(after.exclusions)
 
 

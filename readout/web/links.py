@@ -8,7 +8,8 @@ from markupsafe import Markup
 from readout.web.site import path_segment
 
 _COMMAND: Final = re.compile(
-    r"(evidence (?:dlq ls|signals ack \w+ --why TEXT|signals|doctor|verify|status|respond)|(?<!\S)--[a-z-]+ [\w:=-]+)\b"
+    r"(evidence (?:dlq ls|signals ack \w+ --why TEXT|signals|doctor|verify|status|respond|release advance [\w.-]*\w)"
+    r"|(?<!\S)--[a-z-]+ [\w:=-]+)\b"
 )
 
 

@@ -15,6 +15,7 @@ from readout import lineup, words
 from readout.gate import words as gate_words
 from readout.live import words as live_words
 from readout.observed import INCIDENTS
+from readout.release import words as release_words
 from readout.result import BaseReadout, FullReadout, MetricRow
 from readout.web.axes import TimePlot, colors_of
 from readout.web.charts import MarginScale
@@ -38,6 +39,7 @@ def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = 
         "trace_url": trace_url,
         "words": words,
         "live_words": live_words,
+        "release_words": release_words,
         "right_now": right_now_section(readout.right_now, readout.as_of, readout.units) if readout.right_now else "",
         "linked": partial(with_links, flag_key=readout.flag_key, home=home),
         "lineup": lineup.entries(readout),

@@ -78,7 +78,9 @@ def signal_page(  # noqa: PLR0913 - the parts of the page
         review=review,
         rollback=rollback,
         headline=rollback_headline(rollback, to_datetime(now)) if rollback else signal.rule,
-        restart=RESTART if rollback and rollback.status != "still_exposed" else None,
+        restart=f"{RESTART} With a release plan, run evidence release advance instead."
+        if rollback and rollback.status != "still_exposed"
+        else None,
         is_open=signal.is_open(now),
         state=_state(signal, review, now),
         about=explanation,

@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import Kind
 from contracts.durations import MINUTE
-from contracts.flag_files import RollbackRule
+from contracts.flag_files import RollbackRule, TelemetryRule
 from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
 from signals.statistics.windows import STEP
@@ -250,7 +250,7 @@ class Detector(ABC, Generic[Rule]):
             variation=variation,
             segment=segment,
             time=until,
-            severity="warning" if self.kind == "telemetry_missing" else "severe",
+            severity="warning" if isinstance(self.rule, TelemetryRule) and not self.rule.roll_back else "severe",
             summary="",
             evidence=Evidence(
                 since=since,

@@ -10,11 +10,15 @@ import msgspec
 
 from contracts.errors import ContractError, DamagedFile, LakeError
 from contracts.flags import Contract, load_contract
+from contracts.planned_flags import PlannedFlag
 from sinks.committing.manifest import Manifest
+from sinks.committing.step_store import StepStore
 from sinks.formats.file_index import flag_tag
 from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
 
 _TEXTS: Final = "contracts"
+_PLANS: Final = "plans"
+"""The directory of the flag files that have a release plan. No event is read under such a file."""
 _RELEASES: Final = "releases"
 _INDEX: Final = "release-index"
 """The directory that indexes the published flag file versions (releases).
@@ -23,7 +27,7 @@ It has an empty file `<number>-<flag tag>-<version>` per release, so one listing
 """
 
 
-class ContractRelease(msgspec.Struct, frozen=True):
+class ContractRelease(msgspec.Struct, frozen=True, omit_defaults=True):
     """A version of a flag file that all workers use, until there is a later release of the same flag."""
 
     flag_key: str
@@ -32,6 +36,15 @@ class ContractRelease(msgspec.Struct, frozen=True):
     """When the file was changed, in µs."""
     source: str
     """Host and path of the file."""
+    plan: str | None = None
+    """If the file has a release plan: its own version. `version` is then the file with states that it stands for."""
+    records: int = 0
+    """For a plan: how many records of its steps `version` reflects."""
+
+    @property
+    def file_version(self) -> str:
+        """The version of the file as its author wrote it."""
+        return self.plan or self.version
 
 
 class ContractStore:
@@ -41,18 +54,26 @@ class ContractStore:
         self._storage = storage
         self._contracts: dict[str, Contract] = {}
         self._releases: dict[str, ContractRelease] = {}  # by file name
+        self.steps = StepStore(storage)
         self._indexed: set[str] = set()
 
     def save(self, contract: Contract) -> None:
         """Store the text of a contract; durable on return."""
         if contract.version not in self._contracts:
-            self._storage.create_once(contract_name(contract.version), contract.text.encode())
+            name = _plan_name(contract.version) if contract.plan else contract_name(contract.version)
+            self._storage.create_once(name, contract.text.encode())
             self._contracts[contract.version] = contract
 
     def load(self, version: str) -> Contract:
         """Return the contract with this version; raises what `stored_contract` raises."""
+        return self._load(version, contract_name(version))
+
+    def load_plan(self, version: str) -> Contract:
+        """Like `load`, for a flag file that has a release plan."""
+        return self._load(version, _plan_name(version))
+
+    def _load(self, version: str, name: str) -> Contract:
         if version not in self._contracts:
-            name = contract_name(version)
             contract = stored_contract(name, self._storage.read(name))
             if contract.version != version:
                 raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}")
@@ -126,6 +147,12 @@ def releases_of(storage: Storage, flag: str) -> list[ContractRelease]:
     return [release for release in parallel_map(partial(_read_release, storage), names) if release.flag_key == flag]
 
 
+def planned_flag(storage: Storage, release: ContractRelease) -> PlannedFlag | None:
+    """Return the release plan of a published flag file, with its steps as they are now; None if it has no plan."""
+    store = ContractStore(storage)
+    return PlannedFlag(store.load_plan(release.plan), store.steps.read(release.flag_key)) if release.plan else None
+
+
 def contract_name(version: str) -> str:
     """Return the name of a contract's file in the lake."""
     return f"{_TEXTS}/{version}.yaml"
@@ -143,6 +170,10 @@ def stored_contract(name: str, text: bytes) -> Contract:
         if hashlib.sha256(text).hexdigest().startswith(PurePosixPath(name).stem):
             raise LakeError(f"{error}; a later version of this software wrote it, upgrade this installation") from error
         raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
+
+
+def _plan_name(version: str) -> str:
+    return f"{_PLANS}/{version}.yaml"
 
 
 def _read_release(storage: Storage, name: str) -> ContractRelease:

@@ -27,6 +27,7 @@ BLOCKS: Final[dict[str, type[BaseModel]]] = {
     "experiment": flag_files.Experiment,
     "experiment.offlineGate.NAME": flag_files.GateScore,
     "experiment.states": flag_files.StateEntry,
+    "experiment.release": flag_files.ReleasePlan,
     "experiment.metrics.NAME": flag_files.MetricDefinition,
     "experiment.metrics.NAME.columns": flag_files.TableColumns,
     "experiment.metrics.NAME: a ratio": flag_files.RatioDefinition,

@@ -64,9 +64,9 @@ def _compare(thing: str, now: set[str]) -> None:
         return
     gone = {name for name in before if not {name, _optional(name), f"{name}*"} & now}
     demanded = {name for name in now - before if before and name != _optional(name)}
-    if thing.startswith(("client ", "api ")):  # a new method may have required arguments
-        new_methods = now - before
-        demanded = {name for name in demanded if name.rpartition(".")[0] not in new_methods}
+    if thing.startswith(("client ", "api ", "flag-file")):  # a new method or optional block may have required parts
+        additions = now - before
+        demanded = {name for name in demanded if name.rpartition(".")[0] not in additions}
     assert not gone, f"gone from {thing}: {', '.join(sorted(gone))}. {REMEDY}"
     assert not demanded, f"{thing} did not need {', '.join(sorted(demanded))}; make it optional"
 

@@ -20,6 +20,7 @@ _FIXES: Final = {
     401: "check the token",
     403: "check the token's permissions, and whether changes need approval",
     404: "check the URL, the project, the environment and the flag key",
+    405: "changes of this flag need approval; let the token bypass approvals",
 }
 
 
@@ -32,6 +33,13 @@ class _NoRedirects(HTTPRedirectHandler):
 
 class NotFound(RollbackRefused):
     """The service has nothing at this path."""
+
+
+class BadRequest(RollbackRefused):
+    """The service has rejected the content of a request."""
+
+
+_REFUSALS: Final[Mapping[int, type[RollbackRefused]]] = {400: BadRequest, 404: NotFound}
 
 
 @dataclass(slots=True)
@@ -86,5 +94,5 @@ def _error_for_status(status: int, retried: Collection[int]) -> Exception:
         return FlagServiceUnavailable(problem)
     if status < HTTPStatus.BAD_REQUEST:
         return RollbackRefused(f"{problem}, a redirect; use a URL that needs no login")
-    refusal = NotFound if status == HTTPStatus.NOT_FOUND else RollbackRefused
+    refusal = _REFUSALS.get(status, RollbackRefused)
     return refusal(f"{problem}; {_FIXES.get(status, 'check whether changes need approval')}")

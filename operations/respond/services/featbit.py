@@ -1,19 +1,46 @@
-"""Rolls a flag back in FeatBit."""
+"""Rolls a flag back, and sets its split, in FeatBit."""
 
 import json
+from contextlib import suppress
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Final
+from uuid import uuid4
 
-from operations.respond.rollback import RollbackRefused, RollbackRequest
+from contracts.exclusions import AttributeValue
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
+from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest, expected_answers
 from operations.respond.services.base import HttpService, Json, find_harmful, find_target, parse_timestamp, url_path
+from operations.respond.splits import (
+    ServiceSplit,
+    Targeting,
+    TargetingNotUnderstood,
+    TargetingRule,
+    name_variations,
+    rules_for,
+    segments_of,
+    understand,
+    weights_for,
+)
+
+_SEGMENT_PROPERTIES: Final = frozenset({"User is in segment", "User is not in segment"})
+"""FeatBit reads the values of a condition on these properties as IDs of its own segments."""
 
 
+@dataclass(frozen=True, slots=True)
 class FeatBit(HttpService):
-    """Serves the target wherever the default, a targeting rule or the disabled flag served the harmful variation."""
+    """A rollback serves the target wherever the default, a rule or the disabled flag served the harmful variation."""
+
+    _revised_at: dict[tuple[str, str], int] = field(default_factory=dict)
+    """By flag and revision: the earliest `updatedAt` that was seen, in µs."""
 
     default_url = "https://app-api.featbit.co"
     needs = ("FLAGS_TOKEN", "--environment")
+    retried = frozenset({HTTPStatus.CONFLICT})  # the revision is stale
 
     def roll_back(self, rollback: RollbackRequest) -> str:
-        path = url_path("/api/v1/envs/{}/feature-flags/{}", self.environment, rollback.signal.flag_key)
+        path = self._path(rollback.signal.flag_key)
         flag = self.api.get(path)["data"]
         target = find_target(rollback, flag["variations"], "FeatBit")["id"]
         harmful = {variation["id"] for variation in find_harmful(rollback, flag["variations"], "FeatBit")}
@@ -21,9 +48,7 @@ class FeatBit(HttpService):
             len(users["keyIds"]) for users in flag.get("targetUsers") or () if users["variationId"] in harmful
         )
         exception = f", except {targeted_users:,} who are targeted individually" if targeted_users else ""
-        rollback.authorize(
-            parse_timestamp(flag["updatedAt"]), "change the flag in FeatBit", rollback.target + exception
-        )
+        rollback.authorize(self._changed_at(rollback, flag), "change the flag in FeatBit", rollback.target + exception)
 
         rules = {"/fallthrough": flag["fallthrough"]}
         rules |= {f"/rules/{index}": rule for index, rule in enumerate(flag.get("rules") or ())}
@@ -34,10 +59,71 @@ class FeatBit(HttpService):
         ]
         if flag.get("disabledVariationId") in harmful:
             patch.append({"op": "replace", "path": "/disabledVariationId", "value": target})
-        answer = json.loads(self.api.send("PATCH", path, patch))
+        self._change("PATCH", path, patch)
+        warning = ". Delete its scheduled changes, which could serve it again" if self._has_schedule(path) else ""
+        return f"Replaced the variation in FeatBit, so its users get {rollback.target}{exception}{warning}"
+
+    def read_split(self, flag: PlannedFlag) -> ServiceSplit:
+        definition = self.api.get(self._path(flag.file.flag_key))["data"]
+        if not definition["isEnabled"]:
+            raise RollbackRefused(f"the flag is off in FeatBit; turn it on, and serve {flag.control}")
+        names = {identifier: name for name, identifier in _identifiers(flag, definition).items()}
+
+        rules = []
+        for rule in definition.get("rules") or ():
+            served = {names[share["id"]] for share in rule["variations"] if _width(share)}
+            rules.append(TargetingRule(served.pop() if len(served) == 1 else None, _segments(rule), rule))
+        shares = sorted(definition["fallthrough"]["variations"], key=lambda share: share["rollout"])
+        weights = [(names[share["id"]], _width(share)) for share in shares]
+        return understand(
+            flag, Targeting(rules, weights, is_on=True, revision=definition["revision"], native=definition)
+        )
+
+    def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
+        definition = current.targeting.native
+        identifiers = _identifiers(flag, definition)
+        (first, weight), (second, _) = weights_for(flag, step.split, current.targeting, 1000)
+        shares = [_share(identifiers[first], 0, weight / 1000), _share(identifiers[second], weight / 1000, 1)]
+        rules = rules_for(flag, step.split, current.targeting)
+        targeting = {
+            "targetUsers": definition.get("targetUsers") or [],
+            "rules": [rule.native or _new_rule(rule, identifiers[str(rule.variation)]) for rule in rules],
+            "fallthrough": definition["fallthrough"] | {"variations": [*filter(_width, shares)]},
+            "exptIncludeAllTargets": definition.get("exptIncludeAllTargets", True),
+        }
+        comment = f"Release step {step.number}: {step.kind}, approved by {step.by}"
+        change = {"revision": current.targeting.revision, "comment": comment, "targeting": targeting}
+        self._change("PUT", f"{self._path(flag.file.flag_key)}/targeting", change)
+
+    def _path(self, key: str) -> str:
+        return url_path("/api/v1/envs/{}/feature-flags/{}", self.environment, key)
+
+    def _change(self, method: str, path: str, body: object) -> None:
+        answer = json.loads(self.api.send(method, path, body))
         if not answer["success"]:
             raise RollbackRefused(f"FeatBit rejected the change: {answer['errors']}")
-        return f"Replaced the variation in FeatBit, so its users get {rollback.target}{exception}"
+
+    def _changed_at(self, rollback: RollbackRequest, flag: Json) -> int:
+        """Return when the flag itself was last changed, in µs.
+
+        An edit of a segment also moves `updatedAt` of the flags that use it, but adds neither a revision nor an entry
+        to their audit log.
+        """
+        changed_at = parse_timestamp(flag["updatedAt"])
+        if revision := flag.get("revision"):
+            changed_at = self._revised_at.setdefault((rollback.signal.flag_key, revision), changed_at)
+        if rollback.may_undo_restart(changed_at):
+            with suppress(RollbackRefused, FlagServiceUnavailable), expected_answers():
+                path = url_path("/api/v1/envs/{}/audit-logs?refType=FeatureFlag&refId={}", self.environment, flag["id"])
+                return max(parse_timestamp(entry["createdAt"]) for entry in self.api.get(path)["data"]["items"])
+        return changed_at
+
+    def _has_schedule(self, path: str) -> bool:
+        """Return whether the flag is known to have a scheduled change. FeatBit applies it even after a rollback."""
+        with suppress(RollbackRefused, FlagServiceUnavailable), expected_answers():
+            changes = self.api.get(f"{path}/pending-changes")["data"]
+            return any(change["type"] == "Schedule" and change["status"].startswith("Pending") for change in changes)
+        return False
 
 
 def _replace(split: list[Json], harmful: set[str], target: str) -> list[Json]:
@@ -46,5 +132,47 @@ def _replace(split: list[Json], harmful: set[str], target: str) -> list[Json]:
     Users of other variations keep their variation.
     """
     if {share["id"] for share in split} <= {*harmful, target}:
-        return [{"id": target, "rollout": [0, 1], "exptRollout": 1}]
+        return [_share(target, 0, 1)]
     return [{**share, "id": target} if share["id"] in harmful else share for share in split]
+
+
+def _identifiers(flag: PlannedFlag, definition: Json) -> dict[str, str]:
+    """Return FeatBit's ID of each variation, by the flag file's name."""
+    variations = definition["variations"]
+    names = name_variations(flag, variations, "FeatBit")
+    return {name: variation["id"] for name, variation in zip(names, variations, strict=True)}
+
+
+def _share(variation: str, start: float, end: float) -> Json:
+    return {"id": variation, "rollout": [start, end], "exptRollout": 1}
+
+
+def _width(share: Json) -> float:
+    start, end = share["rollout"]
+    return float(end - start)
+
+
+def _segments(rule: Json) -> list[AttributeValue]:
+    match rule["conditions"]:
+        case [{"property": attribute}] if attribute in _SEGMENT_PROPERTIES:
+            return []
+        case [{"property": attribute, "op": "IsOneOf", "value": values}]:
+            return segments_of(attribute, json.loads(values))
+        case [{"property": attribute, "op": "Equal", "value": value}]:
+            return segments_of(attribute, [value])
+        case _:
+            return []
+
+
+def _new_rule(rule: TargetingRule, variation: str) -> Json:
+    if rule.attribute in _SEGMENT_PROPERTIES:
+        raise TargetingNotUnderstood(f"FeatBit reserves the attribute {rule.attribute!r}; rename it")
+    condition = {"id": str(uuid4()), "property": rule.attribute, "op": "IsOneOf", "value": json.dumps(rule.values)}
+    return {
+        "id": str(uuid4()),
+        "name": f"Release: {rule.variation} by {rule.attribute}",
+        "dispatchKey": None,
+        "includedInExpt": False,
+        "conditions": [condition],
+        "variations": [_share(variation, 0, 1)],
+    }

@@ -1,25 +1,38 @@
-"""Rolls a flag back in the JSON or YAML file that flagd watches."""
+"""Rolls a flag back, and sets its split, in the JSON or YAML file that flagd watches."""
 
+import hashlib
 import json
+import os
 import shutil
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ruamel.yaml import YAML
 from ruamel.yaml.error import YAMLError
 
 from contracts.errors import SettingsError
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
 from operations.respond.rollback import CODE_DEFAULT, FlagServiceUnavailable, RollbackRefused, RollbackRequest
 from operations.respond.services.base import find_harmful, find_target
+from operations.respond.services.flagd_splits import read_targeting, write_targeting
 from operations.respond.services.flagd_targeting import gives_only, replace_variants, variant_name
+from operations.respond.splits import ServiceSplit, name_variations, understand
+
+_LOCK: Final = threading.Lock()  # rollbacks, access checks and release steps each have a thread
 
 
 class _FlagVersion(NamedTuple):
     definition: str
     edited_at: int
     """When someone else last changed the definition, in µs."""
+
+    @property
+    def revision(self) -> str:
+        return hashlib.sha256(self.definition.encode()).hexdigest()[:16]
 
 
 class FlagdFile:
@@ -31,8 +44,8 @@ class FlagdFile:
         self._path = path
         self._is_yaml = path.suffix in {".yaml", ".yml"}
         self._versions: dict[str, _FlagVersion] = {}
+        self._read_text = ""
         self._read_modified_at = 0
-        self._lock = threading.Lock()  # access checks have their own thread
         self.poll()
 
     def poll(self) -> None:
@@ -41,21 +54,52 @@ class FlagdFile:
         A flag that was edited after a signal is not rolled back. With only the file's modification time, an edit to one
         flag would block the rollback of all flags.
         """
-        with self._lock, suppress(OSError, ValueError, YAMLError, LookupError, TypeError, AttributeError):
+        with _LOCK, suppress(OSError, ValueError, YAMLError, LookupError, TypeError, AttributeError):
             if _modified_at(self._path) != self._read_modified_at:
                 self._read(YAML())
 
     def roll_back(self, rollback: RollbackRequest) -> str:
+        with self._editing() as yaml:
+            return self._change(yaml, rollback)
+
+    def read_split(self, flag: PlannedFlag) -> ServiceSplit:
+        with self._editing() as yaml:
+            key = flag.file.flag_key
+            definition = _find_flag(self._read(yaml)["flags"], key, self._path.name)
+            revision = self._versions[key].revision
+
+        if definition.get("state") == "DISABLED":
+            raise RollbackRefused(f"the flag is disabled in {self._path.name}; enable it, and serve {flag.control}")
+        variants = _variants(definition)
+        file_names = name_variations(flag, variants, self._path.name)
+        names = {variant["name"]: name for variant, name in zip(variants, file_names, strict=True)}
+        return understand(flag, read_targeting(flag, json.loads(json.dumps(definition, default=str)), names, revision))
+
+    def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
+        with self._editing() as yaml:
+            key = flag.file.flag_key
+            document = self._read(yaml)
+            if self._versions[key].revision != current.targeting.revision:
+                raise FlagServiceUnavailable(f"the flag in {self._path.name} has just been changed")
+            definition = _find_flag(document["flags"], key, self._path.name)
+            definition["targeting"] = write_targeting(flag, step.split, current.targeting)
+            self._write(document, yaml)
+
+    @contextmanager
+    def _editing(self) -> Iterator[YAML]:
+        """Lock the file, and give a parser for it. Raises FlagServiceUnavailable if the file is unusable."""
+        yaml = YAML()  # an instance is not thread-safe
+        yaml.preserve_quotes = True
         try:
-            with self._lock:
-                return self._change(self._path.resolve(), rollback)
+            with _LOCK:
+                yield yaml
         except OSError as error:
             raise FlagServiceUnavailable(f"{self._path} cannot be changed: {error.strerror}") from None
         except (ValueError, YAMLError):
             raise FlagServiceUnavailable(f"{self._path} has a syntax error") from None
 
     def _read(self, yaml: YAML) -> Any:  # noqa: ANN401 - JSON or YAML
-        text = self._path.read_text(encoding="utf-8-sig")
+        text = self._read_text = self._path.read_text(encoding="utf-8-sig")
         self._read_modified_at = _modified_at(self._path)
         document = yaml.load(text) if self._is_yaml else json.loads(text)
         for key, flag in _flags_by_key(document["flags"]):
@@ -64,13 +108,12 @@ class FlagdFile:
                 self._versions[key] = _FlagVersion(definition, self._read_modified_at)
         return document
 
-    def _change(self, path: Path, rollback: RollbackRequest) -> str:
-        yaml = YAML()  # an instance is not thread-safe
-        yaml.preserve_quotes = True
+    def _change(self, yaml: YAML, rollback: RollbackRequest) -> str:
+        path = self._path.resolve()
         document = self._read(yaml)
         key = rollback.signal.flag_key
         flag = _find_flag(document["flags"], key, path.name)
-        variants = [{"name": variant_name(name), "value": value} for name, value in flag["variants"].items()]
+        variants = _variants(flag)
         target = find_target(rollback, variants, path.name)["name"]
         harmful = {variant["name"] for variant in find_harmful(rollback, variants, path.name)}
         if flag.get("state") == "DISABLED":
@@ -84,17 +127,19 @@ class FlagdFile:
         serves_only_target = variant_name(flag.get("defaultVariant")) == target and gives_only(
             flag.get("targeting"), target
         )
-        if serves_only_target:
+        if serves_only_target and not rollback.may_restart:
             flag.pop("targeting", None)
 
-        self._write(path, document, yaml)
+        self._write(document, yaml)
         self._versions[key] = _FlagVersion(_definition(flag, document), edited_at)
         if serves_only_target:
             return f"Set the flag to {rollback.target} in {self._path.name}"
         return f"Replaced {' and '.join(sorted(harmful))} by {target} in {self._path.name}"
 
-    def _write(self, path: Path, document: object, yaml: YAML) -> None:
-        draft = path.with_name(f".{path.name}.tmp")
+    def _write(self, document: object, yaml: YAML) -> None:
+        """Replace the file, unless somebody has changed it since it was read."""
+        path = self._path.resolve()
+        draft = path.with_name(f".{path.name}.{os.getpid()}.tmp")
         with draft.open("w", encoding="utf-8") as file:
             if self._is_yaml:
                 yaml.dump(document, file)
@@ -102,7 +147,14 @@ class FlagdFile:
                 print(json.dumps(document, indent=2, ensure_ascii=False), file=file)
         shutil.copymode(path, draft)
         shutil.copy(path, f"{path}.{self._read_modified_at}.bak")
+        if path.read_text(encoding="utf-8-sig") != self._read_text:
+            draft.unlink()
+            raise FlagServiceUnavailable(f"{self._path} has just been changed")
         draft.replace(path)
+
+
+def _variants(flag: Any) -> list[dict[str, Any]]:  # noqa: ANN401 - JSON or YAML
+    return [{"name": variant_name(name), "value": value} for name, value in flag["variants"].items()]
 
 
 def _flags_by_key(flags: Any) -> list[tuple[str, Any]]:  # noqa: ANN401 - JSON or YAML

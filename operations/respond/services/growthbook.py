@@ -1,7 +1,13 @@
 """Rolls a flag back in GrowthBook."""
 
+from http import HTTPStatus
+from typing import Final
+
 from operations.respond.rollback import CODE_DEFAULT, RollbackRequest
-from operations.respond.services.base import HttpService, check_environment, parse_timestamp, url_path
+from operations.respond.services.api import NotFound
+from operations.respond.services.base import HttpService, Json, check_environment, parse_timestamp, url_path
+
+_SERVED: Final = f"{CODE_DEFAULT}, also for any feature that has this one as a prerequisite"
 
 
 class GrowthBook(HttpService):
@@ -10,15 +16,24 @@ class GrowthBook(HttpService):
     default_url = "https://api.growthbook.io"
     token_prefix = "Bearer "  # noqa: S105 - no secret
     needs = ("FLAGS_TOKEN", "--environment")
+    retried = frozenset({HTTPStatus.CONFLICT})  # another request changed the feature at the same time
 
     def roll_back(self, rollback: RollbackRequest) -> str:
-        path = url_path("/api/v2/features/{}", rollback.signal.flag_key)
-        feature = self.api.get(path)["feature"]
+        path, feature = self._read(rollback.signal.flag_key)
         if environments := feature.get("environments"):
             check_environment(self.environment, environments)
         rollback.check_disabling()
-        rollback.authorize(parse_timestamp(feature["dateUpdated"]), "disable the feature in GrowthBook", CODE_DEFAULT)
+        rollback.authorize(parse_timestamp(feature["dateUpdated"]), "disable the feature in GrowthBook", _SERVED)
 
         change = {"environments": {self.environment: False}, "reason": rollback.signal.summary}
         self.api.send("POST", f"{path}/toggle", change)
-        return f"Disabled the feature in GrowthBook, so users get {CODE_DEFAULT}"
+        return f"Disabled the feature in GrowthBook, so users get {_SERVED}"
+
+    def _read(self, key: str) -> tuple[str, Json]:
+        """Return the feature and its path. Servers before 4.4 have the same requests only under `/api/v1`."""
+        path = url_path("/api/v2/features/{}", key)
+        try:
+            return path, self.api.get(path)["feature"]
+        except NotFound:
+            path = url_path("/api/v1/features/{}", key)
+            return path, self.api.get(path)["feature"]

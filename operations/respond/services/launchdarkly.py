@@ -1,66 +1,142 @@
-"""Rolls a flag back in LaunchDarkly."""
+"""Rolls a flag back, and sets its split, in LaunchDarkly."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from http import HTTPStatus
+from typing import Final
 
-from operations.respond.rollback import RollbackRequest
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
+from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
+from operations.respond.services.api import BadRequest
 from operations.respond.services.base import HttpService, Json, check_environment, find_harmful, find_target, url_path
+from operations.respond.services.launchdarkly_splits import read_targeting, write_targeting
+from operations.respond.splits import ServiceSplit, understand
+
+_SEMANTIC_PATCH: Final = "application/json; domain-model=launchdarkly.semanticpatch"
+_DEPENDENTS: Final = "and the off variation of any flag that has this one as a prerequisite"
 
 
 class LaunchDarkly(HttpService):
-    """Turns the flag off if that affects only the harmful variation's users; otherwise replaces that variation."""
+    """A rollback replaces the harmful variation, and turns the flag off only if LaunchDarkly rejects that.
+
+    A flag that is off also turns off all flags that have it as a prerequisite.
+    """
 
     default_url = "https://app.launchdarkly.com"
     retried = frozenset({HTTPStatus.CONFLICT})  # another request changed the flag at the same time
 
     def roll_back(self, rollback: RollbackRequest) -> str:
-        path = url_path("/api/v2/flags/{}/{}", self.project, rollback.signal.flag_key)
-        flag = self.api.get(path)
-        check_environment(self.environment, flag["environments"])
-        state = flag["environments"][self.environment]
-        target = find_target(rollback, flag["variations"], "LaunchDarkly")
-        target_index = flag["variations"].index(target)
+        key = rollback.signal.flag_key
+        flag, state = self._read(key)
+        target = flag["variations"].index(find_target(rollback, flag["variations"], "LaunchDarkly"))
         harmful = {*map(flag["variations"].index, find_harmful(rollback, flag["variations"], "LaunchDarkly"))}
-        served = dict(_served_variations(state))
-        if {*served.values()} <= {*harmful, target_index}:
-            return self._turn_off(rollback, path, flag, target)
+        served = _served_variations(state)
+        if not served:
+            return self._turn_off(rollback, flag, target)
 
         rollback.authorize(state["lastModified"] * 1000, "replace the variation in LaunchDarkly", rollback.target)
-        patch = []
-        for pointer, index in served.items():
-            if index in harmful:  # the "test" operation fails if somebody has just reordered the rules
-                location = f"/environments/{self.environment}/{pointer}"
-                patch.append({"op": "test", "path": location, "value": index})
-                patch.append({"op": "replace", "path": location, "value": target_index})
+        patch = [*_replacements(state, harmful, target)]
         if not patch:
             return "No rule in LaunchDarkly serves the variation any more"
-        self.api.send("PATCH", path, patch)
-        return f"Replaced the variation in LaunchDarkly, so its users get {rollback.target}"
+        try:
+            warning = self._force(key, self._in_environment(patch))
+        except RollbackRefused:
+            if self._read(key)[1] != state:
+                raise FlagServiceUnavailable("the flag in LaunchDarkly has just been changed") from None
+            if served - {*harmful, target}:
+                raise
+            return self._turn_off(rollback, flag, target)  # a running experiment of LaunchDarkly locks its rule
+        return f"Replaced the variation in LaunchDarkly, so its users get {rollback.target}{warning}"
 
-    def _turn_off(self, rollback: RollbackRequest, path: str, flag: Json, target: Json) -> str:
+    def read_split(self, flag: PlannedFlag) -> ServiceSplit:
+        definition, state = self._read(flag.file.flag_key)
+        return understand(flag, read_targeting(flag, definition["variations"], state))
+
+    def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
+        patch = write_targeting(flag, step.split, current.targeting)
+        self.api.send("PATCH", self._path(flag.file.flag_key), self._in_environment(patch))
+
+    def _path(self, key: str) -> str:
+        return url_path("/api/v2/flags/{}/{}", self.project, key)
+
+    def _read(self, key: str) -> tuple[Json, Json]:
+        """Return a flag, and its state in the environment."""
+        flag = self.api.get(self._path(key))
+        check_environment(self.environment, flag["environments"])
+        return flag, flag["environments"][self.environment]
+
+    def _in_environment(self, patch: list[Json]) -> list[Json]:
+        return [{**operation, "path": f"/environments/{self.environment}/{operation['path']}"} for operation in patch]
+
+    def _turn_off(self, rollback: RollbackRequest, flag: Json, target: int) -> str:
         """Turn the flag off, with the target as its off variation. LaunchDarkly's default is the last variation."""
         state = flag["environments"][self.environment]
-        rollback.authorize(state["lastModified"] * 1000, "turn the flag off in LaunchDarkly", rollback.target)
+        served = f"{rollback.target}, {_DEPENDENTS}"
+        rollback.authorize(state["lastModified"] * 1000, "turn the flag off in LaunchDarkly", served)
 
         instructions = [{"kind": "turnFlagOff"}]
-        if state.get("offVariation") != flag["variations"].index(target):
-            instructions.insert(0, {"kind": "updateOffVariation", "variationId": target["_id"]})
+        if state.get("offVariation") != target:
+            instructions.insert(0, {"kind": "updateOffVariation", "variationId": flag["variations"][target]["_id"]})
         change = {"environmentKey": self.environment, "instructions": instructions}
-        self.api.send("PATCH", path, change, "application/json; domain-model=launchdarkly.semanticpatch")
-        return f"Turned the flag off in LaunchDarkly, so users get {rollback.target}"
+        warning = self._force(rollback.signal.flag_key, change, _SEMANTIC_PATCH)
+        return f"Turned the flag off in LaunchDarkly, so users get {served}{warning}"
+
+    def _force(self, key: str, patch: object, content_type: str = "application/json") -> str:
+        """Send a patch, even if it conflicts with a scheduled change or an approval request. Then return a warning."""
+        try:
+            self.api.send("PATCH", self._path(key), patch, content_type)
+        except BadRequest:
+            self.api.send("PATCH", f"{self._path(key)}?ignoreConflicts=true", patch, content_type)
+            return ". That conflicts with a scheduled change or an approval request of the flag; delete it"
+        return ""
 
 
-def _served_variations(state: Json) -> Iterator[tuple[str, int | None]]:
-    """Yield each place where an environment serves a variation: its JSON pointer, and the variation's index."""
-    if state.get("on") is False or state.get("prerequisites"):
-        yield "offVariation", state.get("offVariation")
-
-    rules = {"fallthrough": state.get("fallthrough") or {}}
+def _rules(state: Json) -> Iterator[tuple[str, Json]]:
+    """Yield each part of an environment that has a `variation` or a `rollout`, with its JSON pointer."""
+    yield "fallthrough", state.get("fallthrough") or {}
     for kind in ("targets", "contextTargets", "rules"):
-        rules |= {f"{kind}/{number}": rule for number, rule in enumerate(state.get(kind) or ())}
-    for pointer, rule in rules.items():
+        for number, rule in enumerate(state.get(kind) or ()):
+            yield f"{kind}/{number}", rule
+
+
+def _shares(rule: Json) -> list[Json]:
+    return [*(rule.get("rollout") or {}).get("variations", ())]
+
+
+def _served_variations(state: Json) -> set[int | None]:
+    """Return the indexes of the variations that an environment serves."""
+    served = {state.get("offVariation")} if state.get("on") is False or state.get("prerequisites") else set()
+    for _, rule in _rules(state):
+        served.update(share["variation"] for share in _shares(rule) if share["weight"])
         if rule.get("variation") is not None:
-            yield f"{pointer}/variation", rule["variation"]
-        for number, share in enumerate((rule.get("rollout") or {}).get("variations", ())):
-            if share["weight"]:
-                yield f"{pointer}/rollout/variations/{number}/variation", share["variation"]
+            served.add(rule["variation"])
+    return served
+
+
+def _replacements(state: Json, harmful: Collection[int], target: int) -> Iterator[Json]:
+    """Yield the JSON Patch that serves the target in place of the harmful variations.
+
+    That includes the off variation, in case a person turns the flag off next. The operation `test` fails if somebody
+    has just reordered the rules.
+    """
+
+    def replace(pointer: str, old: int, new: int) -> list[Json]:
+        return [{"op": "test", "path": pointer, "value": old}, {"op": "replace", "path": pointer, "value": new}]
+
+    if state.get("offVariation") in harmful:
+        yield from replace("offVariation", state["offVariation"], target)
+    for pointer, rule in _rules(state):
+        if rule.get("variation") in harmful:
+            yield from replace(f"{pointer}/variation", rule["variation"], target)
+
+        # Moving weights keeps each variation listed once, but would shift the users of a third variation.
+        shares = _shares(rule)
+        others = [share for share in shares if share["variation"] not in harmful]
+        moves_weights = [share["variation"] for share in others] == [target]
+        for number, share in enumerate(shares):
+            place = f"{pointer}/rollout/variations/{number}"
+            weight = 0 if share["variation"] in harmful else sum(each["weight"] for each in shares)
+            if moves_weights and share["weight"] != weight:
+                yield from replace(f"{place}/weight", share["weight"], weight)
+            elif share["weight"] and share["variation"] in harmful:
+                yield from replace(f"{place}/variation", share["variation"], target)

@@ -1,6 +1,7 @@
 """Rolls a flag back in Optimizely."""
 
 import json
+from http import HTTPStatus
 from typing import Final
 
 from operations.respond.rollback import RollbackRefused, RollbackRequest
@@ -15,6 +16,7 @@ class Optimizely(HttpService):
     default_url = "https://api.optimizely.com"
     token_prefix = "Bearer "  # noqa: S105 - no secret
     pause_s = 0.6  # two requests per second are allowed
+    retried = frozenset({HTTPStatus.CONFLICT})  # another request changed the ruleset at the same time
 
     def roll_back(self, rollback: RollbackRequest) -> str:
         flag = url_path("/flags/v1/projects/{}/flags/{}", self.project, rollback.signal.flag_key)

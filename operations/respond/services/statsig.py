@@ -21,7 +21,7 @@ class Statsig(HttpService):
     default_url = "https://statsigapi.net"
     token_header = "STATSIG-API-KEY"  # noqa: S105 - no secret
     headers: ClassVar[Mapping[str, str]] = {"STATSIG-API-VERSION": "20240601"}
-    pause_s = 0.6  # about 1,800 changes are allowed in 15 minutes
+    pause_s = 1.0  # about 900 changes are allowed in 15 minutes
     needs = ("FLAGS_TOKEN",)
 
     def roll_back(self, rollback: RollbackRequest) -> str:
@@ -35,7 +35,7 @@ class Statsig(HttpService):
 
         names = _harmful_groups(rollback, experiment["groups"])
         groups = f"the group {' and '.join(names)} in Statsig"
-        rollback.authorize(round(experiment["lastModifiedTime"] * 1000), f"disable {groups}", _DEFAULTS)
+        rollback.authorize(_changed_at(experiment), f"disable {groups}", _DEFAULTS)
         self.api.send("POST", f"{path}/disable_groups", {"group_names": names})
         return f"Disabled {groups}, so its users get {_DEFAULTS}"
 
@@ -43,9 +43,15 @@ class Statsig(HttpService):
         path = url_path("/console/v1/gates/{}", rollback.signal.flag_key)
         gate = self.api.get(path)["data"]
         rollback.check_disabling()
-        rollback.authorize(round(gate["lastModifiedTime"] * 1000), "disable the gate in Statsig", "false")
+        served = "false, also in the rules of other gates and experiments that refer to it"
+        rollback.authorize(_changed_at(gate), "disable the gate in Statsig", served)
         self.api.send("PUT", f"{path}/disable")
-        return "Disabled the gate in Statsig, so users get false"
+        return f"Disabled the gate in Statsig, so users get {served}"
+
+
+def _changed_at(entity: Json) -> int:
+    """Return when a gate or an experiment was last changed, in µs; 0 if it was never changed."""
+    return round((entity["lastModifiedTime"] or 0) * 1000)
 
 
 def _harmful_groups(rollback: RollbackRequest, groups: Sequence[Json]) -> list[str]:

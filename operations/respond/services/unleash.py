@@ -1,23 +1,110 @@
-"""Rolls a flag back in Unleash."""
+"""Rolls a flag back, and sets its split, in Unleash."""
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
 from operations.respond.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
-from operations.respond.services.base import HttpService, check_environment, parse_timestamp, url_path
+from operations.respond.services.base import HttpService, Json, check_environment, parse_timestamp, url_path
+from operations.respond.services.unleash_splits import (
+    TOTAL_WEIGHT,
+    active_strategies,
+    new_strategy,
+    read_targeting,
+    variant_value,
+    weighted_variants,
+)
+from operations.respond.splits import ServiceSplit, Targeting, TargetingRule, rules_for, understand
 
 
 class Unleash(HttpService):
-    """Disables the flag. The time of its last change comes from its event log, since the flag does not record it."""
+    """A rollback disables the flag. If other flags depend on it, the harmful variant is replaced instead.
+
+    The time of a flag's last change comes from its event log, since the flag does not record it.
+    """
 
     _NO_CHANGE: Final = re.compile("tagged|favorited|stale|metadata|link")
 
     def roll_back(self, rollback: RollbackRequest) -> str:
         key = rollback.signal.flag_key
-        path = url_path("/api/admin/projects/{}/features/{}", self.project, key)
-        environments = self.api.get(path)["environments"]
-        check_environment(self.environment, [environment["name"] for environment in environments])
+        flag, environment = self._read(key)
+        changed_at = self._changed_at(key)
+        children = flag.get("children") or ()
+        if children and (replacements := _without_harm(rollback, active_strategies(environment))):
+            rollback.authorize(changed_at, "replace the variant in Unleash", rollback.target)
+            for strategy, variants in replacements.items():
+                patch = [{"op": "replace", "path": "/variants", "value": variants}]
+                self.api.send("PATCH", self._path(key, "strategies", strategy), patch)
+            return f"Replaced the variant in Unleash, so its users get {rollback.target}"
 
+        served = CODE_DEFAULT
+        if children:
+            served += f", and lose the flags that depend on it: {', '.join(children)}"
+        rollback.check_disabling()
+        rollback.authorize(changed_at, "disable the flag in Unleash", served)
+        self.api.send("POST", self._path(key, "off"))
+        return f"Disabled the flag in Unleash, so users get {served}"
+
+    def read_split(self, flag: PlannedFlag) -> ServiceSplit:
+        _, environment = self._read(flag.file.flag_key)
+        return understand(flag, read_targeting(flag, environment))
+
+    def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
+        """Change one strategy at a time, exclusions first, so that no state in between serves more than the step.
+
+        Unleash has no revisions. A step enables only a flag that it has found disabled, so it cannot undo a rollback
+        that disables the flag meanwhile.
+        """
+        key = flag.file.flag_key
+        targeting = current.targeting
+        last = targeting.native
+        self._set_rules(flag, rules_for(flag, step.split, targeting), targeting)
+        if current.split.share != step.split.share:
+            patch = [
+                {"op": "test", "path": "/variants", "value": last["variants"]},
+                {"op": "replace", "path": "/variants", "value": weighted_variants(flag, step.split, targeting)},
+            ]
+            self.api.send("PATCH", self._path(key, "strategies", last["id"]), patch)
+        if not targeting.is_on:
+            self.api.send("POST", self._path(key, "on"))
+
+    def _set_rules(self, flag: PlannedFlag, rules: Sequence[TargetingRule], targeting: Targeting) -> None:
+        """Delete and add strategies. New exclusions go first, and new inclusions just before the last strategy."""
+        key = flag.file.flag_key
+        last = targeting.native
+        orders = [rule.native["sortOrder"] for rule in targeting.rules]
+        before_all = min([*orders, last["sortOrder"]]) - 1
+        after_rules = max([*orders, before_all]) + 1
+        strategies = [
+            new_strategy(rule, targeting, after_rules if rule.variation == flag.candidate else before_all)
+            for rule in rules
+            if rule.native is None
+        ]
+
+        for rule in targeting.rules:
+            if rule not in rules:
+                self.api.send("DELETE", self._path(key, "strategies", rule.native["id"]))
+        if any(strategy["sortOrder"] >= last["sortOrder"] for strategy in strategies):
+            moved = [{"id": last["id"], "sortOrder": after_rules + 1}]
+            self.api.send("POST", self._path(key, "strategies", "set-sort-order"), moved)
+        for strategy in strategies:
+            self.api.send("POST", self._path(key, "strategies"), strategy)
+
+    def _path(self, key: str, *parts: str) -> str:
+        """Return the path of something in a flag's environment."""
+        template = "/api/admin/projects/{}/features/{}/environments/{}" + "/{}" * len(parts)
+        return url_path(template, self.project, key, self.environment, *parts)
+
+    def _read(self, key: str) -> tuple[Json, Json]:
+        """Return a flag, and its state in the environment."""
+        flag = self.api.get(url_path("/api/admin/projects/{}/features/{}", self.project, key))
+        environments = {environment["name"]: environment for environment in flag["environments"]}
+        check_environment(self.environment, environments)
+        return flag, environments[self.environment]
+
+    def _changed_at(self, key: str) -> int:
         try:
             events = self.api.get(url_path("/api/admin/search/events?feature=IS:{}", key))["events"]
         except RollbackRefused:  # older servers have only this endpoint, which newer servers deprecate
@@ -27,8 +114,29 @@ class Unleash(HttpService):
         for event in events:
             if event.get("environment") in {None, self.environment} and not self._NO_CHANGE.search(event["type"]):
                 changed_at = max(changed_at, parse_timestamp(event["createdAt"]))
-        rollback.check_disabling()
-        rollback.authorize(changed_at, "disable the flag in Unleash", CODE_DEFAULT)
+        return changed_at
 
-        self.api.send("POST", path + url_path("/environments/{}/off", self.environment))
-        return f"Disabled the flag in Unleash, so users get {CODE_DEFAULT}"
+
+def _without_harm(rollback: RollbackRequest, strategies: Sequence[Json]) -> dict[str, list[Json]]:
+    """Return new variants for each strategy that has the harmful variant, by its ID.
+
+    Returns none unless variants alone can stop the harm, and all other users keep their variant. Unleash sorts variants
+    by name, so moving a weight past a third variant would shift that variant's users.
+    """
+    variants = [variant for strategy in strategies for variant in strategy.get("variants") or ()]
+    target = next(
+        (variant for variant in variants if rollback.is_target(variant["name"], variant_value(variant))), None
+    )
+    if target is None or not all(strategy.get("variants") for strategy in strategies):
+        return {}
+
+    replacements: dict[str, list[Json]] = {}
+    for strategy in strategies:
+        harmful = [each for each in strategy["variants"] if rollback.is_harmful(each["name"], variant_value(each))]
+        others = [each for each in strategy["variants"] if each not in harmful and each["name"] != target["name"]]
+        if harmful and any(variant["weight"] for variant in others):
+            return {}
+        if harmful:
+            unserved = [{**variant, "weight": 0, "weightType": "fix"} for variant in (*harmful, *others)]
+            replacements[strategy["id"]] = [*unserved, {**target, "weight": TOTAL_WEIGHT, "weightType": "variable"}]
+    return replacements

@@ -1,4 +1,4 @@
-"""The tutorial leads from `evidence init` to a verified rollback, in both languages."""
+"""The tutorial leads from `evidence init` through a release to a verified rollback and a restart, in both languages."""
 
 import json
 import re
@@ -44,17 +44,24 @@ def service(language, broker):
 
 
 @pytest.mark.embedded
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("language", ["python", "ts"])
 def test_the_tutorial_ends_in_a_verified_rollback(language, tmp_path, monkeypatch, request):
     if language == "ts":
         request.getfixturevalue("node")
     monkeypatch.chdir(tmp_path)
-    rehearse(Terminal(tmp_path), exchanges("2. Describe the release", PAGE))
+    terminal = Terminal(tmp_path)
+    rehearse(terminal, exchanges("2. Describe the release", PAGE))
     Path("flagd.json").write_text(block("2. Describe the release", "json"))
 
     _, *arguments = shlex.split(block("3. Start the pipeline", "sh"))
     production = {"EVIDENCE_LAKE": "production", "EVIDENCE_KAFKA_SECURITY_PROTOCOL": "SSL", "APPRISE_URLS": "invalid"}
     log = tmp_path / "dev.log"
+
+    def take(chapter, result):
+        rehearse(terminal, exchanges(chapter, PAGE))
+        until(lambda: result in log.read_text(), 180, result)
+
     with running(production, *arguments, "--port=0", "--broker-port=0", log=log) as dev:
         try:
             until(lambda: "All data is temporary" in log.read_text(), 120, "the start")
@@ -62,11 +69,17 @@ def test_the_tutorial_ends_in_a_verified_rollback(language, tmp_path, monkeypatc
             with service(language, broker):
                 expected = {*block("4. Send traffic", "text").splitlines()}
                 until(lambda: expected <= {*log.read_text().splitlines()}, 60, "the names of the events")
+                terminal.type(re.search("export .+", log.read_text())[0])
+                take("5. Start the canary", "Step 1, canary: verified")
                 until(lambda: "$0.0034" in get(page).text, 60, "the cost on the page")
+                take("6. Start the A/B test", "Step 2, ab: verified")
                 Path("outage").touch()
                 until(lambda: "rolled back: " in log.read_text(), 150, "the rollback")
                 until(lambda: re.search(r"<h1>Rolled back [^<]+, verified", get(page).text), 60, "the headline")
                 assert "the responder rolls this flag back" in get(page).text
+                if language == "python":
+                    until(lambda: "Start the canary again" in log.read_text(), 240, "the request for approval")
+                    take("8. Repair and restart", "Step 4, canary: verified")
         finally:
             dev.send_signal(signal.SIGINT)
             assert dev.wait(60) == 0, log.read_text()

@@ -57,7 +57,7 @@ class Double:
                 self.end_headers()
                 self.wfile.write(json.dumps(body).encode())
 
-            do_POST = do_PATCH = do_PUT = do_GET  # noqa: N815 - the server calls them
+            do_POST = do_PATCH = do_PUT = do_DELETE = do_GET  # noqa: N815 - the server calls them
 
             def log_message(self, *_):
                 pass
@@ -166,13 +166,20 @@ def optimizely(changed):
     return Double("Bearer token", answers, ("PATCH", path, patch), "application/json-patch+json", reply=reply)
 
 
+class PatchTestFailed(Exception):
+    """The operation `test` of a JSON Patch has failed."""
+
+
 def apply_patch(document, patch):
     for step in patch:
         *parents, last = step["path"].split("/")[1:]
         place = document
         for name in parents:
             place = place[int(name) if name.isdigit() else name]
-        place[last] = step["value"]
+        if step["op"] != "test":
+            place[last] = step["value"]
+        elif place[last] != step["value"]:
+            raise PatchTestFailed(step["path"])
     return document
 
 

@@ -1,0 +1,145 @@
+"""Turns a flag file with a release plan, and the steps taken so far, into an ordinary flag file with `states`.
+
+Workers publish the result to the lake, so the join, the rules, the views and the readout need not know about plans.
+"""
+
+import io
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time, timedelta
+from functools import cached_property, lru_cache
+from typing import Any, Final
+
+from ruamel.yaml import YAML
+from ruamel.yaml.comments import CommentedMap, CommentedSeq
+
+from contracts.exclusions import AttributeValue
+from contracts.flag_files import State
+from contracts.flags import Contract, load_contract
+from contracts.release_plan import SHARE_DIGITS, ReleasePlan, Stage
+from contracts.release_steps import ReleaseHistory, Split, Step
+from contracts.times import MIN_TIME, format_time, to_microseconds
+from contracts.yaml_lines import read_yaml
+
+STATE_OF_STAGE: Final[Mapping[str, State]] = {
+    "internal": "internal",
+    "canary": "canary",
+    "ab": "ab",
+    "expand": "decision",
+}
+
+
+@dataclass(frozen=True)
+class PlannedFlag:
+    """A flag file that has a release plan, with the flag's log of steps."""
+
+    file: Contract
+    records: tuple[Step, ...] = ()
+
+    @property
+    def plan(self) -> ReleasePlan:
+        if self.file.plan is None:
+            raise ValueError(f"{self.file.file} has no release plan")
+        return self.file.plan
+
+    @cached_property
+    def history(self) -> ReleaseHistory:
+        return ReleaseHistory(self.records, self.file.experiment_key)
+
+    @property
+    def control(self) -> str:
+        return self.file.control or "control"
+
+    @property
+    def candidate(self) -> str:
+        return next(name for name in self.file.allocation if name != self.control)
+
+    @property
+    def exclusions(self) -> list[AttributeValue]:
+        """The exclusions of the flag file that a flag service can apply: those with an attribute and a value."""
+        return [excluded for excluded in self.file.excluded_values if excluded.value is not None]
+
+    @property
+    def next_stage(self) -> Stage | None:
+        """The stage that comes next: the first one after a stop, and None after the last one."""
+        stage = self.history.stage
+        if stage is None or self.history.stop:
+            return self.plan.stages[0]
+        following: dict[Stage, Stage] = {"internal": "canary", "canary": "ab", "ab": "expand"}
+        return following.get(stage)
+
+    def split_of(self, stage: Stage) -> Split:
+        """Return the split of a stage. It keeps all exclusions, and nobody who has the candidate loses it."""
+        shares = {"internal": 0, "canary": self.plan.canary, "ab": self.file.allocation[self.candidate], "expand": 1}
+        before = self.history.split
+        included = before.included if before.serves_candidate else self.plan.internal_users
+        return Split.of(max(shares[stage], before.share), included, [*before.excluded, *self.exclusions])
+
+    @lru_cache(maxsize=1_024)  # noqa: B019 - takes 80 ms, and workers ask for an equal flag every few seconds
+    def contract(self) -> Contract:
+        """Return the ordinary flag file that stands for the plan after these steps. Comments are kept."""
+        content = read_yaml(self.file.text, self.file.file).content
+        experiment = content["experiment"]
+        position = [*experiment].index("release")
+        del experiment["release"]
+        experiment.ca.items.pop("release", None)
+
+        stages = {step.kind: step for step in self.history.attempt if step.kind in STATE_OF_STAGE}
+        experiment.insert(position, "states", _states([*stages.values()]))
+        if (test := stages.get("ab")) and test.since:
+            experiment.insert(position, "decisionDate", _decision_date(test.since, self.plan.test).isoformat())
+        if compared := stages.get("ab") or stages.get("canary"):
+            share = compared.split.share
+            experiment["allocation"] = _inline({self.control: round(1 - share, SHARE_DIGITS), self.candidate: share})
+
+        # Internal users keep the candidate. They are not assigned at random, so they are left out from the canary on.
+        unrandomised = stages["canary"].split.included if "canary" in stages else ()
+        left_out = [*self.history.split.excluded, *unrandomised]
+        _add_exclusions(content["flag"], [segment for segment in left_out if segment not in self.file.exclusions])
+        if self.file.attributes is not None:  # an exclusion needs its attribute, even if an edit has removed it
+            needed = {segment.attribute for segment in left_out}.difference(self.file.attributes)
+            experiment["attributes"].extend(sorted(needed))
+        return load_contract(_dump(content), self.file.file)
+
+
+def _states(stages: Sequence[Step]) -> list[CommentedMap]:
+    """Return the entries of `states`. Their times ascend even if the clocks of the steps disagree."""
+    if not stages:
+        return [_inline({"state": "offline", "from": format_time(MIN_TIME)})]
+
+    entries = []
+    since = 0
+    for step in stages:
+        since = max(to_microseconds(step.since or step.approved_at), since + 1)
+        entries.append(_inline({"state": STATE_OF_STAGE[step.kind], "from": format_time(since, "microseconds")}))
+    return entries
+
+
+def _decision_date(start: datetime, length: int) -> date:
+    """Return the first day that begins when the test has lasted `length` µs, or later."""
+    end = start.astimezone(UTC) + timedelta(microseconds=length)
+    return end.date() + timedelta(days=end.time() != time())
+
+
+def _add_exclusions(flag: dict[str, Any], segments: Sequence[AttributeValue]) -> None:
+    if not segments:
+        return
+    assignment = flag["assignment"] = flag.get("assignment") or CommentedMap()
+    entries = [_inline({segment.attribute: segment.value}) for segment in dict.fromkeys(segments)]
+    exclusions = assignment["exclusions"] = CommentedSeq([*assignment.get("exclusions", ()), *entries])
+    exclusions.fa.set_flow_style()
+
+
+def _inline(fields: Mapping[str, object]) -> CommentedMap:
+    block = CommentedMap(fields)
+    block.fa.set_flow_style()
+    return block
+
+
+def _dump(content: object) -> str:
+    yaml = YAML()
+    yaml.width = 10_000
+    yaml.indent(mapping=2, sequence=4, offset=2)
+    text = io.StringIO()
+    yaml.dump(content, text)
+    return text.getvalue()

@@ -1,0 +1,57 @@
+"""Reads a release and records a person's approvals, for `evidence release`. It never changes a flag."""
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from contracts.errors import EvidenceError, UnknownFlag
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
+from operations.release.approvals import StepNotPossible, new_step
+from readout.live.protection import running_responders
+from signals.responses import ResponderPresence, read_presences
+from sinks.committing.contract_store import planned_flag, releases_of
+from sinks.committing.lineage import read_lake_id
+from sinks.committing.step_store import StepStore
+from sinks.storage import Storage
+
+
+@dataclass(frozen=True, slots=True)
+class ReleaseDesk:
+    """One flag's release in a lake."""
+
+    storage: Storage
+    flag_key: str
+
+    def read(self) -> PlannedFlag:
+        """Return the flag file that workers use, with its steps. Raises EvidenceError if it has no plan."""
+        read_lake_id(self.storage)
+        releases = releases_of(self.storage, self.flag_key)
+        if not releases:
+            raise UnknownFlag(f"the lake has no flag {self.flag_key}; check its key, and that a worker has its file")
+        flag = planned_flag(self.storage, releases[-1])
+        if flag is None:
+            fix = "replace states and decisionDate by a line such as release: {canary: 5%, test: 14d}"
+            raise EvidenceError(f"the flag file of {self.flag_key} has no release plan; {fix}")
+        return flag
+
+    def record(self, flag: PlannedFlag, step: Step) -> None:
+        """Add a record, unless the release has moved on since `flag` was read. Then raise StepNotPossible."""
+        while not StepStore(self.storage).append(step, flag.records):
+            seen, flag = flag, self.read()
+            if not flag.history.has_same_outcomes(seen.history.steps):
+                raise StepNotPossible("the release has just taken another step, so nothing was recorded; look again")
+
+    def stop(self, now: datetime, by: str, why: str | None) -> Step:
+        """Approve a rollback, whatever else is going on. Return the rollback that is pending, if there is one."""
+        while True:
+            flag = self.read()
+            history = flag.history
+            if history.pending and history.pending.kind == "stop":
+                return history.pending
+            split = history.split.without(history.pending.split.excluded if history.pending else ()).stopped()
+            step = new_step(flag, "stop", split, now, by=by, why=why)
+            if StepStore(self.storage).append(step, flag.records):
+                return step
+
+    def responders(self, now: datetime) -> list[ResponderPresence]:
+        return running_responders(read_presences(self.storage), now)

@@ -1,0 +1,109 @@
+"""Says what people must be told about a release. Pure; the conductor sends each notice once."""
+
+from collections.abc import Iterator, Sequence
+from datetime import timedelta
+from typing import Final, NamedTuple
+
+from contracts.release_plan import StepKind
+from contracts.release_steps import BY_PLAN, Step
+from operations.release.decision import Situation, takeover
+from readout.release import words
+from readout.release.rows import ProposedStep, ReleaseProgress
+
+PROPAGATION_TIME: Final = timedelta(minutes=10)
+"""How long the traffic may differ from a new split before people are told."""
+
+
+class Notice(NamedTuple):
+    """A notification about a release."""
+
+    key: str
+    """Notices with the same key are sent once. A step's request for approval and its result share a key."""
+    title: str
+    lines: Sequence[str]
+    needs_action: bool = False
+
+
+def notices(situation: Situation) -> Iterator[Notice]:
+    """Yield the notices that apply now. The responder's own loop reports rollbacks."""
+    flag = situation.flag
+    history = flag.history
+    progress = situation.progress
+    last = history.last
+    if last and last.kind != "stop" and (notice := _about_step(situation, last)):
+        yield notice
+    if history.pending:
+        return
+
+    problem = situation.refusal or (takeover(flag, situation.service) if situation.service else None)
+    if problem and not situation.has_open_signal and not history.stop:
+        yield _halted(situation, f"{problem[0].upper()}{problem[1:]}.")
+    elif progress and (step := progress.ready) and not step.is_automatic:
+        yield _request_approval(situation, progress, step)
+    elif progress and (notice := _about_traffic(situation, progress)):
+        yield notice
+
+
+def _about_step(situation: Situation, step: Step) -> Notice | None:
+    action = words.ACTIONS[step.kind]
+    key = _key(step.number, step.kind)
+    if step.is_taken:
+        lines = [f"The flag serves {words.describe_split(step.split)}.", words.describe_approval(step)]
+        return Notice(key, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines)
+    if step.status == "refused":
+        return _halted(situation, step.detail)
+    if step.status == "dropped" and step.by != BY_PLAN:
+        return Notice(
+            f"{key}-dropped", f"Step not taken: {step.flag_key}", [f"{action}: {step.detail}"], needs_action=True
+        )
+
+    progress = situation.progress
+    if step.is_pending and step.by == BY_PLAN and progress and not (situation.sets_splits or progress.has_responder):
+        return Notice(key, f"{action}: {step.flag_key}", [words.instruction(step.split)], needs_action=True)
+    return None
+
+
+def _request_approval(situation: Situation, progress: ReleaseProgress, step: ProposedStep) -> Notice:
+    file = situation.flag.file
+    lines = [
+        *filter(None, [step.because]),
+        words.describe_next(progress),
+        f"The flag is unchanged; {file.owner or 'a person'} decides:",
+        words.approval_command(file.flag_key, step),
+    ]
+    key = _key(situation.flag.history.next_number, step.kind)
+    return Notice(key, f"Approval needed: {file.flag_key}", lines, needs_action=True)
+
+
+def _halted(situation: Situation, problem: str) -> Notice:
+    """Report a flag that the release must leave alone, once per split of the release."""
+    history = situation.flag.history
+    flag_key = situation.flag.file.flag_key
+    fix = (
+        "Correct that, and approve the next step with evidence release advance. Or end this attempt with evidence "
+        "release stop."
+    )
+    current = history.current.number if history.current else 0
+    approvals = sum(step.status == "refused" and step.by != BY_PLAN for step in history.steps)
+    lines = [problem, "The flag was left as it is, and rollbacks still work.", fix]
+    return Notice(f"{current}-halted-{approvals}", f"Release halted: {flag_key}", lines, needs_action=True)
+
+
+def _about_traffic(situation: Situation, progress: ReleaseProgress) -> Notice | None:
+    step = situation.flag.history.current
+    if step is None or step.since is None or step.kind == "stop" or situation.now < step.since + PROPAGATION_TIME:
+        return None
+    if progress.traffic is None or progress.traffic.status != "differs":
+        return None
+    lines = [
+        f"The flag should serve {words.describe_split(step.split)}.",
+        f"The candidate has: {words.describe_traffic(progress.traffic)}.",
+        "Check cached flags, and that the flag's SDK and the exposures get the same attributes, as text.",
+    ]
+    return Notice(
+        f"{step.number}-differs", f"The traffic differs from the split: {step.flag_key}", lines, needs_action=True
+    )
+
+
+def _key(number: int, kind: StepKind) -> str:
+    return f"{number}-{kind}"

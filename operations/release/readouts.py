@@ -1,0 +1,108 @@
+"""Computes the readouts that releases wait for, in the background, and no more often than needed. Times are µs."""
+
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from dataclasses import dataclass
+
+import msgspec
+
+from contracts.durations import MINUTE
+from contracts.planned_flags import PlannedFlag
+from contracts.times import to_datetime, to_microseconds
+from operations.freshness import ReadoutInputs, ReadoutInputsReader
+from operations.release.decision import ReleaseReadout, Situation, evidence_needed_through
+from operations.release.lake_progress import LakeProgress
+from operations.respond.next_steps import MAX_CPU_SHARE, ComputedReadout
+from pipeline.runtime.kafka.topic_reader import TopicReader
+from pipeline.runtime.settings import Settings
+from readout.release.rows import ReleaseProgress
+from sinks.storage import open_storage
+
+
+@dataclass(frozen=True, slots=True)
+class _Request:
+    """A readout that is being computed."""
+
+    flag_key: str
+    read_through: int
+    inputs: ReadoutInputs
+    result: Future[ComputedReadout]
+
+
+class ReleaseReadouts:
+    """Keeps the newest readout of each release. One readout is computed at a time."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        reader: TopicReader,
+        compute: Callable[[str], ComputedReadout],
+        executor: Executor,
+        interval: int | None,
+    ) -> None:
+        """`interval` is the time between two routine readouts of a flag.
+
+        By default it is a minute, or longer if readouts would otherwise use more than a tenth of a core.
+        """
+        self._compute = compute
+        self._executor = executor
+        self._inputs_reader = ReadoutInputsReader(settings.lake)
+        self._lake = LakeProgress(reader, settings.topics, open_storage(settings.lake))
+        self._interval = interval
+        self._request: _Request | None = None
+        self._inputs: dict[str, ReadoutInputs] = {}
+        self._due_at: dict[str, int] = {}
+        self._failed: set[str] = set()
+        self.newest: dict[str, ReleaseReadout] = {}
+
+    def update(self, flags: list[PlannedFlag], now: int) -> None:
+        """Collect a finished readout, and begin the one that is needed most. Never waits for a readout."""
+        self._collect(len(flags), now)
+        if self._request is None:
+            flags = sorted(flags, key=lambda flag: (not flag.history.pending, self._due_at.get(flag.file.flag_key, 0)))
+            self._request = next(filter(None, (self._begin_if_due(flag, now) for flag in flags)), None)
+            self._collect(len(flags), now)
+
+    def _collect(self, flag_count: int, now: int) -> None:
+        request = self._request
+        if request is None or not request.result.done():
+            return
+        self._request = None
+        key = request.flag_key
+        readout, cpu = request.result.result()
+        self._due_at[key] = now + (self._interval or max(MINUTE, round(flag_count * cpu / MAX_CPU_SHARE)))
+        if readout is None or readout["release"] is None:
+            self._failed.add(key)
+            return
+
+        self._failed.discard(key)
+        progress = msgspec.convert(readout["release"], ReleaseProgress)
+        read_through = to_datetime(request.read_through) if request.read_through else None
+        self.newest[key] = ReleaseReadout(progress, readout["next_step"], read_through)
+        self._inputs[key] = request.inputs
+
+    def _begin_if_due(self, flag: PlannedFlag, now: int) -> _Request | None:
+        key = flag.file.flag_key
+        history = flag.history
+        readout = self.newest.get(key)
+        progress = Situation(flag, to_datetime(now), readout).progress
+        is_due = now >= self._due_at.get(key, 0)
+        if key in self._failed and not is_due:
+            return None
+
+        # An approved stage needs one readout from a lake that has everything up to the approval.
+        read_through = 0
+        if history.pending and history.pending.kind not in {"exclude", "stop"}:
+            needed = evidence_needed_through(history.pending, to_datetime(now))
+            read_through = self._lake.read_through(now)
+            is_needed = not (progress and readout and readout.read_through and readout.read_through >= needed)
+            is_due |= is_needed and read_through >= to_microseconds(needed)
+        if not is_due:
+            return None
+
+        inputs = self._inputs_reader.read([flag.contract()], now)[key]
+        is_unverified = history.pending or (history.current and history.current.status != "verified")
+        if progress and progress.is_current and not is_unverified and not inputs.outdate(self._inputs.get(key)):
+            self._due_at[key] = now + (self._interval or MINUTE)
+            return None
+        return _Request(key, read_through, inputs, self._executor.submit(self._compute, key))

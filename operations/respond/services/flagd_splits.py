@@ -1,0 +1,83 @@
+"""Reads and writes the split of a release in flagd's targeting, which is JsonLogic.
+
+{"if": [{"in": [{"var": "plan"}, ["enterprise"]]}, "control", {"fractional": [["candidate", 5], ["control", 95]]}]}
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from contracts.exclusions import AttributeValue
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Split
+from operations.respond.services.base import Json
+from operations.respond.services.flagd_targeting import Rule, variant_name
+from operations.respond.splits import (
+    Targeting,
+    TargetingNotUnderstood,
+    TargetingRule,
+    rules_for,
+    segments_of,
+    weights_for,
+)
+
+
+class _FlagdDetails(NamedTuple):
+    variants: Mapping[str, str]
+    """flagd's name of each variation of the flag file."""
+    bucket_by: list[Rule]
+    """The expression that `fractional` hashes; empty for the default."""
+
+
+def read_targeting(flag: PlannedFlag, definition: Json, names: Mapping[str, str], revision: str) -> Targeting:
+    """Return the targeting of a flag's definition. `names` has the flag file's name of each variant."""
+    default = names.get(variant_name(definition.get("defaultVariant")), flag.control)
+
+    def served_by(result: Rule) -> str | None:
+        if isinstance(result, dict | list):
+            return None
+        return default if result is None else names.get(variant_name(result), variant_name(result))
+
+    rules = []
+    rest = definition.get("targeting") or None
+    while isinstance(rest, dict) and rest.keys() == {"if"}:
+        arguments = rest["if"]
+        for condition, result in zip(arguments[::2], arguments[1::2], strict=False):
+            rules.append(TargetingRule(served_by(result), _segments(condition), [condition, result]))
+        rest = arguments[-1] if len(arguments) % 2 else None
+
+    buckets = rest["fractional"] if isinstance(rest, dict) and rest.keys() == {"fractional"} else [[rest, 1]]
+    weights = []
+    for result, weight, *_ in ([*bucket, 1] for bucket in buckets if isinstance(bucket, list)):
+        variation = served_by(result)
+        if variation is None or not isinstance(weight, int):
+            raise TargetingNotUnderstood("it must end in a variant, or in a fractional with whole-number weights")
+        weights.append((variation, weight))
+    if default == flag.candidate:
+        raise TargetingNotUnderstood(f"its defaultVariant is {flag.candidate}; make it {flag.control}")
+
+    variants = {name: variant for variant, name in names.items()}
+    details = _FlagdDetails(variants, [bucket for bucket in buckets if not isinstance(bucket, list)])
+    return Targeting(rules, weights, is_on=True, revision=revision, native=details)
+
+
+def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> Rule:
+    """Return the JsonLogic for a split."""
+    variants, bucket_by = current.native
+    total = 1000 if round(split.share * 1000) % 10 else 100
+    buckets = [[variants[name], weight] for name, weight in weights_for(flag, split, current, total)]
+    fractional = {"fractional": [*bucket_by, *buckets]}
+
+    arguments: list[Rule] = []
+    for rule in rules_for(flag, split, current):
+        arguments += rule.native or [{"in": [{"var": rule.attribute}, rule.values]}, variants[rule.variation]]
+    return {"if": [*arguments, fractional]} if arguments else fractional
+
+
+def _segments(condition: Rule) -> list[AttributeValue]:
+    match condition:
+        case {"in": [{"var": attribute}, values]}:
+            return segments_of(attribute, values)
+        case {"==": [{"var": attribute}, value]} | {"===": [{"var": attribute}, value]}:
+            return segments_of(attribute, [value])
+        case _:
+            return []

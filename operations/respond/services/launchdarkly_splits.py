@@ -1,0 +1,102 @@
+"""Reads and writes the split of a release in the state of a LaunchDarkly environment."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from contracts.exclusions import AttributeValue
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Split
+from operations.respond.services.base import Json
+from operations.respond.splits import (
+    Targeting,
+    TargetingNotUnderstood,
+    TargetingRule,
+    name_variations,
+    rules_for,
+    segments_of,
+    weights_for,
+)
+
+_TOTAL_WEIGHT: Final = 100_000
+
+
+def read_targeting(flag: PlannedFlag, variations: Sequence[Json], state: Json) -> Targeting:
+    names = name_variations(flag, variations, "LaunchDarkly")
+    rollout = state["fallthrough"].get("rollout") or {}
+    if rollout.get("kind") == "experiment" or rollout.get("experimentAllocation") or rollout.get("seed"):
+        raise TargetingNotUnderstood("its split belongs to an experiment or a rollout of LaunchDarkly; end that first")
+    if state.get("offVariation") == names.index(flag.candidate) and (state.get("prerequisites") or not state["on"]):
+        raise TargetingNotUnderstood(f"its off variation is {flag.candidate}; make it {flag.control}")
+
+    rules = []
+    for rule in state.get("rules") or ():
+        served = {name for name, weight in _weights(rule, names) if weight}
+        segments = _segments(rule, _context_kind(state))
+        rules.append(TargetingRule(served.pop() if len(served) == 1 else None, segments, rule))
+    weights = _weights(state["fallthrough"], names)
+    return Targeting(
+        rules, weights, state["on"], str(state["version"]), (state, names), state.get("prerequisites") or []
+    )
+
+
+def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> list[Json]:
+    """Return the JSON Patch for a split, relative to the environment. It fails if the version has changed.
+
+    A semantic patch has no such test, and would let the server choose the order of the variations.
+    """
+    state, names = current.native
+    weights = weights_for(flag, split, current, _TOTAL_WEIGHT)
+    shares = [{"variation": names.index(name), "weight": weight} for name, weight in weights]
+    rollout = (state["fallthrough"].get("rollout") or {}) | {"variations": shares}
+    rules = [
+        rule.native or _new_rule(rule, names.index(rule.variation), _context_kind(state))
+        for rule in rules_for(flag, split, current)
+    ]
+    patch: list[Json] = [
+        {"op": "test", "path": "version", "value": state["version"]},
+        {"op": "replace", "path": "fallthrough", "value": {"rollout": rollout}},
+        {"op": "add", "path": "rules", "value": rules},
+    ]
+    return patch if current.is_on else [*patch, {"op": "replace", "path": "on", "value": True}]
+
+
+def _weights(rule: Json, names: Sequence[str]) -> list[tuple[str, float]]:
+    if rule.get("variation") is not None:
+        return [(names[rule["variation"]], _TOTAL_WEIGHT)]
+    return [(names[share["variation"]], share["weight"]) for share in rule["rollout"]["variations"]]
+
+
+def _context_kind(state: Json) -> str:
+    """Return the kind of context that the split assigns. The attributes of a release are those of this kind."""
+    return str((state["fallthrough"].get("rollout") or {}).get("contextKind") or "user")
+
+
+def _segments(rule: Json, context_kind: str) -> list[AttributeValue]:
+    match rule["clauses"]:
+        case [{"attribute": str(reference), "op": "in", "values": values} as clause] if not clause.get("negate"):
+            is_of_split = (clause.get("contextKind") or "user") == context_kind
+            return segments_of(_attribute_name(reference), values) if is_of_split else []
+        case _:
+            return []
+
+
+def _new_rule(rule: TargetingRule, variation: int, context_kind: str) -> Json:
+    clause = {"contextKind": context_kind, "attribute": _reference(rule.attribute), "op": "in", "values": rule.values}
+    return {
+        "description": f"Release: {rule.variation} by {rule.attribute}",
+        "clauses": [clause | {"negate": False}],
+        "variation": variation,
+        "trackEvents": False,
+    }
+
+
+def _reference(attribute: str) -> str:
+    """Return an attribute reference for a name. Without escaping, a leading slash would make it a path."""
+    return "/" + attribute.replace("~", "~0").replace("/", "~1") if attribute.startswith("/") else attribute
+
+
+def _attribute_name(reference: str) -> str | None:
+    """Return the name that an attribute reference stands for; None for a path into a nested attribute."""
+    if not reference.startswith("/"):
+        return reference
+    return None if "/" in reference[1:] else reference[1:].replace("~1", "/").replace("~0", "~")

@@ -1,0 +1,107 @@
+"""Reads and writes the split of a release in the strategies of an Unleash environment.
+
+The first strategy that matches a user gives the variant. The last strategy has the split.
+"""
+
+import hashlib
+import json
+from typing import Final
+
+from contracts.exclusions import AttributeValue
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Split
+from operations.respond.rollback import RollbackRefused
+from operations.respond.services.base import Json
+from operations.respond.splits import (
+    Targeting,
+    TargetingNotUnderstood,
+    TargetingRule,
+    name_variations,
+    segments_of,
+)
+
+TOTAL_WEIGHT: Final = 1000
+
+
+def active_strategies(environment: Json) -> list[Json]:
+    """Return the strategies that SDKs get, in their order."""
+    return [strategy for strategy in environment.get("strategies") or () if not strategy.get("disabled")]
+
+
+def variant_value(variant: Json) -> object:
+    return (variant.get("payload") or {}).get("value")
+
+
+def read_targeting(flag: PlannedFlag, environment: Json) -> Targeting:
+    strategies = active_strategies(environment)
+    if not strategies or not _is_for_everyone(strategies[-1]) or not strategies[-1].get("variants"):
+        fix = f"end with a rollout to 100% that has the variants {flag.control} and {flag.candidate}"
+        raise TargetingNotUnderstood(f"its strategies must {fix}")
+    *earlier, last = strategies
+    file_names = name_variations(flag, _named_values(last), "the last strategy")
+    names = {variant["name"]: name for variant, name in zip(last["variants"], file_names, strict=True)}
+
+    def weights(strategy: Json) -> list[tuple[str, float]]:
+        variants = strategy.get("variants") or ()
+        return [(names.get(variant["name"], variant["name"]), variant["weight"]) for variant in variants]
+
+    rules = []
+    for number, strategy in enumerate(earlier, 1):
+        served = {name for name, weight in weights(strategy) if weight}
+        if not served:
+            raise TargetingNotUnderstood(f"strategy {number} has no variant; give it one")
+        rules.append(TargetingRule(served.pop() if len(served) == 1 else None, _segments(strategy), strategy))
+
+    conditions = [last.get("constraints") or [], last.get("segments") or [], last.get("parameters")]
+    revision = hashlib.sha256(json.dumps([environment["enabled"], strategies]).encode()).hexdigest()[:16]
+    return Targeting(rules, weights(last), environment["enabled"], revision, last, conditions)
+
+
+def weighted_variants(flag: PlannedFlag, split: Split, current: Targeting) -> list[Json]:
+    """Return the variants of the last strategy for a split. The server keeps them in the order of their names."""
+    weight = round(split.share * TOTAL_WEIGHT)
+    weights = {flag.candidate: (weight, "fix"), flag.control: (TOTAL_WEIGHT - weight, "variable")}
+    variants = []
+    for variant, (name, _) in zip(current.native["variants"], current.weights, strict=True):
+        weight, weight_type = weights.get(name, (0, "fix"))
+        variants.append(variant | {"weight": weight, "weightType": weight_type})
+    return variants
+
+
+def new_strategy(rule: TargetingRule, current: Targeting, sort_order: int) -> Json:
+    """Return the strategy for a rule, with the variant and the parameters of the last strategy.
+
+    Unleash's SDKs compile strategies from text. A backslash at the end of a value, or a quote in an attribute's name,
+    makes them disable the whole flag. So names with these characters are refused.
+    """
+    if '"' in rule.attribute or any("\\" in str(text) for text in (rule.attribute, *rule.values)):
+        raise RollbackRefused(f"Unleash's SDKs cannot match {rule.segments[0]}, because of a backslash or a quote")
+    last = current.native
+    variant = last["variants"][[name for name, _ in current.weights].index(str(rule.variation))]
+    return {
+        "name": last["name"],
+        "title": f"Release: {rule.variation} by {rule.attribute}",
+        "sortOrder": sort_order,
+        "parameters": last.get("parameters") or {},
+        "constraints": [{"contextName": rule.attribute, "operator": "IN", "values": rule.values}],
+        "variants": [variant | {"weight": TOTAL_WEIGHT, "weightType": "variable"}],
+    }
+
+
+def _named_values(strategy: Json) -> list[Json]:
+    return [{"name": variant["name"], "value": variant_value(variant)} for variant in strategy["variants"]]
+
+
+def _is_for_everyone(strategy: Json) -> bool:
+    """Return whether a strategy matches all users who meet its constraints."""
+    rollout = (strategy.get("parameters") or {}).get("rollout")
+    return bool(strategy["name"] == "default" or (strategy["name"] == "flexibleRollout" and str(rollout) == "100"))
+
+
+def _segments(strategy: Json) -> list[AttributeValue]:
+    match strategy.get("constraints"):
+        case [{"contextName": attribute, "operator": "IN", "values": values} as constraint]:
+            is_plain = _is_for_everyone(strategy) and not strategy.get("segments") and not constraint.get("inverted")
+            return segments_of(attribute, values) if is_plain else []
+        case _:
+            return []

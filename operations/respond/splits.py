@@ -1,0 +1,176 @@
+"""The interface of the flag services that can set a release's split, and what a flag's targeting means for a release.
+
+A release understands one shape of targeting: rules that each serve one variation, and then one percentage split. Each
+service translates its own format to and from `Targeting`.
+"""
+
+import hashlib
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol, runtime_checkable
+
+from contracts.exclusions import AttributeValue
+from contracts.flags import variations_serving
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Split, Step
+from operations.respond.rollback import RollbackRefused, rollback_target
+
+
+class TargetingNotUnderstood(RollbackRefused):
+    """A release cannot tell who gets the candidate, so it leaves the flag alone."""
+
+    def __init__(self, problem: str) -> None:
+        super().__init__(f"the flag's targeting is not understood: {problem}")
+
+
+@dataclass(frozen=True, slots=True)
+class TargetingRule:
+    """A rule before the percentage split."""
+
+    variation: str | None
+    """The variation that it serves, by the flag file's name; None if it serves several."""
+    segments: Sequence[AttributeValue] = ()
+    """The users that it matches; empty unless its only condition is a list of values of one attribute."""
+    native: Any = None
+    """The rule in the service's format; None for a rule that does not exist yet."""
+
+    @property
+    def attribute(self) -> str:
+        return self.segments[0].attribute
+
+    @property
+    def values(self) -> list[str | None]:
+        return [segment.value for segment in self.segments]
+
+
+@dataclass(frozen=True, slots=True)
+class Targeting:
+    """How a flag assigns its variations."""
+
+    rules: Sequence[TargetingRule]
+    weights: Sequence[tuple[str, float]]
+    """The percentage split, by the flag file's names."""
+    is_on: bool
+    revision: str
+    native: Any
+    """What the service needs to write the flag back."""
+    conditions: Any = None
+    """Further conditions that limit who takes part in the split, in the service's format."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceSplit:
+    """The split that a flag service has now. If the flag is off, it is the split that the flag would have when on."""
+
+    split: Split
+    other_rules: str
+    """A fingerprint of the rules that a release keeps as they are."""
+    targeting: Targeting
+
+    def serves(self, split: Split) -> bool:
+        return self.targeting.is_on and self.split == split
+
+    def __str__(self) -> str:
+        return f"it serves the candidate to {self.split}" if self.targeting.is_on else "it is off"
+
+
+@runtime_checkable
+class SplitService(Protocol):
+    """A flag service that can take the steps of a release. Both methods raise like `FlagService.roll_back`."""
+
+    def read_split(self, flag: PlannedFlag) -> ServiceSplit | None:
+        """Return the flag's split; None if the service cannot be read."""
+
+    def set_split(self, flag: PlannedFlag, step: Step, current: Any) -> None:  # noqa: ANN401 - what `read_split` gave
+        """Set the step's split, unless the flag has changed since `read_split` returned `current`."""
+
+
+def understand(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit:
+    """Return the split that a flag's targeting stands for. Raises TargetingNotUnderstood."""
+    included: list[AttributeValue] = []
+    excluded: list[AttributeValue] = []
+    other_rules = []
+    for number, rule in enumerate(targeting.rules, 1):
+        if rule.variation is None:
+            raise TargetingNotUnderstood(f"rule {number} has a split of its own; keep only one split, after all rules")
+        if rule.variation == flag.candidate and not rule.segments:
+            fix = "remove it, and name its users by one attribute in release.internal"
+            raise TargetingNotUnderstood(f"rule {number} serves {flag.candidate} under a condition of its own; {fix}")
+
+        if rule.variation == flag.candidate:
+            included += rule.segments
+        elif not rule.segments:
+            other_rules.append(rule.native)
+        elif included:
+            raise TargetingNotUnderstood(f"rule {number} comes after a rule that serves {flag.candidate}; move it up")
+        else:
+            excluded += rule.segments
+
+    split = Split.of(_candidate_share(flag, targeting.weights), included, excluded)
+    kept = json.dumps([other_rules, targeting.conditions], sort_keys=True, default=str)
+    return ServiceSplit(split, hashlib.sha256(kept.encode()).hexdigest()[:16], targeting)
+
+
+def rules_for(flag: PlannedFlag, split: Split, current: Targeting) -> list[TargetingRule]:
+    """Return the rules that a split needs: new exclusions, the current rules that stay, and new inclusions.
+
+    A rollback turns the rule for internal users into an exclusion. That rule is the only kind that does not stay.
+    """
+    kept = [rule for rule in current.rules if rule.variation == flag.candidate or {*rule.segments} <= {*split.excluded}]
+
+    def missing(segments: Iterable[AttributeValue], variation: str) -> list[TargetingRule]:
+        peers = [rule for rule in kept if (rule.variation == flag.candidate) == (variation == flag.candidate)]
+        covered = {segment for rule in peers for segment in rule.segments}
+        return [TargetingRule(variation, [segment]) for segment in segments if segment not in covered]
+
+    return [*missing(split.excluded, flag.control), *kept, *missing(split.included, flag.candidate)]
+
+
+def weights_for(flag: PlannedFlag, split: Split, current: Targeting, total: int) -> list[tuple[str, int]]:
+    """Return the whole-number weights of a split, which add up to `total`.
+
+    The order of the two variations stays as it is. Otherwise every user who has the candidate would lose it.
+    """
+    weights = {flag.candidate: round(split.share * total)}
+    weights[flag.control] = total - weights[flag.candidate]
+    served = [name for name, weight in current.weights if weight]
+    listed = [name for name, _ in current.weights]
+    order = next(names for names in (served, listed, [*weights]) if weights.keys() <= {*names})
+    return [(name, weights[name]) for name in dict.fromkeys(order) if name in weights]
+
+
+def name_variations(flag: PlannedFlag, variations: Sequence[Mapping[str, Any]], service: str) -> list[str]:
+    """Return the flag file's name for each of a service's variations, matched by its name or else by its value.
+
+    Raises TargetingNotUnderstood unless there is exactly one control and one candidate.
+    """
+    own_names = [str(variation.get("name")) for variation in variations]
+    names = []
+    for name, variation in zip(own_names, variations, strict=True):
+        value = variation.get("value")
+        by_value = variations_serving(flag.file, value if isinstance(value, str) else json.dumps(value))
+        unclaimed = [other for other in by_value if other not in own_names]
+        names.append(unclaimed[0] if unclaimed and name not in flag.file.variations else name)
+
+    for wanted in (flag.control, flag.candidate):
+        if names.count(wanted) != 1:
+            raise TargetingNotUnderstood(f"it needs one variation {wanted} in {service}; use the flag file's names")
+    return names
+
+
+def segments_of(attribute: object, values: object) -> list[AttributeValue]:
+    """Return the users that the condition "attribute is one of values" matches; none if it is not about plain text."""
+    if isinstance(attribute, str) and isinstance(values, list) and all(isinstance(value, str) for value in values):
+        return [AttributeValue(attribute, value) for value in values]
+    return []
+
+
+def _candidate_share(flag: PlannedFlag, weights: Sequence[tuple[str, float]]) -> float:
+    served = [name for name, weight in weights if weight]
+    expected = {flag.control, flag.candidate if flag.candidate in served else rollback_target(flag.file)}
+    if others := sorted({*served} - expected):
+        raise TargetingNotUnderstood(f"its split also serves {others[0]}; a release compares only two variations")
+    if not served or (flag.candidate in served and len(served) > len({*served})):
+        raise TargetingNotUnderstood("its split must give each variation one range; simplify it")
+    return sum(weight for name, weight in weights if name == flag.candidate) / sum(weight for _, weight in weights)

@@ -1,0 +1,103 @@
+"""The part of a readout that describes a release plan. The field names are those of the JSON, and must not change."""
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Literal
+
+from msgspec import Struct
+
+from contracts.exclusions import AttributeValue
+from contracts.release_plan import Stage, StepKind
+from contracts.release_steps import Split, Step
+
+
+class GroupTraffic(Struct, frozen=True):
+    """How many units of one group have got the candidate."""
+
+    segment: AttributeValue | None
+    """An included or excluded segment; null for all other users."""
+    planned: float
+    """The candidate's share of the group in the step's split."""
+    units: int
+    candidate_units: int
+
+
+class SplitTraffic(Struct, frozen=True):
+    """What the exposures since a step say about its split."""
+
+    status: Literal["shown", "too_few", "differs"]
+    groups: Sequence[GroupTraffic] = ()
+    since: datetime | None = None
+    """For `shown`: from when the traffic has the split."""
+
+
+class ProposedStep(Struct, frozen=True):
+    """The step that `evidence release advance` would take."""
+
+    kind: StepKind
+    split: Split
+    status: Literal["ready", "early", "blocked"]
+    """An `early` step needs a reason, because the readout does not propose it. A `blocked` step cannot be taken."""
+    waits_for: str = ""
+    """Why the step is not ready."""
+    because: str = ""
+    """For a step that is ready: the readout's reason."""
+    is_automatic: bool = False
+
+
+class ObservedPlan(Struct, frozen=True):
+    """What the lake has about a flag's release plan."""
+
+    text: str
+    """The flag file with the plan."""
+    records: Sequence[Step]
+    is_current: bool
+    """Whether the readout was computed under this file and these steps. Workers apply a step within seconds."""
+    has_responder: bool
+    """Whether a responder is running that sets splits in the flag service."""
+    canary_time: timedelta | None = None
+    """The plan's `canaryTime`."""
+    traffic: SplitTraffic | None = None
+    """For the current step."""
+    pending_traffic: SplitTraffic | None = None
+    """For a step that is approved, which a person may have applied."""
+    signalled_segments: Sequence[AttributeValue] = ()
+    """The candidate's segments about which a signal is open."""
+
+
+class ReleaseProgress(Struct, frozen=True, kw_only=True):
+    """Where a release is on its plan."""
+
+    version: str
+    """The version of the flag file with the plan."""
+    stages: Sequence[Stage]
+    stage: Stage | None
+    """Null before the first step. A rollback does not change it."""
+    is_stopped: bool
+    steps: Sequence[Step]
+    split: Split
+    traffic: SplitTraffic | None
+    pending_traffic: SplitTraffic | None
+    next: ProposedStep | None
+    """Null when all users have the candidate. A step that is pending is not taken into account."""
+    next_stage: ProposedStep | None
+    """The same, unless the readout proposes an exclusion or a rollback."""
+    harmed_segments: Sequence[AttributeValue]
+    """The segments that the readout or a rollback rule would exclude, if they are values of attributes."""
+    is_current: bool
+    has_responder: bool
+
+    @property
+    def pending(self) -> Step | None:
+        return self.steps[-1] if self.steps and self.steps[-1].is_pending else None
+
+    @property
+    def stop(self) -> Step | None:
+        """The rollback that is pending or in effect."""
+        return next(step for step in reversed(self.steps) if step.kind == "stop") if self.is_stopped else None
+
+    @property
+    def ready(self) -> ProposedStep | None:
+        """The next step, if only its approval is missing."""
+        is_ready = self.is_current and not self.pending and self.next is not None and self.next.status == "ready"
+        return self.next if is_ready else None

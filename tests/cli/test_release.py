@@ -1,0 +1,86 @@
+"""The commands of `evidence release`, on a real lake and with real readouts."""
+
+import json
+
+import pytest
+from typer.testing import CliRunner
+
+from cli.release import release_app
+from contracts.errors import EvidenceError
+from contracts.flags import load_contract
+from contracts.times import to_datetime
+from tests.support.flag_services.splits import FlagdFlag
+from tests.support.rehearsal import Rehearsal
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def release(tmp_path, monkeypatch):
+    with FlagdFlag(tmp_path, lambda: 0) as flag:
+        release = Rehearsal(tmp_path, flag, "canary: 20%, test: 14d")
+        monkeypatch.setattr("cli.release._now", lambda: to_datetime(release.now))
+        for name, value in {
+            "EVIDENCE_LAKE": release.settings.lake,
+            "EVIDENCE_FLAGS": release.file.parent,
+            "LOGNAME": "ada",
+        }.items():
+            monkeypatch.setenv(name, str(value))
+        release.serve(0.1, 5)
+        yield release
+
+
+def run(release, command, *arguments, answer=""):
+    result = CliRunner().invoke(release_app, [command, release.flag.key, *arguments], input=answer)
+    if isinstance(result.exception, EvidenceError):
+        return f"{result.output}error: {result.exception}"
+    assert result.exit_code == 0, (result.output, result.exception)
+    return result.output
+
+
+def test_a_step_is_shown_and_needs_a_confirmation(release):
+    said = run(release, "advance", answer="n")
+    assert "Start the canary, with the candidate for 20% of users." in said
+    assert ("not confirmed" in said, release.steps) == (True, [])
+    assert "set this in your flag service: the candidate for 20% of users" in run(release, "advance", answer="y")
+    assert "error: wait, and try again" in run(release, "advance", "--yes")
+
+
+def test_without_a_responder_the_next_command_records_what_the_traffic_shows(release):
+    run(release, "advance", "--yes")
+    release.flag.set_by_hand(0.2)
+    release.serve(1, 200)
+    assert "The traffic shows it" in run(release, "status")
+    assert "Step 1, canary: verified" in run(release, "advance", "--yes")
+
+
+def test_the_status_has_each_step_with_its_approver_and_reason(release):
+    run(release, "advance", "--yes")
+    release.respond(2)
+    release.serve(1, 200)
+    assert "To go ahead anyway, add --why" in run(release, "advance", "--yes")
+    assert "to exclude it anyway, add --why" in run(release, "exclude", "plan=enterprise", "--yes")
+    assert "is not a segment" in run(release, "exclude", "enterprise", "--yes")
+    run(release, "exclude", "plan=enterprise", "--yes", "--why", "[bold]their contract\x1b")
+    release.respond(1)
+    release.serve(2, 400)
+
+    status = " ".join(run(release, "status").split())
+    assert "[Canary] → A/B test → All users" in status
+    assert "20% of users, except plan enterprise ada Applied. Reason: [bold]their contract" in status
+    assert "plan enterprise: 0 of 80 units (0%). That fits the split." in status
+    assert "Not yet: Continue the canary." in status
+    assert [step["kind"] for step in json.loads(run(release, "status", "--json"))["steps"]] == ["canary", "exclude"]
+
+
+def test_freezing_leaves_a_file_with_states_that_means_the_same(release):
+    run(release, "advance", "--yes")
+    assert "is not applied yet" in run(release, "freeze")
+    release.respond(2)
+    [in_use] = release.files.read()
+    assert run(release, "freeze", "--print") == in_use.text
+
+    run(release, "freeze")
+    assert load_contract(release.file.read_text(), "flag.yaml", is_new=True) == in_use
+    assert [*release.files.read()] == [in_use]
+    assert "has no release plan" in run(release, "stop")

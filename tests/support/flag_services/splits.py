@@ -1,0 +1,298 @@
+"""A flag in each service that can take the steps of a release, evaluated by the service's real SDK.
+
+The APIs are stand-ins that keep their state and check revisions. With `TEST_UNLEASH_URL`, Unleash is a real server.
+"""
+
+import json
+import os
+from contextlib import ExitStack
+from copy import deepcopy
+from uuid import uuid4
+
+from fbclient.common_types import FBUser
+from fbclient.evaluator import Evaluator
+from ldclient import Config, Context, LDClient
+from ldclient.integrations import Files
+from openfeature.contrib.tools.flagd.core import FlagdCore
+from openfeature.evaluation_context import EvaluationContext
+from yggdrasil_engine.engine import UnleashEngine
+
+from contracts.times import format_time
+from operations.respond.services import flag_service
+from operations.respond.services.api import ApiClient
+from tests.support.flag_services.apis import Double, PatchTestFailed, apply_patch
+
+NAMES = ["control", "candidate"]
+
+
+class HostedFlag(Double):
+    """A flag that serves control to everyone at first. `before_change` runs just before a change takes effect."""
+
+    name = ""
+    project = "default"
+    token = "token"
+
+    def __init__(self, folder, clock):
+        super().__init__(self.token, {}, ())
+        self.key, self.folder, self.clock = f"flag-{uuid4().hex[:8]}", folder, clock
+        self.changed_at, self.revision = 0, 1
+        self.before_change = lambda: None
+        self.cleanup = ExitStack()
+
+    def __enter__(self):
+        self.url = self.cleanup.enter_context(self.serving())
+        self.create()
+        return self
+
+    def __exit__(self, *_):
+        self.cleanup.close()
+
+    def service(self):
+        return flag_service(self.name, url=self.url, token=self.token, project=self.project, environment="production")
+
+    def served(self, users=400, **attributes):
+        """Return the users who get the candidate, of those with these attributes."""
+        assign = self.sdk()
+        return {user for user in range(users) if assign(f"user {user}", attributes) == "candidate"}
+
+    def answer(self, method, path, _headers, body):
+        if method == "GET":
+            return self.read(path)
+        hook, self.before_change = self.before_change, lambda: None
+        hook()
+        status = self.status if self.status != 200 else self.change(method, path, json.loads(body or "null"))
+        if status == 200:
+            self.changes.append((method, path))
+            self.touch()
+        return status, {"success": True}
+
+    def touch(self):
+        self.changed_at = self.clock()
+        self.revision += 1
+
+
+class FeatBitFlag(HostedFlag):
+    """A change of the targeting with a stale revision gets 409."""
+
+    name = "featbit"
+
+    def create(self):
+        self.flag = {"id": "1", "key": self.key, "name": self.key, "variationType": "string", "isEnabled": True}
+        self.flag["variations"] = [{"id": name.upper(), "name": name, "value": name} for name in NAMES]
+        self.flag |= {"variationMap": {name.upper(): name for name in NAMES}, "targetUsers": [], "rules": []}
+        self.flag["fallthrough"] = {"variations": [{"id": "CONTROL", "rollout": [0, 1]}]}
+
+    def read(self, path):
+        if not path.endswith(self.key):
+            return 404, {}
+        return 200, {"data": self.flag | {"revision": str(self.revision), "updatedAt": format_time(self.changed_at)}}
+
+    def change(self, method, _path, body):
+        if method == "PATCH":
+            apply_patch(self.flag, body)
+        elif body["revision"] == str(self.revision):
+            self.flag |= body["targeting"]
+        else:
+            return 409
+        return 200
+
+    def set_by_hand(self, share):
+        shares = [{"id": "CONTROL", "rollout": [0, 1 - share]}, {"id": "CANDIDATE", "rollout": [1 - share, 1]}]
+        self.flag["fallthrough"]["variations"] = shares
+        self.touch()
+
+    def add_rule(self, variation):
+        condition = {"property": "email", "op": "EndsWith", "value": "@example.com"}
+        shares = [{"id": variation.upper(), "rollout": [0, 1]}]
+        self.flag["rules"].insert(0, {"conditions": [condition], "variations": shares})
+        self.touch()
+
+    def sdk(self):
+        sdk, flag = Evaluator(lambda _: None, lambda _: None), deepcopy(self.flag)
+        return lambda user, more: sdk.evaluate(flag, FBUser.from_dict({"key": user, "name": user, **more})).value
+
+
+class LaunchDarklyFlag(HostedFlag):
+    """It is off at first. A JSON Patch whose `test` fails gets 409."""
+
+    name = "launchdarkly"
+
+    def create(self):
+        self.state = {"on": False, "offVariation": 0, "fallthrough": {"variation": 0}, "rules": []}
+
+    def read(self, _path):
+        state = self.state | {"version": self.revision, "lastModified": self.changed_at // 1000}
+        variations = [{"_id": name, "name": name, "value": name} for name in NAMES]
+        return 200, {"variations": variations, "environments": {"production": state}}
+
+    def change(self, _method, path, body):
+        try:
+            self.state = apply_patch(deepcopy(self.read(path)[1]), body)["environments"]["production"]
+        except PatchTestFailed:
+            return 409
+        return 200
+
+    def set_by_hand(self, share):
+        weight = round(share * 100_000)
+        shares = [{"variation": 0, "weight": 100_000 - weight}, {"variation": 1, "weight": weight}]
+        self.state |= {"on": True, "fallthrough": {"rollout": {"variations": shares}}}
+        self.touch()
+
+    def add_rule(self, variation):
+        clause = {"attribute": "email", "op": "endsWith", "values": ["@example.com"]}
+        self.state["rules"].insert(0, {"clauses": [clause], "variation": NAMES.index(variation)})
+        self.touch()
+
+    def sdk(self):
+        file = self.folder / "launchdarkly.json"
+        flag = {**self.state, "key": self.key, "version": 1, "salt": "s", "variations": NAMES}
+        file.write_text(json.dumps({"flags": {self.key: flag}}))
+        source = Files.new_data_source([str(file)])
+        config = Config("key", update_processor_class=source, send_events=False, diagnostic_opt_out=True)
+        sdk = self.cleanup.enter_context(LDClient(config))
+        return lambda user, more: sdk.variation(self.key, Context.from_dict({"kind": "user", "key": user, **more}), "")
+
+
+class FlagdFlag(HostedFlag):
+    """It lives in a file."""
+
+    name = "flagd"
+
+    def __enter__(self):
+        self.file = self.folder / "flagd.json"
+        self.url = str(self.file)
+        flag = {"state": "ENABLED", "variants": {name: name for name in NAMES}, "defaultVariant": "control"}
+        self.file.write_text(json.dumps({"flags": {self.key: flag}}))
+        return self
+
+    def edit(self, change):
+        document = json.loads(self.file.read_text())
+        flag = document["flags"][self.key]
+        flag["targeting"] = change(flag.get("targeting"))
+        self.file.write_text(json.dumps(document))
+
+    def set_by_hand(self, share):
+        weight = round(share * 100)
+        self.edit(lambda _: {"fractional": [["control", 100 - weight], ["candidate", weight]]})
+
+    def add_rule(self, variation):
+        condition = {"ends_with": [{"var": "email"}, "@example.com"]}
+        self.edit(lambda targeting: {"if": [condition, variation, targeting]})
+
+    def sdk(self):
+        sdk = FlagdCore()
+        sdk.set_flags(json.loads(self.file.read_text()))
+        return lambda user, more: sdk.resolve_string_value(self.key, "", EvaluationContext(user, more)).value
+
+
+def unleash_strategy(weights, **fields):
+    variants = [
+        {"name": name, "weight": weight, "weightType": "variable" if name == max(weights) else "fix"}
+        for name, weight in sorted(weights.items())
+    ]
+    return {
+        "name": "flexibleRollout",
+        "parameters": {"rollout": "100", "stickiness": "default", "groupId": "test"},
+        "variants": [variant | {"stickiness": "default"} for variant in variants],
+        **fields,
+    }
+
+
+class UnleashFlag(HostedFlag):
+    """It is set up and edited through the API, so that the same code works with a real server."""
+
+    name = "unleash"
+
+    def create(self):
+        self.environment = {"name": "production", "enabled": False, "strategies": []}
+        self.children = []
+        self.admin = ApiClient(self.url, {"Authorization": self.token})
+        self.path = f"/api/admin/projects/default/features/{self.key}"
+        self.send("POST", "/strategies", unleash_strategy({"control": 1000, "candidate": 0}, sortOrder=0))
+
+    def send(self, method, path, body=None):
+        self.admin.send(method, f"{self.path}/environments/production{path}", body)
+
+    def read(self, path):
+        if "events" in path:
+            return 200, {"events": [{"type": "feature-updated", "createdAt": format_time(self.changed_at)}]}
+        return 200, {"environments": [self.environment], "children": self.children}
+
+    def change(self, method, path, body):
+        strategies, last = self.environment["strategies"], path.rpartition("/")[2]
+        if last in {"on", "off"}:
+            self.environment["enabled"] = last == "on"
+        elif last == "set-sort-order":
+            orders = {entry["id"]: entry["sortOrder"] for entry in body}
+            strategies[:] = [each | {"sortOrder": orders.get(each["id"], each["sortOrder"])} for each in strategies]
+        elif method == "POST":
+            strategies.append(body | {"id": uuid4().hex})
+        else:
+            [strategy] = (strategy for strategy in strategies if strategy["id"] == last)
+            try:
+                changed = [apply_patch(deepcopy(strategy), body)] if method == "PATCH" else []
+            except PatchTestFailed:
+                return 500
+            strategies[:] = [*changed, *(other for other in strategies if other is not strategy)]
+        for strategy in strategies:
+            strategy["variants"].sort(key=lambda variant: variant["name"])
+        strategies.sort(key=lambda strategy: strategy["sortOrder"])
+        return 200
+
+    def current(self):
+        [environment] = (each for each in self.admin.get(self.path)["environments"] if each["name"] == "production")
+        return environment
+
+    def set_by_hand(self, share):
+        weight = round(share * 1000)
+        variants = unleash_strategy({"control": 1000 - weight, "candidate": weight})["variants"]
+        patch = [{"op": "replace", "path": "/variants", "value": variants}]
+        self.send("PATCH", f"/strategies/{self.current()['strategies'][-1]['id']}", patch)
+        self.send("POST", "/on")
+
+    def add_rule(self, variation):
+        constraint = {"contextName": "email", "operator": "STR_ENDS_WITH", "values": ["@example.com"]}
+        self.send("POST", "/strategies", unleash_strategy({variation: 1000}, constraints=[constraint], sortOrder=-9))
+
+    def add_child(self, name):
+        self.children.append(name)
+
+    def feature(self):
+        return self.current() | {"name": self.key}
+
+    def sdk(self):
+        sdk = UnleashEngine()
+        sdk.take_state(json.dumps({"version": 2, "features": [self.feature()]}))
+
+        def assign(user, more):
+            variant = sdk.get_variant(self.key, {"userId": user, "properties": more}).variant
+            return variant.name if variant.enabled else None
+
+        return assign
+
+
+class RealUnleashFlag(UnleashFlag):
+    """The SDK gets it from the client API of the server."""
+
+    def __enter__(self):
+        self.url, self.token = os.environ["TEST_UNLEASH_URL"], os.environ["TEST_UNLEASH_TOKEN"]
+        admin = ApiClient(self.url, {"Authorization": self.token})
+        admin.send("POST", "/api/admin/projects/default/features", {"name": self.key})
+        request = {"type": "backend", "tokenName": self.key, "environment": "production", "projects": ["default"]}
+        secret = json.loads(admin.send("POST", "/api/admin/api-tokens", request))["secret"]
+        self.client = ApiClient(self.url, {"Authorization": secret})
+        self.create()
+        return self
+
+    def add_child(self, name):
+        flags = "/api/admin/projects/default/features"
+        self.admin.send("POST", flags, {"name": name})
+        self.admin.send("POST", f"{flags}/{name}/dependencies", {"feature": self.key})
+
+    def feature(self):
+        return self.client.get(f"/api/client/features/{self.key}")
+
+
+FLAGS = {"flagd": FlagdFlag, "featbit": FeatBitFlag, "launchdarkly": LaunchDarklyFlag, "unleash": UnleashFlag}
+if "TEST_UNLEASH_URL" in os.environ:
+    FLAGS["real_unleash"] = RealUnleashFlag

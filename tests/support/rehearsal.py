@@ -1,0 +1,245 @@
+"""A release plan on a simulated clock, with a real lake, responder and flag service SDK."""
+
+import json
+import time
+from concurrent.futures import Executor, Future
+
+import msgspec
+import numpy as np
+
+from contracts.durations import HOUR, MINUTE
+from contracts.times import format_time, to_datetime
+from operations.release.approvals import new_step, split_without, step_to_advance
+from operations.release.conductor import ReleaseConductor
+from operations.release.desk import ReleaseDesk
+from operations.release.readouts import ReleaseReadouts
+from operations.release.tracker import ReleaseTracker
+from operations.respond.next_steps import ComputedReadout
+from operations.respond.responder import Responder, ResponsePolicy
+from operations.respond.splits import SplitService
+from pipeline.flags_in_use import FlagsInUse
+from pipeline.runtime.settings import Settings
+from readout.lake import observe
+from readout.observed import ObservedRelease, ObservedSignal
+from readout.readout import readout
+from readout.release.proposal import with_release
+from readout.release.rows import ObservedPlan, SplitTraffic
+from signals.store import SignalStore
+from sinks.committing.contract_store import ContractStore
+from sinks.committing.lineage import open_lake
+from sinks.storage import LocalStorage
+from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.pipeline.lab import TOPICS, Lab
+from tests.support.pipeline.records import a_record
+from tests.support.signals.example import SIGNAL
+
+SECOND = 1_000_000
+PLAN = """\
+flag:
+  key: {key}
+  type: string
+  variations: {{control: old, candidate: new}}
+  assignment: {{unit: user}}
+experiment:
+  key: test
+  owner: ai_platform
+  # The plan
+  release: {{{plan}}}
+  allocation: {{control: 0.5, candidate: 0.5}}
+  metrics:
+    solved: {{event: done, field: solved, kind: proportion, aggregate: last, window: 1h, goal: increase}}
+  primaryMetric: solved
+"""
+
+
+class AtOnce(Executor):
+    """Computes in the calling thread."""
+
+    def submit(self, function, *arguments):
+        future = Future()
+        future.set_result(function(*arguments))
+        return future
+
+
+class Inbox(list):
+    """A notifier that keeps what it gets."""
+
+    def send(self, notification, on_finished=lambda: None):
+        self.append(notification)
+        on_finished()
+
+    @property
+    def titles(self):
+        return [notification.title.rpartition(": ")[0] for notification in self]
+
+
+class Process:
+    """The two loops of one `evidence respond`."""
+
+    def __init__(self, release, service, storage=None):
+        self.release, settings = release, release.settings
+        storage = storage or release.storage
+        policy = ResponsePolicy(service, service is not None, MINUTE, 2 * MINUTE, "")
+        self.responder = Responder(settings, policy, release.topics, release.inbox, lambda _: None)
+        readouts = ReleaseReadouts(settings, release.topics, release.compute, AtOnce(), None)
+        splits = service if isinstance(service, SplitService) else None
+        self.tracker = self.responder.tracker if storage is release.storage else ReleaseTracker(storage)
+        self.conductor = ReleaseConductor(storage, self.tracker, readouts, splits, release.inbox, "", lambda _: None)
+
+    def roll_back(self):
+        self.tracker.refresh()
+        self.responder.step(self.release.clock)
+
+    def conduct(self):
+        self.tracker.refresh()
+        self.conductor.step(self.release.clock)
+
+
+class Rehearsal:
+    """One flag, its users, a worker and a responder. The clock is ahead of the real one, which real services use."""
+
+    def __init__(self, folder, flag, plan="canary: 5%, test: 14d"):
+        self.now = time.time_ns() // 1000 + HOUR
+        self.flag, flag.clock = flag, self.clock
+        self.file = folder / "flags" / "flag.yaml"
+        self.file.parent.mkdir()
+        self.file.write_text(PLAN.format(key=flag.key, plan=plan))
+        self.settings = Settings(lake=str(folder / "lake"), flags=self.file.parent)
+        self.storage = LocalStorage(folder / "lake")
+        open_lake(self.storage, lambda: "lake")
+        self.files = FlagsInUse(self.file.parent, ContractStore(self.storage), self.clock)
+        self.lab = Lab(lateness=0, contracts=tuple(self.files.read()))
+        self.topics = MemoryReader({topic: {0: []} for topic in (*TOPICS, "rollback_signals")})
+        self.desk, self.inbox, self.random = ReleaseDesk(self.storage, flag.key), Inbox(), np.random.default_rng(1)
+        self.users = 0
+        self._last_readout = None, None
+        self.process = Process(self, flag.service())
+
+    def clock(self):
+        return self.now
+
+    @property
+    def steps(self):
+        return [(step.kind, step.status) for step in self.desk.read().history.steps]
+
+    def publish(self, topic, value):
+        log = self.topics.logs[topic][0]
+        log.append(a_record(value, len(log), timestamp=self.now // 1000))
+        if topic in TOPICS:
+            self.lab.publish(topic, value)
+
+    def serve(self, hours, users, solves=lambda variation, _: 0.8 if variation == "candidate" else 0.6):
+        """Answer new users. One in ten is an employee, and one in five has the plan `enterprise`."""
+        assign = self.flag.sdk()
+        for _ in range(users):
+            self.now += round(hours * HOUR / users)
+            self.users += 1
+            user = f"user {self.users}"
+            attributes = {"role": "employee" if self.users % 10 == 3 else "customer"}
+            attributes["plan"] = "free" if self.users % 5 else "enterprise"
+            variation = assign(user, attributes) or "control"
+            event = {"flagKey": self.flag.key, "unitId": user, "variation": variation}
+            event["timestamp"] = format_time(self.now)
+            route = {"modelRoute": {"control": "old", "candidate": "new"}[variation], "assignmentUnit": "user"}
+            solved = self.random.random() < solves(variation, attributes)
+            self.publish(
+                "exposures", json.dumps({"event": "answer", "attributes": attributes, **event, **route}).encode()
+            )
+            self.publish("outcomes", json.dumps({"event": "done", "solved": solved, **event}).encode())
+        self.work()
+
+    def work(self):
+        self.lab.contracts, self.lab.now = tuple(self.files.read()), self.now
+        writer = self.lab.writer(self.storage)
+        for topic, log in self.lab.logs.items():
+            self.lab.read(writer, topic, most=len(log) + 1, at_end=True)
+        self.lab.checkpoint(writer, close=False)
+
+    def respond(self, rounds=3, *others):
+        """Run the responder for some minutes, while workers apply its steps."""
+        for _ in range(rounds):
+            self.now += MINUTE + SECOND
+            for process in (self.process, *others):
+                process.roll_back()
+                process.conduct()
+            self.files.read()
+
+    def raise_signal(self, **fields):
+        about = {"id": f"{self.now:x}", "flag_key": self.flag.key, "time": self.now}
+        signal = SIGNAL.model_copy(update=about | fields)
+        SignalStore(self.storage).add(signal)
+        self.publish("rollback_signals", signal.to_bytes())
+        return signal
+
+    def end_signal(self, signal):
+        store, ended = SignalStore(self.storage), signal.model_copy(update={"ended": self.now})
+        store.all()
+        store.end(ended)
+        self.publish("rollback_signals", ended.to_bytes())
+
+    def readout(self):
+        """Return the readout. It takes a second, so it is computed again only if the lake has changed."""
+        lake = self.storage.list("manifests", "releases", "signals", "steps")
+        if lake != self._last_readout[0]:
+            self.observed = observe(self.settings.lake, self.flag.key, to_datetime(self.now))
+            self._last_readout = lake, readout(self.observed)
+        return self._last_readout[1]
+
+    def compute(self, _flag_key):
+        return ComputedReadout(json.loads(msgspec.json.encode(self.readout())), 0)
+
+    def advance(self, to=None, why=None):
+        result = self.readout()
+        step = step_to_advance(result.release, to, why)
+        self._approve(step.kind, step.split, why=why, readout=result.next_step)
+
+    def exclude(self, *segments):
+        self._approve("exclude", split_without(self.desk.read(), segments))
+
+    def stop(self):
+        self.desk.stop(to_datetime(self.now), "ada", None)
+
+    def _approve(self, kind, split, **more):
+        flag = self.desk.read()
+        self.desk.record(flag, new_step(flag, kind, split, to_datetime(self.now), by="ada", **more))
+
+
+class ScriptedRehearsal(Rehearsal):
+    """Its readout says what the test has set, so it needs no users."""
+
+    next_step = "continue"
+    traffic = "shown"
+    pending_traffic = "too_few"
+
+    def readout(self):
+        flag, now = self.desk.read(), to_datetime(self.now)
+        signals = [
+            ObservedSignal(
+                id=signal.id,
+                time=to_datetime(signal.time),
+                variation=signal.variation,
+                severity=signal.severity,
+                summary=signal.summary,
+                ended=signal.ended and to_datetime(signal.ended),
+                holds=signal.ended is None,
+            )
+            for signal in SignalStore(self.storage).all()
+        ]
+        outline = readout(
+            ObservedRelease(flag_key=self.flag.key, epoch=1, as_of=now, contract=flag.contract().text, signals=signals)
+        )
+        result = msgspec.structs.replace(outline, next_step=self.next_step, missing="Scripted.")
+        traffic, pending = (SplitTraffic(status, since=now) for status in (self.traffic, self.pending_traffic))
+        plan = ObservedPlan(flag.file.text, flag.records, True, True, None, traffic, pending)  # noqa: FBT003
+        return with_release(result, plan)
+
+    def says(self, next_step):
+        """Change the readout, which takes an hour without new records."""
+        self.next_step = next_step
+        self.now += HOUR
+
+    def begin_canary(self):
+        self.advance()
+        self.respond()
+        assert self.steps == [("canary", "verified")]
+        self.inbox.clear()
