@@ -14,6 +14,7 @@ from rich.console import Console
 from cli.console import ExitCode, JsonOption, print_result
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import Contract
+from contracts.formatting import count_of
 from operations.gate.answers import EvaluationColumns
 from operations.gate.evaluation import read_evaluation
 from operations.gate.labels import VariationLabels
@@ -82,7 +83,8 @@ def gate(  # noqa: PLR0913 - the options of the command
         fix = "; name another with --case or --score NAME=COLUMN" if " has no column " in str(problem) else ""
         raise SettingsError(f"{problem}{fix}") from None  # exit code 1 is reserved for a gate that did not pass
     if skipped:
-        typer.echo(f"Left out {skipped.total():,} rows that belong to no variation: {shortlist([*skipped])}.", err=True)
+        rows = f"{count_of(skipped.total(), 'row')} that {'belongs' if skipped.total() == 1 else 'belong'}"
+        typer.echo(f"Left out {rows} to no variation: {shortlist([*skipped])}.", err=True)
 
     now = datetime.now(UTC)
     results = [

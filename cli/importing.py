@@ -11,6 +11,7 @@ import typer
 
 from cli.console import ExitCode, JsonOption, print_result, progress_bar, write_output_file
 from cli.readout import readout
+from contracts.formatting import count_of
 from contracts.text import safe_text
 from operations.importing.choices import (
     ColumnRole,
@@ -162,7 +163,7 @@ def _ask(question: ImportQuestion) -> ImportAnswer | None:
 
 
 def _report(result: ImportResult, *, local: bool) -> None:
-    summary = f"{'Imported' if local else 'Published'} {result.events:,} events."
+    summary = f"{'Imported' if local else 'Published'} {count_of(result.events, 'event')}."
     if result.replaced:
         summary += f" They replace the events of {', '.join(Path(name).name for name in result.replaced)}."
     if result.known_events:

@@ -27,6 +27,7 @@ from signals.rule_progress import RuleGroup
 
 _MAX_SIGNALS: Final = 3
 _MAX_FLAGS: Final = 3
+_MAX_RISKS: Final = 1
 
 _MAX_REFUSED: Final = 8
 """The number of rows shown for refused records; `evidence dlq ls` shows all rows."""
@@ -77,6 +78,10 @@ def render_status(status: PipelineStatus) -> RenderableType:
     parts: list[RenderableType] = [*_open_signal_lines(status), *_rollback_lines(status), _verdict(status)]
     for problem in status.problems:
         parts += [Text(), Text(problem.text), _command_hint(problem.fix)]
+    for risk in status.risks[:_MAX_RISKS]:
+        parts += [Text(), Text(f"! {risk.text}", "yellow"), _command_hint(risk.fix)]
+    if len(status.risks) > _MAX_RISKS:
+        parts.append(Text.assemble(f"{len(status.risks) - _MAX_RISKS} more", _command_hint("evidence topics check")))
     parts += _rules_behind(status)
     if status.refused:
         parts += [Text(), Text("Refused in the last hour", "bold yellow"), _refusals_table(status)]
@@ -179,6 +184,7 @@ def _progress_table(status: PipelineStatus) -> Table:
     waiting = Counter[str]()
     for partition in partitions:
         waiting.update(partition.lag)
+    held = sum(sum(partition.held.values()) for partition in partitions)
     committed = max(
         (partition.committed_at for partition in partitions if partition.committed_at is not None), default=None
     )
@@ -187,6 +193,7 @@ def _progress_table(status: PipelineStatus) -> Table:
     )
     rows = {
         "waiting": ", ".join(f"{count:,} {safe_text(topic)}" for topic, count in waiting.items()),
+        "": f"{held:,} of them in or behind an open transaction" if held else "",
         "relay": _describe_relay(status),
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",

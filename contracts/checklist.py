@@ -23,6 +23,7 @@ from contracts.flag_files import (
 )
 from contracts.flag_reader import FieldPath
 from contracts.flags import ROUTE_DIMENSIONS, Contract, Metric, RatioMetric, Route, is_share, margin_problem
+from contracts.formatting import with_article
 from contracts.margins import DEFAULT_MARGIN, Margin
 from contracts.times import MAX_TIME
 
@@ -234,7 +235,7 @@ def _check_window(contract: Contract) -> Iterator[RuleViolation]:
     if window < _MIN_WINDOW_BY_UNIT.get(unit, window):
         problem = f"counts again if it returns after the longest metric window ({format_duration(window)}); lengthen it"
     if problem and contract.fact_metrics:
-        yield "unit-window", ("flag", "assignment", "unit"), f"a {unit} {problem}"
+        yield "unit-window", ("flag", "assignment", "unit"), f"{with_article(unit)} {problem}"
 
 
 def _check_latency_and_cost(contract: Contract) -> Iterator[RuleViolation]:

@@ -1,5 +1,6 @@
 """Formats values, shares and durations for people, in all commands, pages and notifications."""
 
+import re
 from decimal import Decimal
 from typing import Final
 
@@ -37,6 +38,17 @@ def in_unit(number: str, unit: str | None) -> str:
         unsigned = number.lstrip("+−")
         return number.removesuffix(unsigned) + symbol + unsigned
     return f"{number} {unit}"
+
+
+def count_of(number: int, noun: str) -> str:
+    """Return a number with its noun, which has a regular plural: `1 row`, `1,200 rows`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def with_article(noun: str) -> str:
+    """Return a name from a flag file with its indefinite article: `an unsafe_answer`, `a user`."""
+    starts_with_vowel = re.match(r"(?!eu|one|uni[^dmn]|us[aeu]|ut[ei]|ur[il])[aeiou]|hour|honest", noun, re.IGNORECASE)
+    return f"{'an' if starts_with_vowel else 'a'} {noun}"
 
 
 def percent(value: float) -> str:

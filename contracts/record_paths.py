@@ -14,6 +14,8 @@ from typing import Any, Final
 
 import msgspec
 
+from contracts.surrogates import replace_half_pairs
+
 Fields = Mapping[str, Any]
 """A decoded record, or a row of a file."""
 
@@ -142,5 +144,5 @@ def _search(value: object, path: str) -> object:
 def _parse_if_json(value: object) -> object:
     if isinstance(value, str | bytes) and value.lstrip()[:1] in {"{", "[", b"{", b"["}:
         with suppress(ValueError, RecursionError):
-            return msgspec.json.decode(value)
+            return msgspec.json.decode(replace_half_pairs(value if isinstance(value, bytes) else value.encode()))
     return value

@@ -1,7 +1,7 @@
 """Kafka records, and the offsets of a topic."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Self
 
 Header = tuple[str, bytes | None]
@@ -49,6 +49,12 @@ class TopicOffsets:
     """By partition: the first offset that still exists."""
     end: Mapping[int, int]
     """The end offset of each partition: the position of a consumer that has read all committed records."""
+    written: Mapping[int, int] = field(default_factory=dict)
+    """The offset after each partition's last record. It is beyond `end` while a transaction is open."""
+
+    def held(self, partition: int) -> int:
+        """Return how many records wait in or behind an open transaction, where no reader gets them."""
+        return max(self.written.get(partition, 0) - self.end.get(partition, 0), 0)
 
 
 def strip_registry_framing(value: bytes) -> bytes | None:

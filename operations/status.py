@@ -3,7 +3,7 @@
 import shutil
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
@@ -23,7 +23,8 @@ from pipeline.runtime.kafka.relay_progress import (
     count_relay_dead_letters,
     read_relay_progress,
 )
-from pipeline.runtime.kafka.topics import await_brokers, offsets_of
+from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
+from pipeline.runtime.kafka.topics import await_brokers, held_before, lossy_settings, offsets_of
 from pipeline.runtime.settings import Settings
 from pipeline.telemetry.health import overdue_after
 from signals.responses import RollbackReader, RollbackRecord
@@ -70,6 +71,8 @@ class PartitionStatus:
     open_events: int = 0
     state_bytes: int = 0
     """Size of the files that the next close reads."""
+    held: Mapping[str, int] = field(default_factory=dict)
+    """By topic: how many records of `lag` wait in or behind an open transaction."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +143,8 @@ class PipelineStatus:
     relay_unknown: str = ""
     """The permission error, if any, that hides part of the relays' state."""
     rolled_back: Sequence[StoppedHarm] = ()
+    risks: Sequence[PipelineBlocker] = ()
+    """The topics' settings that may lose events. Those that do lose events are `problems`."""
 
     @property
     def fine(self) -> bool:
@@ -154,14 +159,23 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
     manifests = {manifest.partition: manifest for manifest in newest_manifests(storage)}
     names = [name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)]
 
+    try:
+        flags = known_flags(settings.flags, storage)
+    except SettingsError:  # this machine may have no flag files
+        flags = FlagFiles()
+
     unreachable: list[PipelineBlocker] = []
     topics: dict[str, TopicOffsets] = {}
     relayed: Sequence[SourceProgress] = ()
     relay_dead_letters = 0
     relay_unknown = ""
+    held: Mapping[str, Sequence[int]] = {}
+    lossy: Sequence[TopicProblem] = ()
     try:
         client = await_brokers(settings.librdkafka(), TIMEOUT_S)
         topics = offsets_of(client, names)
+        held = held_before(client, topics, now - overdue_after(settings.checkpoint_interval))
+        lossy = lossy_settings(settings, flags.contracts)
         try:
             progress = read_relay_progress(client, settings, now)
             relayed = progress.sources if progress else ()
@@ -173,11 +187,6 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
         text, _, fix = str(error).partition("; ")
         unreachable = [PipelineBlocker(f"{text[0].upper()}{text[1:]}.", fix)]
         names = []
-
-    try:
-        flags = known_flags(settings.flags, storage)
-    except SettingsError:  # this machine may have no flag files
-        flags = FlagFiles()
 
     sources = {name: topics[name] for name in settings.topics if name in topics}
     partitions = [*partition_states(manifests, sources, now, settings.checkpoint_interval)]
@@ -209,6 +218,8 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
             *disk_blockers(settings.lake),
             *blockers(worker_problems, names, topics, partitions, flags.errors, now),
             *relay_blockers(relayed, now),
+            *transaction_blockers(held, topics),
+            *(_setting_blocker(problem) for problem in lossy if problem.severity == "error"),
         ],
         totals=dict(sorted(totals.items())),
         harm=[signal for signal in harm if not isinstance(signal, StoppedHarm)],
@@ -218,6 +229,7 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
         sources=relayed,
         relay_dead_letters=relay_dead_letters,
         relay_unknown=relay_unknown,
+        risks=[_setting_blocker(problem) for problem in lossy if problem.severity != "error"],
     )
 
 
@@ -288,12 +300,13 @@ def partition_states(
     for number in sorted(manifests.keys() | {number for topic in topics.values() for number in topic.end}):
         manifest = manifests.get(number)
         lag = _consumer_lag(number, manifest, topics)
+        held = {name: topics[name].held(number) for name in lag if topics[name].held(number)}
         if manifest is None:
-            yield PartitionStatus(number, "new", lag)
+            yield PartitionStatus(number, "new", lag, held=held)
             continue
 
         is_overdue = now - manifest.committed_at > overdue_after(checkpoint_interval)
-        is_stuck = is_overdue and any(lag.values())
+        is_stuck = is_overdue and sum(lag.values()) > sum(held.values())
         yield PartitionStatus(
             number=number,
             state="stuck" if is_stuck else "moves",
@@ -304,6 +317,7 @@ def partition_states(
             closed_through=manifest.closed_through,
             open_events=manifest.open_events,
             state_bytes=sum(file.size for file in (*manifest.segments, *manifest.residue)),
+            held=held,
         )
 
 
@@ -315,7 +329,7 @@ def _consumer_lag(partition: int, manifest: Manifest | None, topics: Mapping[str
         state = committed.get(name)
         if partition in topic.end and (state is None or state.is_topic(topic.topic_id)):
             next_offset = topic.first[partition] if state is None else state.next_offset
-            lag[name] = max(topic.end[partition] - next_offset, 0)
+            lag[name] = max(topic.end[partition] - next_offset, 0) + topic.held(partition)
     return lag
 
 
@@ -373,6 +387,20 @@ def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Pipe
             yield PipelineBlocker(
                 text, "evidence relay, if no relay is running; to stop relaying permanently: evidence relay --retire"
             )
+
+
+def transaction_blockers(
+    held: Mapping[str, Sequence[int]], topics: Mapping[str, TopicOffsets]
+) -> Iterator[PipelineBlocker]:
+    """Yield a blocker for each topic that an old transaction holds; `held` has the partitions."""
+    for name, numbers in held.items():
+        waiting = _records_wait(sum(map(topics[name].held, numbers)))
+        text = f"{name} has an open transaction in partition {', '.join(map(str, numbers))}: {waiting}"
+        yield PipelineBlocker(f"{text}, and windows cannot close.", END_TRANSACTION)
+
+
+def _setting_blocker(problem: TopicProblem) -> PipelineBlocker:
+    return PipelineBlocker(f"The topic {problem.topic} {problem.message}.", problem.remedy)
 
 
 def _records_wait(count: int) -> str:

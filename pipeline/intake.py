@@ -1,6 +1,7 @@
 """The reading loop: passes each fetch to its partition in parts, and waits while the buffers are full.
 
 For `--stop-at-end` it also knows the end of the input: the end offsets found at the start, and the copies made since.
+If an open transaction holds a part of that input back, the worker stops before it, and closes no window that needs it.
 """
 
 import asyncio
@@ -9,6 +10,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Final
 
+from contracts.formatting import count_of
 from contracts.times import record_time
 from pipeline.owned_partitions import OwnedPartition, OwnedPartitions
 from pipeline.runtime.clock import Clock
@@ -46,8 +48,6 @@ class FetchIntake:
             return
         partition = owned.partition
         fetch_state = owned.fetches[topic]
-        if fetch_state.first_end is None:
-            fetch_state.first_end = fetch.end
         is_behind = fetch.next_offset < fetch.end
         for part in fetch.parts():
             await self._wait_for_memory()
@@ -66,6 +66,7 @@ class FetchIntake:
             if partition.next_offsets[topic] > previous_offset:  # otherwise the part was stale, from before a seek
                 self.metrics.count("evidence_records_total", topic, by=len(part.records))
             del part  # frees its memory before the next one is unpacked
+        fetch_state.note(fetch, self.clock.mono())
 
     async def _wait_for_memory(self) -> None:
         """Yield to the event loop, then wait for checkpoints as long as the buffers are at their limit."""
@@ -108,8 +109,19 @@ class FetchIntake:
         self._mark_end_of_input()
         return True
 
+    def describe_held(self) -> str:
+        """Say which records of the input an open transaction holds back; empty if there are none."""
+        held = {
+            f"{topic} [{number}]": owned.fetches[topic].held
+            for number, owned in sorted(self.partitions.owned.items())
+            for topic in self._held_topics(owned)
+        }
+        if not held:
+            return ""
+        return f"an open transaction holds back {count_of(sum(held.values()), 'record')} of {', '.join(held)}"
+
     def _mark_end_of_input(self) -> None:
-        """Mark all topics as fully read, and advance every partition's watermark to the latest of all watermarks."""
+        """Mark all topics as fully read, and advance the partitions' watermarks to the latest of all watermarks."""
         partitions = self.partitions.owned.values()
         mono = self.clock.mono()
         for owned in partitions:
@@ -119,16 +131,22 @@ class FetchIntake:
         latest = max((time for time in watermarks if time is not None), default=None)
         if latest is not None:
             for owned in partitions:
-                owned.partition.catch_up(latest)
+                if not self._held_topics(owned):
+                    owned.partition.catch_up(latest)
 
     def _count_unread(self, progress: Callable[[int, int], None]) -> int:
         done = total = 0
         for owned in self.partitions.owned.values():
             for topic, end in self._end_offsets(owned).items():
                 total += end
-                done += min(owned.partition.next_offsets[topic], end)
+                done += end if owned.fetches[topic].held else min(owned.partition.next_offsets[topic], end)
         progress(done, total)
         return total - done
+
+    def _held_topics(self, owned: OwnedPartition) -> list[str]:
+        next_offsets = owned.partition.next_offsets
+        ends = self._end_offsets(owned)
+        return [topic for topic, end in ends.items() if owned.fetches[topic].held and next_offsets[topic] < end]
 
     def _end_offsets(self, owned: OwnedPartition) -> dict[str, int]:
         number = owned.partition.number

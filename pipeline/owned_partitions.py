@@ -29,6 +29,7 @@ from pipeline.read.continuity import (
     partition_count,
 )
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.fetch import PartitionFetch
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.runtime.kafka.relay_progress import RelayProgress
 from pipeline.runtime.kafka.topics import topic_offsets
@@ -61,7 +62,20 @@ class TopicFetches:
     record_time: int | None = None
     """Time of the newest record read, in µs since the epoch."""
     first_end: int | None = None
-    """The end offset in the first fetch."""
+    """The offset after the last record at the first fetch."""
+    held: int = 0
+    """If reading has reached an open transaction: how many records wait in or behind it."""
+    held_since: int = 0
+    """When reading reached that transaction."""
+
+    def note(self, fetch: PartitionFetch, mono: int) -> None:
+        """Record what a fetch says about the end of the topic."""
+        written = fetch.end + fetch.held
+        self.first_end = written if self.first_end is None else self.first_end
+        self.end = max(self.end, written)
+        if not self.held or fetch.next_offset > fetch.start:
+            self.held_since = mono
+        self.held = fetch.held if fetch.next_offset >= fetch.end else 0
 
 
 @dataclass(slots=True)

@@ -19,7 +19,7 @@ from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, RecordRefusa
 from contracts.partitioners import partition_of_hashes, partitioner_of, unit_hashes
 from contracts.records import Record
 from contracts.times import MAX_TIME, format_time, record_time
-from pipeline.decode.decoder import BatchDecoder
+from pipeline.decode.decoder import BatchDecoder, DecodedBatch
 from pipeline.decode.validator import extract_names
 from pipeline.join.watermark import JointWatermark
 from pipeline.runtime.kafka.fetch import FetchPart
@@ -58,6 +58,8 @@ class PartitionOptions:
     """Called with guardrail events as they are read; returns whether they need a checkpoint at once."""
     on_events: Callable[["Kind", pa.RecordBatch], None] = lambda _kind, _events: None
     """Called with the events that name a flag, as they are decoded."""
+    on_outcomes: Callable[[DecodedBatch], None] = lambda _decoded: None
+    """Called with outcomes as they are decoded."""
     decode_bytes: int = 0
     """A topic's pending records are decoded once they reach this many bytes."""
 
@@ -157,6 +159,7 @@ class PartitionReader:
         frozen = self.unsaved
         frozen.next_offsets = dict(self.next_offsets)
         frozen.unread = sum(self._unread.values())
+        frozen.newest_times = self._watermark.newest_times
         frozen.watermark = self._saved_watermark = self.advance(mono)
         self.unsaved = PartitionBuffer()
         return frozen
@@ -185,6 +188,8 @@ class PartitionReader:
             offsets = [fetched.start - 1, *(record.offset for record in fetched.records), fetched.next_offset]
             holes = [(before + 1, after) for before, after in pairwise(offsets) if after > before + 1]
             self.unsaved.undelivered.setdefault(topic, []).extend(holes)
+        if fetched.deleted:
+            self.unsaved.compacted[topic] += fetched.deleted
 
     def _collect(self, topic: str, fetched: FetchPart, now: int, mono: int) -> None:
         """Add records to the topic's pending records, and decode them once there are enough."""
@@ -226,6 +231,8 @@ class PartitionReader:
         self._buffer(topic, unit_events, self.unsaved.unit_events)
         if events.num_rows:
             self._options.on_events(kind, events)
+        if kind == "outcome":
+            self._options.on_outcomes(decoded)
         if kind == "guardrail" and events.num_rows:
             self.unsaved.is_urgent |= self._options.on_guardrails(events, self.number)
 

@@ -132,6 +132,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "lost_field": CauseWording(
         "unfit", "No unit has had a value for {metrics} since {since:moment} UTC: was the field renamed?"
     ),
+    "unreadable_field": CauseWording("unfit", "{text}.", "See evidence doctor."),
     "no_values": CauseWording(
         "unfit", "No outcome has a value for {metrics}: is the event or the field misspelt?", "See evidence doctor."
     ),

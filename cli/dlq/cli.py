@@ -15,9 +15,17 @@ from cli.console import ExitCode, JsonOption, confirm, print_result, print_table
 from cli.dlq import output
 from contracts.dead_letters import DLQ_SUFFIX, DeadLetter
 from contracts.errors import EvidenceError, SettingsError
+from contracts.flags import ContractBook
 from contracts.text import safe_text
+from operations.dead_letters.advice import Adviser
 from operations.dead_letters.corrections import RecordCorrection
-from operations.dead_letters.reading import DeadLetterFilter, former_topics, parse_time_or_age, read_letters
+from operations.dead_letters.reading import (
+    DeadLetterFilter,
+    former_topics,
+    letter_kinds,
+    parse_time_or_age,
+    read_letters,
+)
 from operations.dead_letters.replay import ReplayLedger, find_replayed
 from operations.dead_letters.session import OldValues, ReplaySession
 from pipeline.flags_in_use import known_flags
@@ -39,6 +47,9 @@ Reasons = Annotated[
     list[str] | None, typer.Option("--reason", help="Only records refused for this reason; repeatable.")
 ]
 Flags = Annotated[list[str] | None, typer.Option("--flag", help="Only records of this flag; repeatable.")]
+Fields = Annotated[
+    list[str] | None, typer.Option("--field", help="Only records whose first wrong field is this one; repeatable.")
+]
 At = Annotated[
     list[str] | None,
     typer.Option("--at", "--offset", help="Only the record at this position, such as outcomes/5/17; repeatable."),
@@ -56,11 +67,12 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
     at: At = None,
     since: Since = None,
     until: Until = None,
+    field: Fields = None,
     as_json: JsonOption = False,
 ) -> None:
     """Count dead letters by topic, reason, flag, variation and wrong field, except replayed and dismissed ones."""
     now = Clock().now()
-    letter_filter = _build_filter(reason, flag, at, since, until)
+    letter_filter = _build_filter(reason, flag, at, since, until, field)
     settings = load()
     ledger = ReplayLedger(open_storage(settings.lake), "")
     settled = ledger.read_sent(lambda _: set(), settle=False) | ledger.dismissed
@@ -85,14 +97,23 @@ def show(
     ],
     as_json: JsonOption = False,
 ) -> None:
-    """Show one dead letter: its field errors, headers and value."""
+    """Show one dead letter: its field errors, headers and value, and the command that settles it."""
     letter_filter = DeadLetterFilter(origins=(at,))
     settings = load()
     reader = KafkaReader(settings)
     letter = next(_read_matching(settings, reader, letter_filter), None)
     if letter is None:
         raise EvidenceError(f"there is no dead letter of {at}; list them with: evidence dlq ls")
-    _show(as_json, output.letter_json(letter), output.letter_table(letter))
+
+    try:
+        contracts = known_flags(settings.flags, open_storage(settings.lake)).contracts
+    except SettingsError:  # this machine may have no flag files
+        contracts = ContractBook()
+    advice = Adviser(settings, contracts, letter_kinds(settings)[letter.topic]).advise(letter)
+    fixes = [each._asdict() for each in advice]
+    _show(as_json, output.letter_json(letter) | {"fixes": fixes}, output.letter_table(letter))
+    for when, command in () if as_json else advice:  # outside the table, which would break a long command
+        print_result(f"\n{safe_text(when)}:\n  {safe_text(command)}")
 
 
 @dlq_app.command("replay")
@@ -102,6 +123,7 @@ def replay(  # noqa: PLR0913, PLR0917
     at: At = None,
     since: Since = None,
     until: Until = None,
+    field: Fields = None,
     variation: Annotated[
         list[str] | None, typer.Option("--variation", help="Only records that name this variation; repeatable.")
     ] = None,
@@ -123,6 +145,9 @@ def replay(  # noqa: PLR0913, PLR0917
         str | None,
         typer.Option(help="Shift the event times by a duration such as -1h; 0s confirms that the times are correct."),
     ] = None,
+    zone: Annotated[
+        str | None, typer.Option(help="The time zone of timestamps that name none, such as UTC or Europe/Berlin.")
+    ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be sent.")] = False,
     as_json: JsonOption = False,
 ) -> None:
@@ -131,10 +156,10 @@ def replay(  # noqa: PLR0913, PLR0917
     Skips records that are still invalid, already in the lake, or deleted from it. Late records count without a replay.
     Exits 4 if some records still need a fix.
     """
-    letter_filter = replace(_build_filter(reason, flag, at, since, until), variations=variation or ())
+    letter_filter = replace(_build_filter(reason, flag, at, since, until, field), variations=variation or ())
     settings = load()
     contracts = known_flags(settings.flags, open_storage(settings.lake)).usable_contracts()
-    correction = RecordCorrection.parse(assignments or (), shift, contracts, renames or ())
+    correction = RecordCorrection.parse(assignments or (), shift, contracts, renames or (), zone)
     reader = KafkaReader(settings)
     session = ReplaySession(settings, reader, partial(_read_matching, settings, reader, letter_filter), correction)
 
@@ -156,6 +181,7 @@ def replay(  # noqa: PLR0913, PLR0917
     overwritten = {"old_values": output.old_values_json(old_values), "warnings": warnings} if correction.fields else {}
     _show(as_json, summary.as_json(dry_run=dry_run) | overwritten, table, _NO_MATCH)
     if summary.has_unresolved:
+        typer.echo("For a command that corrects the rest, run evidence dlq show with an example's position.", err=True)
         raise typer.Exit(ExitCode.PARTLY)
 
 
@@ -166,13 +192,14 @@ def dismiss(  # noqa: PLR0913, PLR0917
     at: At = None,
     since: Since = None,
     until: Until = None,
+    field: Fields = None,
     undo: Annotated[bool, typer.Option("--undo", help="Restore dismissed dead letters.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only count the matching dead letters.")] = False,
 ) -> None:
     """Hide dead letters that you do not plan to fix. Their records stay in Kafka."""
-    letter_filter = _build_filter(reason, flag, at, since, until)
+    letter_filter = _build_filter(reason, flag, at, since, until, field)
     if letter_filter == DeadLetterFilter():
-        raise SettingsError("choose dead letters with --reason, --flag, --at, --since or --until")
+        raise SettingsError("choose dead letters with --reason, --flag, --field, --at, --since or --until")
     settings = load()
     ledger = ReplayLedger(open_storage(settings.lake), uuid4().hex)
     reader = KafkaReader(settings)
@@ -203,12 +230,22 @@ def _show(as_json: bool, data: object, table: Table | None, empty_message: str =
         print_result(empty_message)
 
 
-def _build_filter(
-    reasons: list[str] | None, flags: list[str] | None, at: list[str] | None, since: str | None, until: str | None
+def _build_filter(  # noqa: PLR0913, PLR0917 - the options that select dead letters
+    reasons: list[str] | None,
+    flags: list[str] | None,
+    at: list[str] | None,
+    since: str | None,
+    until: str | None,
+    fields: list[str] | None,
 ) -> DeadLetterFilter:
     now = Clock().now()
     return DeadLetterFilter(
-        reasons or (), flags or (), at or (), parse_time_or_age(since, now), parse_time_or_age(until, now)
+        reasons or (),
+        flags or (),
+        at or (),
+        parse_time_or_age(since, now),
+        parse_time_or_age(until, now),
+        fields=fields or (),
     )
 
 

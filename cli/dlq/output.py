@@ -215,6 +215,7 @@ def history_table(entries: Iterable[LedgerEntry]) -> Table:
         time = format_time(entry.at)[:19].replace("T", " ") if entry.at else "-"
         changes = [f"{old} renamed to {new}" for old, new in entry.changed.get("rename", {}).items()]
         changes += [f"{name}={value}" for name, value in entry.changed.get("set", {}).items()]
+        changes += [f"zone {entry.changed['zone']}"] if "zone" in entry.changed else []
         changes += [f"time {entry.changed['shift']}"] if "shift" in entry.changed else []
         table.add_row(time, _ACTION_LABELS[entry.action], f"{entry.letters:,}", Text(safe_text(", ".join(changes))))
     return table

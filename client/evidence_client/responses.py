@@ -105,7 +105,7 @@ class ModelReply:
 
     def note_text(self, value: object) -> None:
         """Record a text for the user, or its absence. White space alone is no answer."""
-        self.has_content = self.has_content or (bool(value) and not (isinstance(value, str) and value.isspace()))
+        self.note_content(is_present=bool(value.strip() if isinstance(value, str) else value))
 
     def set_model(self, name: object) -> None:
         self.usage.model = text(name) or self.usage.model

@@ -239,6 +239,20 @@ groups:
           summary: "Records of the flag {{ $labels.flag_key }} are refused: {{ $labels.reason }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordsrefused'
 
+      - alert: EvidenceMetricWithoutValues
+        expr: max by (flag_key, event, field, type) (evidence_valueless_fields) == 1
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.flag_key }} gets no values: {{ $labels.field }} in {{ $labels.event }} is {{ $labels.type }}."
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemetricwithoutvalues'
+
+      - alert: EvidenceTopicLosesEvents
+        expr: max by (topic, setting) (evidence_lossy_topic_settings{level="error"}) == 1
+        labels: {severity: page}
+        annotations:
+          summary: "The topic {{ $labels.topic }} loses events because of its {{ $labels.setting }}."
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetopiclosesevents'
+
       - alert: EvidenceInternalErrors
         # compares the sums, since `increase` does not see the first record of a series
         expr: >-
@@ -310,7 +324,7 @@ groups:
       - alert: EvidenceTelemetryMissing
         expr: >-
           max by (flag_key, rule, variation, segment) (
-            last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning"}[1d])
+            last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule!~"field:.*"}[1d])
           ) > max by (flag_key, rule, variation, segment) (
             last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
           )

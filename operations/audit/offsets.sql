@@ -135,7 +135,7 @@ SELECT
         WHEN refused.reason IN ('too_large', 'future_timestamp', 'internal', 'unknown_flag', 'unknown_variation') THEN NULL
         WHEN refused.reason = 'misplaced' AND read.reason = 'rerouted' THEN NULL
         -- Earlier versions read fewer forms of a value, and refused such events before they looked at the names.
-        WHEN refused.reason IN ('schema_violation', 'not_json')
+        WHEN refused.reason IN ('schema_violation', 'not_json', 'bad_framing')
             AND (read.has_other_form OR read.reason IN ('unknown_flag', 'unknown_variation')) THEN NULL
         ELSE refused.reason || ' instead of ' || coalesce(read.reason, 'accepted')
     END AS fault

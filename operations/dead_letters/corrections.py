@@ -4,8 +4,10 @@ import json
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from difflib import get_close_matches
 from typing import Any, Final, Self
+from zoneinfo import ZoneInfo
 
 from pydantic_core import from_json, to_json
 
@@ -34,12 +36,19 @@ class RecordCorrection:
     book: ContractBook = NO_FLAGS
     renames: Mapping[str, str] = field(default_factory=dict)
     """Maps old field names to new names."""
+    zone: ZoneInfo | None = None
+    """The time zone of timestamps that name none."""
 
     @classmethod
     def parse(
-        cls, assignments: Iterable[str], shift: str | None, book: ContractBook, renames: Iterable[str] = ()
+        cls,
+        assignments: Iterable[str],
+        shift: str | None,
+        book: ContractBook,
+        renames: Iterable[str] = (),
+        zone: str | None = None,
     ) -> Self:
-        """Parse --set, --shift and --rename. Raises SettingsError for an unknown field or invalid syntax."""
+        """Parse --set, --shift, --rename and --zone. Raises SettingsError for an unknown field or invalid syntax."""
         known = _EVENT_FIELDS | {metric.field for contract in book for metric in contract.fact_metrics if metric.field}
         fields = {}
         for assignment in assignments:
@@ -54,27 +63,31 @@ class RecordCorrection:
             if not old or not new:
                 raise SettingsError(f"--rename {rename[:80]!r} needs two names; write --rename conversationId=unitId")
             names[old] = _validate_field("--rename", new, known)
-        return cls(fields, None if shift is None else _parse_shift(shift), book, names)
+        return cls(fields, None if shift is None else _parse_shift(shift), book, names, _parse_zone(zone))
 
     def __bool__(self) -> bool:
-        return bool(self.fields or self.shift or self.renames)
+        return bool(self.fields or self.shift or self.renames or self.zone)
 
     def as_json(self) -> dict[str, Any]:
         """Return the changes in the form that headers and the ledger store."""
         shift = {"shift": f"{self.shift / 1_000_000:+g}s"} if self.shift else {}
-        changes = {"rename": dict(self.renames), "set": dict(self.fields)}
+        changes = {"rename": dict(self.renames), "set": dict(self.fields), "zone": self.zone and self.zone.key}
         return {name: change for name, change in changes.items() if change} | shift
 
     def applies_to(self, letter: DeadLetter, kind: Kind) -> bool:
         """Return whether a record has a field to rename. A correction without renames applies to all records."""
         if not self.renames:
             return True
+        return not self.renames.keys().isdisjoint(self.fields_of(letter, kind))
+
+    def fields_of(self, letter: DeadLetter, kind: Kind) -> dict[str, Any]:
+        """Return the fields of a record as it was sent; none if it is not a JSON object."""
         opened = self._unwrap(letter, kind)
-        return opened is not None and not self.renames.keys().isdisjoint(opened[0])
+        return opened[0] if opened else {}
 
     def apply(self, letter: DeadLetter, kind: Kind) -> DeadLetter:
         """Return the letter with its record unwrapped and corrected; unchanged if the record is not a JSON object."""
-        opened = self._unwrap(letter, kind)
+        opened = self._unwrap(letter, kind) if self else None
         if opened is None:
             return letter
 
@@ -85,6 +98,8 @@ class RecordCorrection:
         changes = {new: event.pop(old) for old, new in self.renames.items() if old in event} | dict(self.fields)
         event = {name: value for name, value in event.items() if not _is_other_spelling(kind, name, value, changes)}
         event |= changes
+        if self.zone:
+            event |= _with_zone(event, self.zone)
         if self.shift or envelope.time is not None:
             event["timestamp"] = self._shifted_time(event, kind, letter, envelope)
 
@@ -105,8 +120,8 @@ class RecordCorrection:
         return {name: to_json(fields.get(name), inf_nan_mode="strings").decode() for name in self.fields}
 
     def _unwrap(self, letter: DeadLetter, kind: Kind) -> tuple[dict[str, Any], EnvelopeContent] | None:
-        """Return the fields of a record and its envelope; None if there is nothing to correct."""
-        if not self or letter.value is None or letter.cut is not None:
+        """Return the fields of a record and its envelope; None if it is not a JSON object."""
+        if letter.value is None or letter.cut is not None:
             return None
         with suppress(InvalidRecord, ValueError):
             envelope = open_envelope(kind, letter.value, letter.original_headers, self.book) or EnvelopeContent(
@@ -153,6 +168,22 @@ def _is_other_spelling(kind: Kind, name: str, value: Any, changed: Collection[st
     alone = standardize(kind, {name: value})[0]
     defaults = standardize(kind, {})[0]
     return any(alone.get(target) != defaults.get(target) for target in changed)
+
+
+def _with_zone(event: Mapping[str, Any], zone: ZoneInfo) -> dict[str, str]:
+    """Return the event's timestamp with the zone, under the name that it was sent with; nothing if it has a zone."""
+    for name, value in event.items():
+        with suppress(TypeError, ValueError):
+            if name.lower() == "timestamp" and (time := datetime.fromisoformat(value)).tzinfo is None:
+                return {name: time.replace(tzinfo=zone).isoformat()}
+    return {}
+
+
+def _parse_zone(name: str | None) -> ZoneInfo | None:
+    try:
+        return None if name is None else ZoneInfo(name)
+    except (KeyError, OSError, ValueError):
+        raise SettingsError(f"--zone {str(name)[:80]!r} is not a time zone; write it as UTC or Europe/Berlin") from None
 
 
 def _parse_shift(text: str) -> int:

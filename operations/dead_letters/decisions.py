@@ -141,7 +141,7 @@ class ReplayJudge:
         # A record that was refused for a future timestamp needs --shift, even if that time has passed by now.
         was_ahead = letter.reason == "future_timestamp" and self._correction.shift is None
         if was_ahead or event.time - now > self._max_future:
-            return ReplayDecision("clock", _suggest_shift(event.time - letter.timestamp_us))
+            return ReplayDecision("clock", f"--shift {suggest_shift(event.time - letter.timestamp_us)}")
         return ReplayDecision("send", partition=event.partition)
 
     def _mentions_forgotten(self, letter: DeadLetter) -> bool:
@@ -204,15 +204,11 @@ def replay_headers(letter: DeadLetter) -> list[Header]:
     ]
 
 
-def _suggest_shift(ahead: int) -> str:
-    """Return the option that corrects a clock which is `ahead` µs fast. Most wrong clocks are off by whole hours."""
+def suggest_shift(ahead: int) -> str:
+    """Return the shift that corrects a clock which is `ahead` µs fast. Most wrong clocks are off by whole hours."""
     minutes = max(1, round(ahead / 60_000_000))
     hours = round(minutes / 60)
-    return (
-        f"--shift -{hours}h"
-        if hours and abs(minutes - 60 * hours) <= _PUBLISH_DELAY_MINUTES
-        else f"--shift -{minutes}m"
-    )
+    return f"-{hours}h" if hours and abs(minutes - 60 * hours) <= _PUBLISH_DELAY_MINUTES else f"-{minutes}m"
 
 
 def _published_at(letter: DeadLetter) -> int:

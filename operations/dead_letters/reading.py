@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final, cast
 
 from contracts.columns import KINDS, Kind
-from contracts.dead_letters import DLQ_SUFFIX, REASONS, DeadLetter
+from contracts.dead_letters import DLQ_SUFFIX, REASONS, DeadLetter, wrong_field
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError, TopicsUnfit
 from contracts.times import parse_time
@@ -31,6 +31,8 @@ class DeadLetterFilter:
     until: int | None = None
     """Selects records that were refused before this time, in µs."""
     variations: Sequence[str] = ()
+    fields: Sequence[str] = ()
+    """Selects records by their first wrong field."""
 
     def __post_init__(self) -> None:
         """Raise SettingsError for an unknown reason or a malformed position."""
@@ -46,6 +48,7 @@ class DeadLetterFilter:
             (not self.reasons or letter.reason in self.reasons)
             and (not self.flags or letter.flag in self.flags)
             and (not self.variations or letter.variation in self.variations)
+            and (not self.fields or wrong_field(letter.details) in self.fields)
             and (not self.origins or letter.origin in self.origins)
             and (self.since is None or letter.failed_at_us >= self.since)
             and (self.until is None or letter.failed_at_us < self.until)

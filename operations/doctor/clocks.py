@@ -8,7 +8,7 @@ import numpy as np
 
 from contracts.durations import MINUTE
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.formatting import duration
+from contracts.formatting import count_of, duration
 from contracts.times import format_time
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, PassedCheck, SampleShare
 from operations.doctor.sample import FlagSample, SampledEvent, SampledRefusal, SampledTopic, TopicsSample
@@ -52,7 +52,9 @@ def check_clocks(sample: TopicsSample) -> Iterator[CheckResult]:
         for flag in sample.flags:
             yield from _check_order(flag)
         if total := sum(len(topic.accepted) for topic in sample.topics):
-            yield PassedCheck(f"event times agree with the clocks of Kafka and of this machine ({total:,} events)")
+            yield PassedCheck(
+                f"event times agree with the clocks of Kafka and of this machine ({count_of(total, 'event')})"
+            )
 
 
 def _wrong_clocks(

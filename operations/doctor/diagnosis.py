@@ -1,26 +1,35 @@
 """Reads a sample of the topics in the settings and runs every check on it."""
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from contracts.errors import ContractError, SettingsError
+from contracts.errors import ContractError, KafkaError, SettingsError
 from operations.dead_letters.reading import parse_time_or_age
 from operations.doctor.clocks import check_clocks
 from operations.doctor.exposures import check_exposures
 from operations.doctor.findings import CheckResult, DoctorFinding, DoctorReport, FindingDetail, PassedCheck
 from operations.doctor.metrics import check_metrics
-from operations.doctor.records import check_fields, check_keys, check_partitioners, check_refusals, check_topics
+from operations.doctor.records import (
+    check_fields,
+    check_keys,
+    check_partitioners,
+    check_refusals,
+    check_settings,
+    check_topics,
+)
 from operations.doctor.requests import check_attempts
 from operations.doctor.rollback_rules import check_rules
 from operations.doctor.sample import FlagSample, SampleLimits, TopicsSample, take_sample
+from operations.doctor.stalls import check_canary_traffic
 from operations.doctor.units import check_event_ids, check_shared_ids, check_sources, check_unit_events
 from operations.doctor.variations import check_early_traffic, check_variations
 from operations.memory import gc_disabled
 from pipeline.flags_in_use import known_flags
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
-from pipeline.runtime.kafka.topics import offsets_since
+from pipeline.runtime.kafka.topics import lossy_settings, offsets_since
 from pipeline.runtime.settings import Settings
 from sinks.storage import open_storage
 
@@ -29,6 +38,7 @@ DEFAULT_RECORDS: Final = 2_000
 
 _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[CheckResult]]]] = (
     check_topics,
+    check_settings,
     check_partitioners,
     check_keys,
     check_clocks,
@@ -41,6 +51,7 @@ _FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[CheckResult]]]] = (
     check_shared_ids,
     check_sources,
     check_early_traffic,
+    check_canary_traffic,
     check_variations,
     check_attempts,
     check_exposures,
@@ -66,7 +77,10 @@ def diagnose(settings: Settings, records: int | None, since: str | None, seconds
     with gc_disabled():
         starts = {} if start is None else offsets_since(settings, settings.topics, start)
         extent = SampleLimits(records or DEFAULT_RECORDS, start, starts, seconds)
-        return run_checks(take_sample(reader, settings, files.contracts, extent, now), files.errors)
+        sample = take_sample(reader, settings, files.contracts, extent, now)
+        with suppress(KafkaError):  # the sample has the topics that cannot be read
+            sample = replace(sample, lossy_settings=lossy_settings(settings, files.contracts))
+        return run_checks(sample, files.errors)
 
 
 def run_checks(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) -> DoctorReport:

@@ -9,6 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract, Route
+from contracts.formatting import count_of
 from contracts.lookalikes import closest_name
 from contracts.route_settings import step_models
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, SampleShare
@@ -107,7 +108,7 @@ def _describe_drift(contract: Contract, drifted: pa.Table) -> Iterator[FindingDe
             f"{planned.parts.get(name, ', '.join(planned.models))}"
             for name in planned.drift(*route)
         ]
-        yield FindingDetail(f"{variation}, {count:,} exposures: {', '.join(differing)}")
+        yield FindingDetail(f"{variation}, {count_of(count, 'exposure')}: {', '.join(differing)}")
 
 
 def _missing_attributes(contract: Contract, exposures: pa.Table) -> Iterator[FindingDetail]:

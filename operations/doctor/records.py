@@ -52,6 +52,20 @@ def check_topics(sample: TopicsSample) -> Iterator[CheckResult]:
         yield PassedCheck(f"all three topics exist, with {sample.exposures.partitions} partitions each")
 
 
+def check_settings(sample: TopicsSample) -> Iterator[CheckResult]:
+    """Report the topics' settings that lose events. The sample cannot show records that are gone."""
+    by_severity = defaultdict[str, list[FindingDetail]](list)
+    for problem in sample.lossy_settings:
+        if problem.severity == "note":
+            yield NotChecked(f"whether {problem.topic} loses events: it {problem.message}; {problem.remedy}")
+        else:
+            by_severity[problem.severity].append(FindingDetail(f"{problem.topic} {problem.message}; {problem.remedy}"))
+    if "error" in by_severity:
+        yield DoctorFinding("topic_loses_events", "Settings of topics lose events.", by_severity["error"])
+    if "warning" in by_severity:
+        yield DoctorFinding("topic_may_lose_events", "Settings of topics may lose events.", by_severity["warning"])
+
+
 def check_partitioners(sample: TopicsSample) -> Iterator[CheckResult]:
     """Check that each key is in the partition that Java's partitioner chooses."""
     total = wrong = 0

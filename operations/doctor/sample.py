@@ -22,6 +22,7 @@ from contracts.wire_forms import OddField
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_fields, extract_names
 from pipeline.join.preview import preview_join
+from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
 from unit_metrics.query.duplicates import find_duplicates
@@ -139,6 +140,8 @@ class TopicsSample:
     guardrails: SampledTopic
     book: ContractBook
     now: int
+    lossy_settings: Sequence[TopicProblem] = ()
+    """The topics' settings that lose events or may do so."""
 
     @property
     def topics(self) -> tuple[SampledTopic, SampledTopic, SampledTopic]:

@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
+from contracts.surrogates import replace_half_pairs
 from contracts.wire_forms import standardize
 from unit_metrics.views import read_with_retries
 
@@ -49,7 +50,7 @@ def units_with_attributes(lake: str, attributes: Collection[Attribute]) -> set[t
 def _attributes_in(text: str) -> Iterator[Attribute]:
     """Yield the attributes in the JSON of a record, as the worker reads them; the event may be in an envelope."""
     with suppress(ValueError, RecursionError):
-        pending = [msgspec.json.decode(text)]
+        pending = [msgspec.json.decode(replace_half_pairs(text.encode()))]
         while pending:
             if isinstance(body := pending.pop(), dict):
                 attributes = standardize("exposure", body)[0].get("attributes")

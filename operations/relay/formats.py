@@ -13,6 +13,7 @@ from contracts.errors import SettingsError
 from contracts.record_paths import Fields, elements_of
 from contracts.records import strip_registry_framing
 from contracts.source_files import Format
+from contracts.surrogates import replace_half_pairs
 from operations.relay.connect import with_logical_types
 from operations.relay.framing import UnreadableRecord, refuse_other_framings, split_frame, with_schema_id
 from pipeline.runtime.settings import Settings
@@ -65,7 +66,7 @@ class SourceDecoders:
         text = printable(key)
         if text and text.startswith('"'):
             with suppress(ValueError):
-                return _decode_json(text)
+                return _decode_json(replace_half_pairs(text.encode()))
         return text
 
     @cached_property
@@ -103,7 +104,8 @@ def printable(data: Any) -> str | None:  # noqa: ANN401 - the client is untyped
 
 
 def _decode_leniently(value: bytes) -> object:
-    """Parse JSON that may have a schema ID, a byte order mark, NaN or invalid UTF-8."""
+    """Parse JSON that may have a schema ID, a byte order mark, NaN, half an emoji or invalid UTF-8."""
+    value = replace_half_pairs(value)
     payload = strip_registry_framing(value)
     if payload is not None:
         try:

@@ -216,13 +216,18 @@ class Relay:
         self.publisher.flush()
         offsets = []
         for place, partition in self.partitions.items():
-            if partition.is_at_end:
+            if partition.is_at_end and not self._is_held(place, partition):
                 partition.through = now
-            elif partition.next_offset >= partition.end:
+            elif partition.next_offset >= partition.end and not self._at_start[place[0]].held(place[1]):
                 partition.through = max(partition.through, self._started_at)
             mark = msgspec.json.encode(RelayMark(partition.through, partition.pause_reason[:500])).decode()
             offsets.append(TopicPartition(*place, partition.next_offset, mark))
         self._send_offsets(offsets)
+
+    def _is_held(self, place: PartitionKey, partition: SourcePartition) -> bool:
+        """Return whether the last fetch saw further records. The client also reports an open transaction as the end."""
+        _, written = self._consumer.get_watermark_offsets(TopicPartition(*place), cached=True)
+        return bool(written > partition.next_offset)
 
     def _send_offsets(self, offsets: list[TopicPartition]) -> None:
         try:

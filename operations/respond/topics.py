@@ -14,6 +14,7 @@ from contracts.errors import KafkaError
 from contracts.events import HEARTBEAT_UNIT_PREFIX, Outcome
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS
 from contracts.records import Record
+from contracts.surrogates import replace_half_pairs
 from contracts.times import record_time
 from operations.respond.traffic import ReportedRoute, VariationTraffic
 from pipeline.decode.decoder import BatchDecoder
@@ -140,7 +141,7 @@ class RecentHeartbeats:
 def _claims_answer(record: Record) -> bool:
     """Return whether a refused exposure, such as that of a flag without a known file, reports an answered request."""
     try:
-        fields = msgspec.json.decode(record.value or b"", type=dict)
+        fields = msgspec.json.decode(replace_half_pairs(record.value or b""), type=dict)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return False
     return not (fields.get("failed") or fields.get("cancelled"))

@@ -7,7 +7,6 @@ invalid. `RecordValidator` says why a record is refused.
 An *odd field* is a field of a valid event that was ignored or is missing, such as an undeclared text field.
 """
 
-from codecs import BOM_UTF8
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import chain
@@ -28,7 +27,7 @@ from contracts.flags import ContractBook
 from contracts.records import Headers, Record, strip_registry_framing
 from contracts.times import MAX_TIME, MIN_TIME, UNSET_TIMES, parse_times
 from contracts.wire_forms import OddField, OddText, unix_time
-from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudevent_headers, open_envelope
+from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudevent_headers, open_envelope, repair_text
 from pipeline.decode.event_batch import EventRows, NameCombinations, build_event_batch, checksums_of
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.insights import InsightReader
@@ -266,7 +265,7 @@ class BatchDecoder:
         event, odd = parsed
         if odd is not None:
             self._insights[kind].learn(value, (event, odd))
-        elif value.startswith(BOM_UTF8):
+        elif repair_text(value) != value:
             odd = ()
         return event, odd
 

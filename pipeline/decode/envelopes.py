@@ -28,6 +28,7 @@ from contracts.columns import Kind
 from contracts.dead_letters import Reason, ValidationProblem, problem
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook, variations_serving
 from contracts.records import Headers, strip_registry_framing
+from contracts.surrogates import replace_half_pairs
 from contracts.wire_forms import Json
 
 NO_FLAGS: Final = ContractBook()
@@ -60,10 +61,10 @@ def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook
     `kind` is that of the record's topic. The contracts name the variations of FeatBit's events. The event may still
     break its contract. Raises InvalidRecord for an envelope without an event of the topic, and nothing else.
     """
-    text = value.removeprefix(BOM_UTF8)
+    text = repair_text(value)
     payload = strip_registry_framing(text)
     if payload is None:
-        bare = None if len(text) == len(value) else EnvelopeContent(text)
+        bare = None if text == value else EnvelopeContent(text)
         return _open_cloudevent(text, headers) or _open_insight(kind, text, book) or bare
     if not payload.lstrip().startswith(b"{"):
         raise invalid_field(
@@ -73,6 +74,11 @@ def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook
             "schema_registry",
         )
     return _open_cloudevent(payload, headers) or EnvelopeContent(payload)
+
+
+def repair_text(value: bytes) -> bytes:
+    """Return a record's value without what JSON parsers refuse needlessly: a byte order mark, and half an emoji."""
+    return replace_half_pairs(value.removeprefix(BOM_UTF8))
 
 
 # CloudEvents
@@ -160,7 +166,7 @@ def _extract_data(envelope: _Envelope) -> bytes:
     if encoded is None:
         return data
     try:
-        return b64decode(encoded, validate=True)
+        return replace_half_pairs(b64decode(encoded, validate=True))
     except (TypeError, ValueError):
         raise invalid_field(
             "bad_framing", ("data_base64",), "Input should be the event in base64", "cloudevents"

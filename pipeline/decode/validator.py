@@ -20,6 +20,7 @@ from contracts.events import Event
 from contracts.flags import Contract, ContractBook, variations_serving
 from contracts.limits import MAX_UNIT_ID_LENGTH
 from contracts.records import Headers, Record, TruncatedValue
+from contracts.surrogates import replace_half_pairs
 from contracts.times import MAX_TIME, MIN_TIME, epoch_time, parse_time, record_time
 from contracts.wire_forms import OddField, read_event, standardize
 from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, invalid_field, open_envelope
@@ -213,7 +214,7 @@ def _stated_time(timestamp: object) -> int | None:
 def _parse_object(text: bytes) -> Mapping[str, Any]:
     """Return a JSON object; an empty one if the text is something else."""
     with suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
-        body = msgspec.json.decode(text)
+        body = msgspec.json.decode(replace_half_pairs(text))
         return body if isinstance(body, dict) else {}
     return {}
 

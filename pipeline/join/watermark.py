@@ -39,6 +39,11 @@ class JointWatermark:
         self._follows_from: int | None = None
         """The processing time from which on the watermark follows the clock; None while topics are behind."""
 
+    @property
+    def newest_times(self) -> dict[str, int | None]:
+        """The newest event time of each topic."""
+        return dict(self._latest)
+
     def observe(self, topic: str, event_time: int | None) -> None:
         """Record the latest event time of a batch, None if it has no valid event; mark the topic as not at its end."""
         latest = self._latest[topic]

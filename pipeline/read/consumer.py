@@ -201,7 +201,7 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
             return {}
         return {tp: fetch for tp, fetch in fetches.items() if fetch is not None}
 
-    def _report(self, consumer: Any, tp: TP, batches: Sequence[memoryview]) -> PartitionFetch | None:  # noqa: ANN401
+    def _report(self, consumer: Any, tp: TP, batches: Sequence[memoryview | range]) -> PartitionFetch | None:  # noqa: ANN401
         """Return a partition's new batches and offsets for the worker, or None if there is nothing to tell it.
 
         There is no `await` between the fetch and this call, so the consumer's position is directly after `batches`.
@@ -217,14 +217,18 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
         if not state.has_valid_position:
             return None
         responded_at = state.timestamp or 0
-        at_end = not batches and responded_at != last.responded_at and state.position >= (state.highwater or 0)
+        written = state.highwater or 0
+        end = max(state.position, written if state.lso in {None, -1} else state.lso)
+        is_drained = not batches and responded_at != last.responded_at and state.position >= end
+        at_end = is_drained and end >= written  # otherwise an open transaction holds further records back
         if state.position == last.next_offset and not batches:
-            stale = abs(responded_at - last.responded_at) >= END_REPORT_INTERVAL_MS
-            if not at_end or (last.at_end and not stale):
+            is_stale = abs(responded_at - last.responded_at) >= END_REPORT_INTERVAL_MS
+            has_reached_end = at_end and not last.at_end
+            if not (has_reached_end or (is_drained and is_stale)):
                 return None
         self._reported[tp] = _Report(state.position, responded_at, at_end=at_end, state=state)
-        end = max(state.position, state.highwater if state.lso in {None, -1} else state.lso)
-        return PartitionFetch(tp, last.next_offset, state.position, batches, end, at_end=at_end)
+        held = max(written - end, 0)
+        return PartitionFetch(tp, last.next_offset, state.position, batches, end, at_end=at_end, held=held)
 
 
 class WholeFetchConsumer(driver.Consumer):  # type: ignore[misc]

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
+from contracts.formatting import count_of
+from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
 from signals.rule_progress import RuleGroup
 
 if TYPE_CHECKING:  # commands import this module, too
@@ -54,6 +56,10 @@ class WorkerState:
     """Free and total bytes of the lake's disk; None if unknown."""
     rule_lags: Mapping[tuple[str, RuleGroup], int] = field(default_factory=dict)
     """How far rollback rules are behind the clock, by flag and kind; empty unless this worker evaluates them."""
+    lossy_settings: Sequence[TopicProblem] = ()
+    """The topics' settings that lose events or may do so."""
+    lost_fields: Sequence[tuple[tuple[str, str, str], str]] = ()
+    """The flag key, event and name of each field that has lost its values, and its new form."""
 
 
 class DiskSpace:
@@ -86,7 +92,7 @@ class NotReady:
     kind: Literal[
         "unassigned",  # Kafka has not assigned partitions yet, or the lake does not let it take them over
         "not_durable",  # records that were read do not reach the lake
-        "unheard",  # fetches of a topic bring no answer
+        "unheard",  # fetches of a topic bring no answer, or an open transaction holds its records back
     ]
     partition: int | None
     message: str
@@ -119,6 +125,12 @@ def why_not_ready(worker: WorkerState) -> Iterator[NotReady]:
             if silence > MAX_FETCH_SILENCE and not worker.full:
                 message = (
                     f"partition {number}: Kafka has sent no answer for {topic} for {silence // 1_000_000} s; check "
-                    "that the partition's leader is up, and that no producer left a transaction open"
+                    "that the partition's leader is up"
+                )
+                yield NotReady("unheard", number, message)
+            elif fetches.held and (held_for := worker.mono - fetches.held_since) > MAX_FETCH_SILENCE:
+                message = (
+                    f"partition {number}: an open transaction has held back {count_of(fetches.held, 'record')} of "
+                    f"{topic} for {held_for // 1_000_000} s; {END_TRANSACTION}"
                 )
                 yield NotReady("unheard", number, message)

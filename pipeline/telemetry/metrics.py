@@ -35,6 +35,11 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_invalid_flag_files": PrometheusMetric(
         "gauge", ("file",), "1 for a flag file with an error; its last valid version stays in use."
     ),
+    "evidence_lossy_topic_settings": PrometheusMetric(
+        "gauge",
+        ("topic", "setting", "level"),
+        "1 for a topic's setting that loses events (`error`) or may do so; see `evidence topics check`.",
+    ),
     "evidence_records_total": PrometheusMetric("counter", ("topic",), "Records read."),
     "evidence_dead_letters_total": PrometheusMetric(
         "counter",
@@ -50,6 +55,11 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
         "counter",
         ("flag_key", "event", "field"),
         "Fields of accepted events that were ignored, or that are missing; `evidence doctor` says why.",
+    ),
+    "evidence_valueless_fields": PrometheusMetric(
+        "gauge",
+        ("flag_key", "event", "field", "type"),
+        "1 for a metric's field that has lost its values while its events arrive, with its new type or `absent`.",
     ),
     "evidence_unacknowledged_seconds": PrometheusMetric(
         "gauge", (), "Age of the oldest dead letter or copy that no broker has accepted; checkpoints wait for it."
@@ -266,8 +276,8 @@ class WorkerMetrics(Collector):
             lake_free_bytes=free,
             lake_size_bytes=size,
         )
-        for file in worker.invalid_flag_files:
-            add((file,), invalid_flag_files=1)
+        for name, labels in _faults(worker):
+            families[name].add_metric(labels, 1)
         for flag_and_rules, lag in worker.rule_lags.items():
             add(flag_and_rules, rules_lag_seconds=lag / _US_PER_SECOND)
         for owned in worker.partitions:
@@ -303,6 +313,16 @@ class WorkerMetrics(Collector):
                 rollback_signal_end_timestamp_seconds=ended / _US_PER_SECOND if ended <= now else 0,
             )
         yield from cast("Iterable[Metric]", families.values())
+
+
+def _faults(worker: WorkerState) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """Yield the name and labels of each gauge that exists only while its fault does."""
+    for file in worker.invalid_flag_files:
+        yield "evidence_invalid_flag_files", (file,)
+    for problem in worker.lossy_settings:
+        yield "evidence_lossy_topic_settings", (problem.topic, problem.setting, problem.severity)
+    for field, form in worker.lost_fields:
+        yield "evidence_valueless_fields", (*field, form)
 
 
 def _bytes_written(base: Manifest, now: Manifest) -> int:

@@ -32,6 +32,8 @@ class PartitionBuffer:
     """The next offset of each topic, set when the buffer is frozen."""
     watermark: int | None = None
     """The watermark, set when the buffer is frozen."""
+    newest_times: dict[str, int | None] = field(default_factory=dict)
+    """The newest event time of each topic, set when the buffer is frozen."""
     unread: int = 0
     """The consumer lag: the known number of offsets after `next_offsets`."""
     events: list[pa.RecordBatch] = field(default_factory=list)
@@ -44,6 +46,8 @@ class PartitionBuffer:
     refused: list[RefusedRecord] = field(default_factory=list)
     undelivered: dict[str, list[Range]] = field(default_factory=dict)
     """By topic: offsets for which Kafka delivers no record."""
+    compacted: Counter[str] = field(default_factory=Counter)
+    """By topic: how many of the undelivered offsets had a record that compaction has deleted."""
     suppressed: dict[str, dict[str, list[int]]] = field(default_factory=dict)
     """By rule and topic: the offsets of records that were dropped; see `pipeline.suppression`."""
     versions: dict[str, dict[str, tuple[int, int]]] = field(default_factory=dict)

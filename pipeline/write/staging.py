@@ -25,6 +25,7 @@ import pyarrow as pa
 from pipeline.join.close import CloseResult, close
 from pipeline.join.open_events import CloseInput, row_id_spans, rows_where
 from pipeline.join.parts import PART_EVENTS
+from pipeline.write.gaps import with_compacted_records
 from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import (
@@ -212,6 +213,7 @@ class StagedCheckpoint:
             files=(*base.files_as_published(), *self._files),
             contracts=self._uses,
             horizons=self._horizons,
+            gaps=with_compacted_records(base, unsaved, now),
             totals={fate: number for fate, number in sorted(self._totals.items()) if number},
         )
 

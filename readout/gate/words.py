@@ -4,6 +4,7 @@ import math
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from contracts.formatting import count_of
 from readout.format import change, join_names, plain
 from readout.result import GateResult, GateStatus
 
@@ -53,7 +54,7 @@ def describe_inputs(result: GateResult) -> Iterator[str]:
     for name, counts in result.inputs.items():
         per_case = f"{counts.rows / counts.cases:.3g} per case" + (", averaged" if counts.rows > counts.cases else "")
         faults = f"{counts.errors:,} with an error, {counts.unscored:,} with a missing score"
-        yield f"{name}: {counts.rows:,} rows for {counts.cases:,} cases ({per_case}); {faults}."
+        yield f"{name}: {count_of(counts.rows, 'row')} for {count_of(counts.cases, 'case')} ({per_case}); {faults}."
 
 
 def _what_is_needed(result: GateResult) -> str:

@@ -15,6 +15,7 @@ from readout.optional_values import is_optional, response_rates
 from readout.proofs.proof import Proof
 from readout.rows import effect_row
 from readout.thresholds import MAX_LOST_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE, MAX_UNRELAYED_SHARE
+from signals.lost_values import WatchedField
 
 
 def prove_evidence(assessment: CandidateAssessment) -> Proof:
@@ -25,7 +26,8 @@ def prove_evidence(assessment: CandidateAssessment) -> Proof:
 
     by_sentence: dict[str, ReleaseObjection] = {}  # metrics with the same fault share one objection
     for metric in metrics:
-        if fault := _verdict_objection(assessment, metric) or _coverage_objection(assessment, metric):
+        fault = _verdict_objection(assessment, metric) or _coverage_objection(assessment, metric)
+        if fault := _field_objection(assessment, metric, fault) or fault:
             shared = by_sentence.get(str(fault), fault)
             by_sentence[str(fault)] = replace(shared, metrics=[*shared.metrics, metric.name])
 
@@ -82,6 +84,8 @@ def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | Ratio
     refused = sum(assessment.refused) + assessment.observed.losses.unassigned + assessment.observed.losses.unrelayed
     qualifier = "" if covered == 1 else "at least "
     records = {0: "no record is", 1: "1 record is"}.get(refused, f"{refused:,} records are") + " missing"
+    if assessment.observed.losses.expired:
+        records = "a gap has lost records" + f", and {refused:,} more are missing" * bool(refused)
     if assessment.observed.imported is not None:
         records = {0: "no row was", 1: "1 row was"}.get(refused, f"{refused:,} rows were") + " skipped"
     figure = f"Each metric's source covers {qualifier}{share(covered)} of the units; {records}."
@@ -160,6 +164,23 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             )
         case "dominant" if ruling.dominant and ruling.verdict == "open" and assessment.observed.phase == "ab":
             return _influence_objection(assessment, metric, ruling.dominant)
+    return None
+
+
+def _field_objection(
+    assessment: CandidateAssessment, metric: Metric | RatioMetric, fault: ReleaseObjection | None
+) -> ReleaseObjection | None:
+    """Return what workers saw of a field that lost its values: while that lasts, and in place of a guessed cause."""
+    rules = {
+        WatchedField(assessment.contract.flag_key, part.event, part.field or "").scope.rule for part in metric.parts
+    }
+    is_guessed = fault is not None and fault.cause in {"lost_field", "no_values", "lacks_values"}
+    for signal in assessment.observed.signals:
+        if signal.rule in rules and (signal.holds or is_guessed):
+            text = signal.summary[0].upper() + signal.summary[1:]
+            return assessment.objection(
+                "unreadable_field", text=text, breaks=signal.holds or bool(fault and fault.breaks)
+            )
     return None
 
 

@@ -19,6 +19,7 @@ from readout.proofs.early_harm import find_early_harm
 from readout.proofs.hidden_harm import find_hidden_harm
 from readout.proofs.proof import Proof, share_metric
 from readout.statistics import mean_bounds, quantile_bounds
+from signals.lost_values import RULE_PREFIX
 
 
 class _Threshold(NamedTuple):
@@ -48,9 +49,12 @@ def holds(signal: ObservedSignal, variation: str) -> bool:
 
 def _summarise(assessment: CandidateAssessment, *, is_complete: bool) -> str:
     """Say what was compared and showed no harm."""
+    # Data quality reports the warnings about lost values, and would contradict "no signal".
+    has_warning = any(holds(signal, assessment.names.candidate) for signal in assessment.observed.signals)
+    signals = "No rollback rule has fired" if has_warning else "No signal is open"
     if not is_complete:
         why = "too few values count" if assessment.is_comparable else "the variations are not comparable yet"
-        return f"No signal is open. Segments and recent traffic are not compared, because {why}."
+        return f"{signals}. Segments and recent traffic are not compared, because {why}."
 
     places = []
     segments = {
@@ -68,8 +72,8 @@ def _summarise(assessment: CandidateAssessment, *, is_complete: bool) -> str:
 
     is_worse = any(assessment.verdict(metric) == "worse" for metric in assessment.deciding_metrics)
     if is_worse or not places:
-        return "No signal is open, and no threshold is exceeded."
-    return f"No signal is open, and no harm shows {' or '.join(places)}."
+        return f"{signals}, and no threshold is exceeded."
+    return f"{signals}, and no harm shows {' or '.join(places)}."
 
 
 def _is_compared(assessment: CandidateAssessment, pairs_of: Callable[[MetricStats], Iterable[SamplePair]]) -> bool:
@@ -93,7 +97,8 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
         yield assessment.objection(cause, count=len(issues), id=issues[0].id[:8], breaks=True)
     if any(signal.severity == "severe" and not signal.is_severe_issue for signal in signals):
         yield assessment.objection("rule_fired", breaks=True)
-    if any(signal.severity != "severe" for signal in signals):
+    warnings = [signal for signal in signals if signal.severity != "severe"]
+    if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):  # data quality has the others
         yield assessment.objection("telemetry")
 
 

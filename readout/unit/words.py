@@ -9,7 +9,7 @@ from itertools import count
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from contracts.formatting import amount, in_unit
+from contracts.formatting import amount, in_unit, with_article
 from readout.format import capitalize_first, day, join_names, moment
 from readout.unit.result import LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 
@@ -113,7 +113,7 @@ def caveats(
 def as_other_unit(attribute: str, assigned_id: str, entered_at: datetime) -> str:
     """Say how a customer, or another unit that an attribute names, counts."""
     return (
-        f"It counts once as a {attribute}, for the metrics below. It entered with {assigned_id} on "
+        f"It counts once as {with_article(attribute)}, for the metrics below. It entered with {assigned_id} on "
         f"{moment(entered_at)} UTC."
     )
 

@@ -20,6 +20,7 @@ from contracts.records import TopicOffsets
 from signals.evaluation.new_events import find_offsets
 from signals.evaluation.progress import ReadProgress
 from signals.evaluation.recent import RecentEvents
+from signals.lost_values import is_about_values
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector, OutageDetector, TimeRange
 from signals.rules.episodes import find_signal_changes
@@ -262,7 +263,12 @@ class WindowEvaluator:
             for variation in (None, *detector.contract.variations)
         }
         for signal in self._signals.all():
-            if signal.ended is None and signal.time < until and signal.scope[:3] not in scopes:
+            if (
+                signal.ended is None
+                and signal.time < until
+                and signal.scope[:3] not in scopes
+                and not is_about_values(signal)
+            ):
                 ended = signal.model_copy(update={"ended": until})
                 if self._signals.end(ended):
                     yield ended

@@ -10,6 +10,7 @@ import pyarrow as pa
 from contracts.durations import MINUTE
 from contracts.flag_files import GuardrailRule
 from contracts.flags import Contract
+from contracts.formatting import with_article
 from contracts.times import format_time
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
 from signals.signal import OffsetRange, Signal
@@ -113,7 +114,7 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         return self._name_issue(signal.variation, " or ".join(self.rule.guardrails))
 
     def _name_issue(self, variation: str | None, issue: str) -> str:
-        return f"{variation} had a {'confirmed ' * self.rule.confirmed}{issue}"
+        return f"{variation} had {with_article('confirmed ' * self.rule.confirmed + issue)}"
 
     def scale(self) -> ChartScale:
         events = "Confirmed events" if self.rule.confirmed else "Events"

@@ -25,7 +25,7 @@ NO_TOPIC_ID: Final = "A" * 22
 """The ID that brokers report for a topic that has no ID. Topics from before Kafka 2.8 get an ID in an upgrade."""
 
 Range = tuple[NonNegativeInt, NonNegativeInt]
-GapReason = Literal["expired", "topic_replaced", "lost_segment"]
+GapReason = Literal["expired", "compacted", "topic_replaced", "lost_segment"]
 
 
 class PartitionLog(NamedTuple):

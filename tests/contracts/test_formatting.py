@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.durations import format_duration, parse_duration
-from contracts.formatting import amount, duration
+from contracts.formatting import amount, count_of, duration, with_article
 
 
 @pytest.mark.parametrize(
@@ -53,3 +53,9 @@ def test_a_duration_is_formatted_in_flag_file_notation(text):
 )
 def test_a_value_is_formatted_according_to_its_kind(value, kind, text):
     assert amount(value, kind) == text
+
+
+def test_nouns_agree_with_their_number_and_article():
+    assert [count_of(number, "row") for number in (0, 1, 1200)] == ["0 rows", "1 row", "1,200 rows"]
+    phrases = ["an unsafe_answer", "a user", "a unit", "an unidentified_user", "an account", "a confirmed error"]
+    assert [with_article(phrase.partition(" ")[2]) for phrase in phrases] == phrases

@@ -446,3 +446,27 @@ tests:
       - expr: 'count(ALERTS{alertname="EvidenceReadoutsFailing",alertstate="firing"})'
         eval_time: 25m
         exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceMetricWithoutValues fires
+    interval: 1m
+    input_series: [{series: 'evidence_valueless_fields{flag_key="f",event="done",field="solved",type="text",instance="a"}', values: 1x5}]
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="EvidenceMetricWithoutValues",alertstate="firing"}'
+        eval_time: 1m
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceMetricWithoutValues",alertstate="firing",flag_key="f",event="done",field="solved",type="text",severity="page"}', value: 1}]
+  - name: EvidenceMetricWithoutValues keeps quiet once the values are back
+    interval: 1m
+    input_series: [{series: 'evidence_valueless_fields{flag_key="f",event="done",field="solved",type="text",instance="a"}', values: 1 1 stale}]
+    promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceMetricWithoutValues",alertstate="firing"}', eval_time: 4m}]
+
+  - name: EvidenceTopicLosesEvents fires
+    interval: 1m
+    input_series: [{series: 'evidence_lossy_topic_settings{topic="outcomes",setting="cleanup.policy",level="error"}', values: 1x5}]
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="EvidenceTopicLosesEvents",alertstate="firing"}'
+        eval_time: 1m
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceTopicLosesEvents",alertstate="firing",topic="outcomes",setting="cleanup.policy",severity="page"}', value: 1}]
+  - name: EvidenceTopicLosesEvents keeps quiet for a setting that only may lose events
+    interval: 1m
+    input_series: [{series: 'evidence_lossy_topic_settings{topic="outcomes",setting="retention.bytes",level="note"}', values: 1x5}]
+    promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceTopicLosesEvents",alertstate="firing"}', eval_time: 4m}]

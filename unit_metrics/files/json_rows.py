@@ -12,6 +12,7 @@ from pydantic_core import from_json
 
 from contracts.errors import UnreadableTable
 from contracts.limits import MAX_LINE_LENGTH
+from contracts.surrogates import replace_half_pairs
 from unit_metrics.files.delimited import BadRow, BadRowHandler
 from unit_metrics.files.listing import DataFile
 from unit_metrics.files.text import read_lines, read_pieces
@@ -20,7 +21,6 @@ _SUFFIX: Final = re.compile(r".*\.(json|jsonl|ndjson)(\.gz|\.zst)?", re.IGNORECA
 _OBJECT_OR_ARRAY: Final = re.compile(r'\s*(\[\s*)?\{\s*"')
 _NOT_JSON_LINES: Final = re.compile(r"\s*(\[|\{\s*\n)")
 _BETWEEN_ELEMENTS: Final = re.compile(r"[\s,\[\]]*")
-_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 class JsonRow(NamedTuple):
@@ -72,12 +72,8 @@ def _read_start(file: DataFile) -> str:
 def parse_json(text: str) -> object:
     """Return the value of a JSON text; None if it is invalid."""
     try:
-        return from_json(text)
+        return from_json(replace_half_pairs(text.encode(errors="replace")))
     except ValueError:
-        pass
-    try:  # a truncated string may end in half a surrogate pair
-        return from_json(_SURROGATE.sub("\ufffd", json.dumps(json.loads(text), ensure_ascii=False)))
-    except (ValueError, RecursionError):
         return None
 
 

@@ -62,7 +62,8 @@ def _messages_in(state: object) -> list[Any]:
 
 
 def _updated_messages(updates: object) -> list[Any]:
-    return [message for node in updates.values() for message in _messages_in(node)] if isinstance(updates, dict) else []
+    states = updates.values() if isinstance(updates, dict) else ()
+    return [message for state in states for message in _messages_in(state)]
 
 
 def _note_summaries(messages: list[Any], replies: Replies) -> None:

@@ -32,6 +32,7 @@ def read_response(response: object, reply: ModelReply) -> None:
         reply.note_content(is_present=False)
     for choice in choices or ():
         _read_choice(choice, get(choice, "message"), reply)
+        reply.failed |= bool(get(choice, "error"))
 
 
 def begins_call(chunk: object, reply: ModelReply) -> bool:
@@ -109,13 +110,16 @@ def _read_choice(choice: object, message: object, reply: ModelReply) -> None:
     if get(message, "refusal"):
         reply.ending = "refused"
     reply.calls_tool |= bool(get(message, "tool_calls") or get(message, "function_call"))
-    reply.failed |= bool(get(choice, "error"))
     if reason := get(choice, "finish_reason"):
         reply.finish(reason)
 
 
 def _has_output(choices: Iterable[object]) -> bool:
-    return any(get(choice, "text") or any(get(get(choice, "delta"), name) for name in _OUTPUT) for choice in choices)
+    for choice in choices:
+        delta = get(choice, "delta")
+        if get(choice, "text") or any(get(delta, name) for name in _OUTPUT):
+            return True
+    return False
 
 
 def _read_head(body: object, reply: ModelReply) -> None:

@@ -102,7 +102,10 @@ def _read_metadata(metadata: Json, reply: ModelReply) -> None:
 
 def _once(value: object) -> object:
     """Undo the repetition of a text. LangChain joins the metadata of chunks, so a second end gives `gpt-5gpt-5`."""
-    return value[: (value + value).index(value, 1)] if isinstance(value, str) and value else value
+    if not isinstance(value, str) or not value:
+        return value
+    period = (value + value).index(value, 1)  # the smallest shift that maps the text onto itself
+    return value[:period]
 
 
 def _read_blocks(content: object, reply: ModelReply) -> None:

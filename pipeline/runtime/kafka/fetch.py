@@ -94,11 +94,15 @@ class FetchPart:
     at_end: bool
     size: int = field(default=0, compare=False)
     """The approximate uncompressed size of the records, in bytes."""
+    deleted: int = field(default=0, compare=False)
+    """How many of the offsets without a record no transaction explains. Compaction has deleted their records."""
 
 
 @dataclass(frozen=True, slots=True)
 class PartitionFetch:
     """A whole fetch, as committed batches. The first batch may begin with records before `start`.
+
+    A batch that readers must skip, such as a transaction's marker, is only the range of its offsets.
 
     `lost` means that the partition does not have the offset `start`. The other offsets then mean nothing.
     """
@@ -107,10 +111,12 @@ class PartitionFetch:
     """Topic and partition."""
     start: int
     next_offset: int
-    batches: Sequence[memoryview]
+    batches: Sequence[memoryview | range]
     end: int
     at_end: bool
     lost: bool = False
+    held: int = field(default=0, compare=False)
+    """How many records follow `end`, in or behind an open transaction."""
 
     def parts(self) -> Iterator[FetchPart]:
         """Yield the records in parts of at most `PART_RECORDS` records and `PART_BYTES` bytes.
@@ -123,7 +129,7 @@ class PartitionFetch:
         for run, run_size in self._runs():
             if records and size + run_size > PART_BYTES:
                 stop = records[-1].offset + 1
-                yield FetchPart(start, stop, records, self.end, at_end=False, size=size)
+                yield self._part(start, stop, records, size)
                 start = stop
                 records = []
                 size = 0
@@ -133,11 +139,18 @@ class PartitionFetch:
             while len(records) > PART_RECORDS:
                 stop = records[PART_RECORDS - 1].offset + 1
                 part_size = size * PART_RECORDS // len(records)
-                yield FetchPart(start, stop, records[:PART_RECORDS], self.end, at_end=False, size=part_size)
+                yield self._part(start, stop, records[:PART_RECORDS], part_size)
                 size -= part_size
                 start = stop
                 records = records[PART_RECORDS:]
-        yield FetchPart(start, self.next_offset, records, self.end, at_end=self.at_end, size=size)
+        yield self._part(start, self.next_offset, records, size, at_end=self.at_end)
+
+    def _part(self, start: int, stop: int, records: Sequence[Record], size: int, *, at_end: bool = False) -> FetchPart:
+        deleted = stop - start - len(records)
+        if deleted:
+            skipped = (batch for batch in self.batches if isinstance(batch, range))
+            deleted -= sum(len(range(max(offsets.start, start), min(offsets.stop, stop))) for offsets in skipped)
+        return FetchPart(start, stop, records, self.end, at_end, size, max(deleted, 0))
 
     def _runs(self) -> Iterator[RecordRun]:
         scratch = new_scratch()
@@ -155,12 +168,14 @@ class PartitionFetch:
                 ) from error
 
 
-def unpack(batch: memoryview, scratch: memoryview) -> Iterator[RecordRun]:
+def unpack(batch: memoryview | range, scratch: memoryview) -> Iterator[RecordRun]:
     """Yield the records of a batch, at most `MAX_UNPACKED_BYTES` at a time. Batches may share a scratch buffer.
 
     Bytes of header names that are not UTF-8 are replaced by U+FFFD. A value longer than `MAX_VALUE_BYTES` becomes a
     `TruncatedValue`. Raises an exception of any type if the batch is damaged.
     """
+    if isinstance(batch, range):
+        return
     if batch[_MAGIC] != _FORMAT:
         raise ValueError(f"message format {batch[_MAGIC]} is older than Kafka 0.11")
     run = _unpack_whole(batch, scratch)
@@ -301,11 +316,11 @@ class _Batches(aiokafka.consumer.fetcher.PartitionRecords):  # type: ignore[misc
 
     next_fetch_offset: int
 
-    def __iter__(self) -> Iterator[memoryview]:
+    def __iter__(self) -> Iterator[memoryview | range]:
         return self._records_iterator  # type: ignore[no-any-return]
 
-    def _unpack_records(self) -> Iterator[memoryview]:
-        """Yield committed batches; CorruptRecordException if a checksum is wrong.
+    def _unpack_records(self) -> Iterator[memoryview | range]:
+        """Yield committed batches, and the offsets of other batches; CorruptRecordException if a checksum is wrong.
 
         The position moves by whole batches, so the caller must take them all, as Faust does.
         """
@@ -316,8 +331,7 @@ class _Batches(aiokafka.consumer.fetcher.PartitionRecords):  # type: ignore[misc
             if self._check_crcs and not batch.validate_crc():
                 raise CorruptRecordException(f"{self._tp} has a batch with a wrong checksum")
             self.next_fetch_offset = batch.next_offset
-            if not self._is_hidden(batch):
-                yield data[:size]
+            yield range(batch.base_offset, batch.next_offset) if self._is_hidden(batch) else data[:size]
             data = data[size:]
 
     def _is_hidden(self, batch: Any) -> bool:  # noqa: ANN401 - aiokafka is untyped

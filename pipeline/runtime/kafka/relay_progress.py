@@ -175,7 +175,8 @@ def read_relay_progress(client: AdminClient, settings: Settings, now: int) -> Re
         marks = [RelayMark(now)]
         for commit in commits:
             if commit.topic == name and commit.partition in topic.end:
-                unread = topic.end[commit.partition] - max(commit.offset, topic.first[commit.partition])
+                written = topic.end[commit.partition] + topic.held(commit.partition)
+                unread = written - max(commit.offset, topic.first[commit.partition])
                 if unread > 0:
                     waiting += unread
                     marks.append(read_mark(commit.metadata))

@@ -12,6 +12,9 @@ DLQ_RETENTION_FACTOR: Final = 2
 ENVELOPE_BYTES: Final = 65_536
 """The headers of a dead letter may make it this much larger than its record."""
 
+END_TRANSACTION: Final = "restart its producer, or find and abort it with kafka-transactions.sh"
+"""The fix for a transaction that stays open."""
+
 DEFAULT_MESSAGE_BYTES: Final = 1_048_588
 """Kafka's default for `max.message.bytes`: 1 MiB and the overhead of a batch."""
 
@@ -61,6 +64,8 @@ class TopicProblem:
     topic: str
     message: str
     remedy: str
+    setting: str = ""
+    """The topic's setting, if the problem is a setting that loses events or may do so."""
 
 
 def topic_problems(
@@ -117,18 +122,23 @@ def _check_common(topic: TopicDescription, brokers: int) -> Iterator[TopicProble
         yield TopicProblem("note", name, "its configuration cannot be read", remedy)
     if "compact" in configs.get("cleanup.policy", ""):
         message = "is compacted, which deletes earlier records of a unit"
-        yield TopicProblem("error", name, message, f"set cleanup.policy=delete on {name}")
+        yield TopicProblem("error", name, message, f"set cleanup.policy=delete on {name}", "cleanup.policy")
     if (in_sync := topic.config_number("min.insync.replicas", 1)) > topic.replicas:
         message = (
             f"accepts no records: min.insync.replicas is {in_sync}, but the replication factor is {topic.replicas}"
         )
-        yield TopicProblem("error", name, message, f"set min.insync.replicas={topic.replicas} on {name}")
+        yield TopicProblem(
+            "error", name, message, f"set min.insync.replicas={topic.replicas} on {name}", "min.insync.replicas"
+        )
     if topic.replicas == 1 < brokers:
         message = "has one replica, so its records are lost if one broker's disk fails"
-        yield TopicProblem("warning", name, message, "add replicas with kafka-reassign-partitions.sh")
+        yield TopicProblem(
+            "warning", name, message, "add replicas with kafka-reassign-partitions.sh", "replication.factor"
+        )
     if configs.get("unclean.leader.election.enable") == "true":
         message = "may lose acknowledged records without a trace when a broker fails"
-        yield TopicProblem("warning", name, message, f"set unclean.leader.election.enable=false on {name}")
+        setting = "unclean.leader.election.enable"
+        yield TopicProblem("warning", name, message, f"set {setting}=false on {name}", setting)
 
 
 def _check_source(topic: TopicDescription, needed_ms: int) -> Iterator[TopicProblem]:
@@ -140,10 +150,10 @@ def _check_source(topic: TopicDescription, needed_ms: int) -> Iterator[TopicProb
             f"keeps records for {_format_hours(retention_ms)}, "
             f"but the longest metric window with the allowed lateness takes {needed}"
         )
-        yield TopicProblem("error", name, message, f"set retention.ms above {needed_ms} on {name}")
+        yield TopicProblem("error", name, message, f"set retention.ms above {needed_ms} on {name}", "retention.ms")
     if topic.config_number("retention.bytes", -1) >= 0:
         message = "is limited in size, so how long it keeps records depends on the traffic"
-        yield TopicProblem("note", name, message, f"set retention.bytes=-1 on {name}")
+        yield TopicProblem("note", name, message, f"set retention.bytes=-1 on {name}", "retention.bytes")
     # The second setting exists only up to Kafka 3.9.
     limits = ("message.timestamp.before.max.ms", "message.timestamp.difference.max.ms")
     oldest = min(topic.config_number(limit, needed_ms) for limit in limits)
@@ -152,7 +162,7 @@ def _check_source(topic: TopicDescription, needed_ms: int) -> Iterator[TopicProb
             f"refuses records older than {_format_hours(oldest)}, "
             "so checkpoints would stall if a worker had to copy an older record out of a wrong partition"
         )
-        yield TopicProblem("warning", name, message, f"remove message.timestamp.before.max.ms from {name}")
+        yield TopicProblem("warning", name, message, f"remove {limits[0]} from {name}", limits[0])
     if topic.configs.get("message.timestamp.type") == "LogAppendTime":
         message = "uses LogAppendTime, so events without a timestamp get their time of arrival"
         yield TopicProblem("note", name, message, "nothing to do if all events have a timestamp")
@@ -164,13 +174,15 @@ def _check_dlq(source: TopicDescription, dlq: TopicDescription) -> Iterator[Topi
     largest = source.message_bytes + ENVELOPE_BYTES
     if dlq.configs and source.configs and dlq.message_bytes < largest:
         message = f"accepts messages up to {dlq.message_bytes} bytes, so the largest dead letters are truncated"
-        yield TopicProblem("warning", dlq.name, message, f"set max.message.bytes={largest} on {dlq.name}")
+        yield TopicProblem(
+            "warning", dlq.name, message, f"set max.message.bytes={largest} on {dlq.name}", "max.message.bytes"
+        )
     retention_ms = dlq.retention_ms
     source_retention_ms = source.retention_ms
     if retention_ms is not None and (source_retention_ms is None or retention_ms < source_retention_ms):
         message = f"keeps dead letters for {_format_hours(retention_ms)}, less than {source.name} keeps records"
         retention = -1 if source_retention_ms is None else DLQ_RETENTION_FACTOR * source_retention_ms
-        yield TopicProblem("warning", dlq.name, message, f"set retention.ms={retention} on {dlq.name}")
+        yield TopicProblem("warning", dlq.name, message, f"set retention.ms={retention} on {dlq.name}", "retention.ms")
 
 
 def _format_hours(ms: int) -> str:

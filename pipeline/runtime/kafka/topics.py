@@ -5,7 +5,7 @@ Each request to the brokers is answered within `TIMEOUT_S`, or raises KafkaUnava
 
 import math
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -186,12 +186,22 @@ def create_topics(
 
 def check_topics(settings: Settings, contracts: Iterable[Contract]) -> list[TopicProblem]:
     """Return the problems of the topics, worst first. Raises KafkaUnavailable if no broker answers."""
+    return _check(settings, contracts, others=[settings.signals_topic])
+
+
+def lossy_settings(settings: Settings, contracts: Iterable[Contract]) -> list[TopicProblem]:
+    """Return the settings of event and dead-letter topics that lose events or may do so. Raises KafkaError."""
+    return [problem for problem in _check(settings, contracts, others=[]) if problem.setting]
+
+
+def _check(settings: Settings, contracts: Iterable[Contract], others: Sequence[str]) -> list[TopicProblem]:
     client = await_brokers(settings.librdkafka())
+    names = [name for name in _all_topic_names(settings) if name != settings.signals_topic]
     return topic_problems(
         settings.topics,
-        _describe(client, _all_topic_names(settings)),
+        _describe(client, [*names, *others]),
         _required_retention_ms(settings, contracts),
-        others=[settings.signals_topic],
+        others=others,
         brokers=len(client.list_topics(timeout=TIMEOUT_S).brokers),
     )
 
@@ -240,6 +250,24 @@ def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> 
         for partition, offset in by_partition.items()
         if offset >= 0
     }
+
+
+def held_before(client: AdminClient, topics: Mapping[str, TopicOffsets], time_us: int) -> dict[str, list[int]]:
+    """Return by topic the partitions that a transaction from before a time (µs) still holds. Raises KafkaError."""
+    held = {name: [number for number in topic.end if topic.held(number)] for name, topic in topics.items()}
+    names = [name for name, numbers in held.items() if numbers]
+    if not names:
+        return {}
+    spec = OffsetSpec.for_timestamp(time_us // 1_000)
+    newer = _list_offsets(client, _describe_partitions(client, names).values(), spec, IsolationLevel.READ_UNCOMMITTED)
+
+    old: dict[str, list[int]] = {}
+    for name in names:
+        for number in held[name]:
+            # The transaction begins at the end offset. It is old if the first newer record comes later, or never.
+            if not 0 <= newer[name][number] <= topics[name].end[number]:
+                old.setdefault(name, []).append(number)
+    return old
 
 
 def out_of_range(settings: Settings, offsets: Mapping[tuple[str, int], int]) -> set[tuple[str, int]]:
@@ -336,17 +364,23 @@ def _read_states(client: AdminClient, names: Iterable[str]) -> dict[str, TopicOf
     if not topics:
         return {}
     first = _list_offsets(client, topics.values(), OffsetSpec.earliest())
+    # In this order, records that arrive between the requests are not taken for an open transaction.
+    written = _list_offsets(client, topics.values(), OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
     end = _list_offsets(client, topics.values(), OffsetSpec.latest())
     return {
-        name: TopicOffsets(topic.topic_id, topic.partitions, first[name], end[name]) for name, topic in topics.items()
+        name: TopicOffsets(topic.topic_id, topic.partitions, first[name], end[name], written[name])
+        for name, topic in topics.items()
     }
 
 
 def _list_offsets(
-    client: AdminClient, topics: Iterable[TopicDescription], spec: OffsetSpec
+    client: AdminClient,
+    topics: Iterable[TopicDescription],
+    spec: OffsetSpec,
+    isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
 ) -> dict[str, dict[int, int]]:
     requests = {TopicPartition(topic.name, partition): spec for topic in topics for partition in topic.leaders}
-    futures = client.list_offsets(requests, isolation_level=IsolationLevel.READ_COMMITTED, request_timeout=TIMEOUT_S)
+    futures = client.list_offsets(requests, isolation_level=isolation, request_timeout=TIMEOUT_S)
     offsets: dict[str, dict[int, int]] = {}
     for location, future in futures.items():
         answer = _await_result(future, f"read the offsets of {location.topic} partition {location.partition}")

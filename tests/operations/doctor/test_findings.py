@@ -351,6 +351,7 @@ def test_events_with_customer_ids_produce_no_finding_if_a_metric_joins_by_custom
 def test_every_kind_of_finding_has_a_test_case() -> None:
     elsewhere = {"unequal_partitions", "empty_topic", "missing_topic", "unreadable_topic", "invalid_flag_files"}
     elsewhere |= {"attempts_without_trace", "unmatched_model_names", "early_traffic"}  # in the next tests
+    elsewhere |= {"stalled_canary", "topic_loses_events", "topic_may_lose_events"}  # in test_stalls_and_settings.py
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
 
 

@@ -213,6 +213,17 @@ def test_events_are_read_from_json_lines(user):
     assert user.query("SELECT unit_id, resolved FROM units_route") == [("a", 1), ("b", 0)]
 
 
+def test_events_with_half_an_emoji_are_imported(user):
+    event = {"flagKey": "route", "timestamp": "2026-06-07T10:00:00Z", "comment": "Useless \ud83d"}
+    lines = [
+        json.dumps(event | {"unitId": variation, "variation": variation} | fields)
+        for variation in ("control", "candidate")
+        for fields in ({"event": "e", "assignmentUnit": "user", "modelRoute": "m"}, {"event": "done", "resolved": True})
+    ]
+    assert user.imports("events.jsonl", *lines).events == 4
+    assert user.query("SELECT sum(resolved) FROM units_route") == [(2,)]
+
+
 @pytest.mark.parametrize(
     ("lines", "problem"),
     [

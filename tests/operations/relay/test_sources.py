@@ -117,6 +117,14 @@ def test_nonstandard_json_is_decoded(prefix):
     assert "cost" not in outcome
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_half_an_emoji_in_a_mapped_field_is_replaced(is_nested):
+    text = "topic: t\nevents: [{kind: outcome, fields: {unitId: body.user, event: body.name}}]"
+    body = {"user": "u1", "name": "liked \ud83d"}
+    [event] = events(source(text), {"body": json.dumps(body) if is_nested else body})
+    assert event["event"] == "liked \ufffd"
+
+
 @pytest.mark.parametrize("value", [b"", b'{"messages": "secret', b'"secret"', b'["secret"]', b"\0secret", b"[" * 10**5])
 def test_the_reason_for_an_unreadable_record_does_not_quote_it(value, server):
     for of in (source("litellm"), source("tickets", schema_registry_url=server.url)):

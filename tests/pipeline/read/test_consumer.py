@@ -141,6 +141,16 @@ async def test_the_reported_end_offset_excludes_uncommitted_records() -> None:
 
 
 @pytest.mark.asyncio
+async def test_an_open_transaction_is_reported_at_intervals_and_never_as_the_end() -> None:
+    reporter = Reporter()
+    fetches = []
+    for at in (END_REPORT_INTERVAL_MS, 2 * END_REPORT_INTERVAL_MS - 1, 2 * END_REPORT_INTERVAL_MS):
+        reporter.respond(at, position=10, highwater=20, stable=10)
+        fetches.append(reporter.report())
+    assert [fetch and (fetch.held, fetch.at_end) for fetch in fetches] == [(10, False), None, (10, False)]
+
+
+@pytest.mark.asyncio
 async def test_a_fetch_without_progress_is_not_reported() -> None:
     reporter = Reporter()
     assert reporter.report() is None

@@ -4,6 +4,7 @@ from typing import Final
 
 import pytest
 
+from pipeline.runtime.kafka.fetch import PartitionFetch
 from pipeline.telemetry.health import MAX_FETCH_SILENCE, MAX_TAKEOVER_TIME, overdue_after, why_not_ready
 from pipeline.write.partition_buffer import PartitionBuffer
 from tests.support.pipeline.worker_states import MINUTE, MONO, SECOND, partition, worker
@@ -62,6 +63,20 @@ def test_a_worker_that_gets_no_answer_for_a_topic_is_not_ready() -> None:
     [reason] = why_not_ready(worker(silent))
     assert (reason.kind, reason.partition) == ("unheard", 1)
     assert reason.message.startswith("partition 1: Kafka has sent no answer for outcomes for 60 s; ")
+
+
+def test_a_transaction_that_holds_records_back_for_over_a_minute_is_a_reason() -> None:
+    held = partition(1)
+    outcomes = held.fetches["outcomes"]
+    for mono in (MONO - MAX_FETCH_SILENCE, MONO):
+        outcomes.note(PartitionFetch(("outcomes", 1), 7, 7, (), 7, at_end=False, held=300), mono)
+    assert reasons_of(held) == []
+    outcomes.held_since -= 1
+    [reason] = why_not_ready(worker(held))
+    assert "an open transaction has held back 300 records of outcomes for 60 s" in reason.message
+
+    outcomes.note(PartitionFetch(("outcomes", 1), 7, 9, (), 9, at_end=False, held=300), MONO)  # its successor
+    assert reasons_of(held) == []
 
 
 def test_a_worker_that_pauses_reading_for_memory_is_ready() -> None:

@@ -230,6 +230,7 @@ class ApacheKafka:
             "auto.create.topics.enable": "false",
             "group.initial.rebalance.delay.ms": 0,
             "group.min.session.timeout.ms": 1000,
+            "log.cleaner.backoff.ms": 1000,
             "broker.session.timeout.ms": 2000,  # after a crash, the restart waits until the old session expires
             "broker.heartbeat.interval.ms": 500,
             "log.retention.ms": -1,

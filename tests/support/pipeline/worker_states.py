@@ -6,6 +6,7 @@ from contracts.flags import ContractBook
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.owned_partitions import OwnedPartition, TopicFetches
 from pipeline.partition import PartitionOptions, PartitionReader
+from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.telemetry.health import WorkerState
 from pipeline.write.dead_letters import DeadLetterFactory
 from pipeline.write.partition_buffer import PartitionBuffer
@@ -53,6 +54,8 @@ def worker(*partitions: OwnedPartition, **changes: Any) -> WorkerState:
         "topic_partitions": 12,
         "outdated_flag_files": 0,
         "invalid_flag_files": ("flags/other.yaml",),
+        "lossy_settings": [TopicProblem("error", "outcomes", "is compacted", "delete instead", "cleanup.policy")],
+        "lost_fields": [(("route", "done", "resolved"), "text")],
         "disk": (1, 10),
     }
     return WorkerState(**(fields | changes))

@@ -89,6 +89,17 @@ def test_aborted_records_are_left_out_as_by_aiokafka() -> None:
     assert theirs.next_fetch_offset == ours.next_fetch_offset == 8
 
 
+@pytest.mark.parametrize(("start", "deleted"), [(0, 5), (4, 3), (9, 0)])
+def test_offsets_that_no_transaction_explains_count_as_deleted(start: int, deleted: int) -> None:
+    """Compaction has removed the offsets 0, 1 and 6 to 8."""
+    aborted = batch_of(values(b"a", b"b", base=3), producer=1)
+    data = (
+        batch_of(values(b"c", base=2)) + aborted + marker(5, producer=1, commits=False) + batch_of(values(b"d", base=9))
+    )
+    fetch = PartitionFetch(HERE, start, 10, [*_batches(data, aborted=((1, 3),))], 10, at_end=False)
+    assert sum(part.deleted for part in fetch.parts()) == deleted
+
+
 # records
 
 RECORDS: Final = [
