@@ -132,6 +132,7 @@ class _Event(BaseModel):
     )
     attributes: dict[Name, str] | None = Field(None, description="Locale, plan, region and the like.")
     segments: tuple[Name, ...] | None = Field(None, description="The segments the unit belongs to.")
+    trace_id: Name | None = Field(None, description="The trace of the request, such as OpenTelemetry's 32 digits.")
 
     @field_validator("event_id")
     @classmethod
@@ -168,7 +169,6 @@ class Exposure(_Event):
     reason: Annotated[str, StringConstraints(max_length=1024)] | None = Field(
         None, description="Why the flag chose this variation."
     )
-    trace_id: Name | None = Field(None, description="The trace of the request, such as OpenTelemetry's 32 digits.")
     settings: dict[Name, str] | None = Field(None, description="Other route settings, such as the reasoning effort.")
 
 

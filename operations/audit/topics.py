@@ -169,6 +169,8 @@ class RecordReader:
         unit_events = pa.Table.from_batches([batch.unit_events for batch in batches], EVENT).cast(plain_schema(EVENT))
 
         other_forms = {*unit_events["offset"].to_pylist()}.union(*(batch.odd_fields for batch in batches))
+        if self._kind != "exposure":  # the first version refused a trace ID there
+            other_forms.update(record.offset for record in records if b'"traceId"' in (record.value or b""))
         for dimension in ROUTE_DIMENSIONS if self._kind == "exposure" else ():
             other_forms.update(events["offset"].filter(events[dimension].is_null()).to_pylist())
         if self._topic.partitions > 1 and len(events):

@@ -206,6 +206,8 @@ def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
             continue
         if row.get("checksum", 0) is None and actual in (None, {}):  # lake formats 1 and 2 have fewer columns
             continue
+        if name == "values" and actual and "traceId" in actual:  # earlier versions read a numeric trace ID as a value
+            actual = {field: value for field, value in actual.items() if field != "traceId"}
         if name == "metrics" and actual.keys() == expected.keys():
             is_right = all(
                 math.isclose(actual[metric], expected[metric], rel_tol=ROUNDING, abs_tol=ROUNDING) for metric in actual

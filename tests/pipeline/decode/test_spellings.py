@@ -192,7 +192,8 @@ def assert_agreement(kind, records) -> None:
 
 def assert_same(row, verdict) -> None:
     event = verdict.event
-    for name in type(event).model_fields.keys() & row.keys() - {"value", "attributes", "segments", "event_id"}:
+    unchecked = {"value", "attributes", "segments", "event_id", *["trace_id"] * (row["kind"] != "exposure")}
+    for name in type(event).model_fields.keys() & row.keys() - unchecked:
         if name != "flag_key" or event.experiment_key is None:
             assert (row[name] or None) == (getattr(event, name) or None), name
     assert row["event_id"] == (event.event_id or verdict.envelope.event_id)
