@@ -42,6 +42,7 @@ recomputed from stored events for all units.
 """
 
 _ATTRIBUTES: Final = ("experiment", "attributes")
+_STATES: Final = ("experiment", "states")
 _EXCLUSIONS: Final = ("flag", "assignment", "exclusions")
 _UNORDERED_LISTS: Final = frozenset({_ATTRIBUTES, ("experiment", "guardrailMetrics")})
 _LIVE_STATES: Final = frozenset({"internal", "canary", "ab", "decision"})
@@ -171,7 +172,8 @@ def _compare_fields(before: Contract, after: Contract, now_us: int) -> Iterator[
             description = f"{_format_value(old_yaml, path)} became {_format_value(new_yaml, path)}"
         yaml = new_yaml if path in new else old_yaml
         effect = _effect(path, old, new) if is_live else "additive"
-        restarts = is_live and path in old and path in new and _restarts(path, before, after, now_us)
+        is_replaced = path in new or (path == _STATES and after.plan is not None)  # a plan begins with nobody
+        restarts = is_live and path in old and is_replaced and _restarts(path, before, after, now_us)
         yield ContractChange(effect, after.flag_key, yaml.file, yaml.line(path), ".".join(path), description, restarts)
 
 

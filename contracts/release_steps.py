@@ -188,9 +188,8 @@ class ReleaseHistory:
     @property
     def restarted_at(self) -> datetime | None:
         """When the release last began again after a stop."""
-        first = self.attempt[0] if self.attempt else None
-        has_earlier = first is not None and any(step.is_taken and step.number < first.number for step in self.steps)
-        return first.since if first and has_earlier else None
+        taken = [step for step in self.steps if step.is_taken]
+        return self.attempt[0].since if len(self.attempt) < len(taken) else None
 
     @property
     def raced_step(self) -> Step | None:

@@ -5,11 +5,10 @@ from typing import NamedTuple
 
 from contracts.errors import SettingsError
 from contracts.flags import Contract
-from contracts.planned_flags import PlannedFlag
 from pipeline.flag_directory import read_flag_files, read_flag_texts
+from pipeline.flags_in_use import with_steps
 from sinks.committing.contract_store import ContractStore, releases_of
 from sinks.committing.lineage import read_lake_id
-from sinks.committing.step_store import StepStore
 from sinks.storage import open_storage
 
 
@@ -45,7 +44,7 @@ def local_flag_file(directory: Path, lake: str | Path, flag_key: str) -> LocalFl
     changed_at = Path(local.file).stat().st_mtime_ns // 1_000
     if releases and changed_at <= releases[-1].changed_at:
         return LocalFlagFile(note=f"Uses the flag file in the lake: {local.file} differs from it, but is older.")
-    newer = PlannedFlag(local, StepStore(storage).read(flag_key)).contract() if local.plan else local
+    newer = with_steps(local, storage)
     return LocalFlagFile(
         newer, f"Uses {local.file}, which is newer than the version in the lake. No worker has read it yet."
     )

@@ -21,6 +21,7 @@ from contracts.planned_flags import PlannedFlag
 from contracts.times import format_time, to_microseconds
 from pipeline.flag_directory import FlagFiles, FlagOrigins, read_flag_files
 from sinks.committing.contract_store import ContractRelease, ContractStore
+from sinks.committing.step_store import StepStore
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -188,10 +189,9 @@ class ReleasedFlags:
             for contract in self.book
             if contract.flag_key not in flags and contract.experiment_key not in experiments
         ]
-        return replace(local_files, contracts=ContractBook([*map(self.with_steps, local_files.contracts), *others]))
+        return replace(local_files, contracts=ContractBook([*map(self._with_steps, local_files.contracts), *others]))
 
-    def with_steps(self, file: Contract) -> Contract:
-        """Return a local flag file as workers would use it: with states in place of a release plan."""
+    def _with_steps(self, file: Contract) -> Contract:
         known = self.planned.get(file.flag_key)
         return PlannedFlag(file, known.records if known else ()).contract() if file.plan else file
 
@@ -205,6 +205,11 @@ def known_flags(directory: Path, storage: Storage) -> FlagFiles:
         return read_released(ContractStore(storage)).with_files(directory)
     except EvidenceError:
         return read_flag_files(directory)
+
+
+def with_steps(file: Contract, storage: Storage) -> Contract:
+    """Return a local flag file as workers would use it: with states in place of a release plan."""
+    return PlannedFlag(file, StepStore(storage).read(file.flag_key)).contract() if file.plan else file
 
 
 def read_released(store: ContractStore) -> ReleasedFlags:

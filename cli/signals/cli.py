@@ -17,6 +17,7 @@ from contracts.flags import Contract
 from contracts.text import safe_text
 from operations.dead_letters.reading import parse_time_or_age
 from pipeline.flag_directory import read_flag_files
+from pipeline.flags_in_use import with_steps
 from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
 from signals.backtest import latest_contract, read_history
@@ -104,7 +105,7 @@ def backtest(
     settings = load()
     now = _now()
     latest = latest_contract(settings.lake, flag)
-    contract = _local_contract(settings.flags, flag) or latest
+    contract = _local_contract(settings.flags, settings.lake, flag) or latest
     detectors = detectors_of(contract)
     if not detectors:
         raise EvidenceError(f"{flag} has no rollback rules; add experiment.rollbackWhen to {contract.file}")
@@ -134,6 +135,7 @@ def _find_by_prefix(signals: Sequence[Signal], id_prefix: str) -> Signal:
     return matches[0]
 
 
-def _local_contract(flags: Path, flag_key: str) -> Contract | None:
+def _local_contract(flags: Path, lake: str, flag_key: str) -> Contract | None:
     """Return the contract in the directory of flag files; None if there is none for the flag."""
-    return read_flag_files(flags).usable_contracts().flags.get(flag_key) if flags.is_dir() else None
+    file = read_flag_files(flags).usable_contracts().flags.get(flag_key) if flags.is_dir() else None
+    return with_steps(file, open_storage(lake)) if file else None

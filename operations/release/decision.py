@@ -91,8 +91,9 @@ def takeover(flag: PlannedFlag, service: ServiceSplit, step: Step | None = None)
     is_between = {*before.excluded} <= {*found.excluded} <= {*after.excluded}
     if not is_between or not service.serves(Split.of(before.share, before.included, found.excluded)):
         return f"the release serves the candidate to {before}, but {service}"
-    if history.current and history.current.other_rules not in {None, service.other_rules}:
-        return "somebody has changed the flag's other targeting rules"
+    is_accepted = step is not None and step.why is not None  # a step keeps such rules, so it overwrites nothing
+    if history.current and history.current.other_rules not in {None, service.other_rules} and not is_accepted:
+        return "somebody has changed the flag's other targeting rules; to go on with them, approve a step with --why"
     return None
 
 

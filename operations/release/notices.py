@@ -32,7 +32,8 @@ def notices(situation: Situation) -> Iterator[Notice]:
     last = history.last
     if last and last.kind != "stop" and (notice := _about_step(situation, last)):
         yield notice
-    if history.pending:
+    is_complete = flag.next_stage is None and history.current is not None and history.current.status == "verified"
+    if history.pending or (is_complete and not (progress and progress.ready)):
         return
 
     problem = situation.refusal or (takeover(flag, situation.service) if situation.service else None)

@@ -91,12 +91,12 @@ class ReleaseReadouts:
             return None
 
         # An approved stage needs one readout from a lake that has everything up to the approval.
-        read_through = 0
+        read_through = to_microseconds(readout.read_through) if readout and readout.read_through else 0
         if history.pending and history.pending.kind not in {"exclude", "stop"}:
-            needed = evidence_needed_through(history.pending, to_datetime(now))
-            read_through = self._lake.read_through(now)
-            is_needed = not (progress and readout and readout.read_through and readout.read_through >= needed)
-            is_due |= is_needed and read_through >= to_microseconds(needed)
+            needed = to_microseconds(evidence_needed_through(history.pending, to_datetime(now)))
+            if progress is None or read_through < needed:
+                read_through = self._lake.read_through(now)
+                is_due |= read_through >= needed
         if not is_due:
             return None
 

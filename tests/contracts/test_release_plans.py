@@ -4,10 +4,11 @@ from datetime import UTC, date, datetime, timedelta
 
 import pytest
 
+from contracts.changes import changes
 from contracts.checklist import find_violations
 from contracts.errors import ContractError
 from contracts.exclusions import AttributeValue
-from contracts.flags import load_contract
+from contracts.flags import ContractBook, load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.times import to_microseconds
 from operations.release.approvals import new_step
@@ -106,3 +107,11 @@ def test_a_wrong_plan_is_refused_with_its_fix(old, new, problem):
 def test_a_plan_needs_neither_states_nor_a_decision_date():
     rules = {rule for rule, _, _ in find_violations(load_contract(text(), "route.yaml"), START.date())}
     assert rules.isdisjoint({"states", "decision-date"})
+
+
+def test_giving_a_running_test_a_plan_restarts_it_and_freezing_a_plan_does_not():
+    flag = after("canary", "ab")
+    planned, frozen = ContractBook([flag.file]), ContractBook([flag.contract()])
+    now = to_microseconds(START + timedelta(days=3))
+    assert [change.field for change in changes(frozen, planned, now) if change.restarts] == ["experiment.states"]
+    assert not any(change.restarts for change in changes(planned, frozen, now))

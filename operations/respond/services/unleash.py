@@ -132,11 +132,12 @@ def _without_harm(rollback: RollbackRequest, strategies: Sequence[Json]) -> dict
 
     replacements: dict[str, list[Json]] = {}
     for strategy in strategies:
-        harmful = [each for each in strategy["variants"] if rollback.is_harmful(each["name"], variant_value(each))]
-        others = [each for each in strategy["variants"] if each not in harmful and each["name"] != target["name"]]
+        rest = [variant for variant in strategy["variants"] if variant["name"] != target["name"]]
+        harmful = [variant for variant in rest if rollback.is_harmful(variant["name"], variant_value(variant))]
+        others = [variant for variant in rest if variant not in harmful]
         if harmful and any(variant["weight"] for variant in others):
             return {}
         if harmful:
-            unserved = [{**variant, "weight": 0, "weightType": "fix"} for variant in (*harmful, *others)]
+            unserved = [{**variant, "weight": 0, "weightType": "fix"} for variant in rest]
             replacements[strategy["id"]] = [*unserved, {**target, "weight": TOTAL_WEIGHT, "weightType": "variable"}]
     return replacements

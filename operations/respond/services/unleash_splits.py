@@ -95,7 +95,8 @@ def _named_values(strategy: Json) -> list[Json]:
 def _is_for_everyone(strategy: Json) -> bool:
     """Return whether a strategy matches all users who meet its constraints."""
     rollout = (strategy.get("parameters") or {}).get("rollout")
-    return bool(strategy["name"] == "default" or (strategy["name"] == "flexibleRollout" and str(rollout) == "100"))
+    is_full_rollout = strategy["name"] == "flexibleRollout" and str(rollout) == "100"
+    return is_full_rollout or strategy["name"] == "default"
 
 
 def _segments(strategy: Json) -> list[AttributeValue]:

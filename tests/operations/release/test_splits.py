@@ -114,7 +114,7 @@ def test_a_flag_that_already_serves_the_candidate_is_refused_with_the_reason(fla
     assert reason in release.desk.read().history.last.detail
 
 
-def test_a_rule_that_a_person_adds_halts_the_release(flag, tmp_path):
+def test_a_rule_that_a_person_adds_halts_the_release_until_it_is_accepted(flag, tmp_path):
     release = ScriptedRehearsal(tmp_path, flag)
     release.begin_canary()
     flag.add_rule("control")
@@ -122,6 +122,8 @@ def test_a_rule_that_a_person_adds_halts_the_release(flag, tmp_path):
     release.advance()
     release.respond()
     assert release.steps[-1] == ("ab", "refused")
+    take(release, "start_test", why="the rule is for our legal team")
+    assert flag.served(email="ada@example.com") == set()
 
 
 @pytest.mark.parametrize("name", ["featbit", "launchdarkly", "unleash"])
@@ -195,3 +197,15 @@ def test_a_name_that_would_break_the_flag_in_unleashs_sdks_is_refused(tmp_path):
         release.exclude(AttributeValue("plan", "a\\"))
         release.respond(1)
         assert (release.steps[-1], flag.served()) == (("exclude", "refused"), canary)
+
+
+def test_a_flag_may_be_cleaned_up_after_the_release(tmp_path):
+    with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
+        release = ScriptedRehearsal(tmp_path, flag)
+        for next_step in ("continue", "start_test", "expand"):
+            take(release, next_step)
+        release.inbox.clear()
+        flag.file.write_text('{"flags": {}}')
+        release.says("make_default")
+        release.respond(1)
+        assert release.inbox == []
