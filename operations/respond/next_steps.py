@@ -224,7 +224,8 @@ def _describe_verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> 
     sentence = f"{variation} {_VERDICTS.get(reason['rule'], 'has no verdict yet')} on {metric}"
     for row in readout["metrics"]:
         if (row["variation"], row["name"]) == (variation, metric) and None not in {row["value"], row["control_value"]}:
-            value, control = (amount(row[name], row["kind"]) for name in ("value", "control_value"))
+            kind = "proportion" if row.get("is_share") else row["kind"]
+            value, control = (amount(row[name], kind) for name in ("value", "control_value"))
             return f"{sentence}: {value}, and {control} for {readout['control']}."
     return f"{sentence}."
 
