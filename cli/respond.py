@@ -109,7 +109,7 @@ def respond(  # noqa: PLR0913 - the options of the command
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
     clock = Clock().now
-    process = ReadoutProcess()
+    process = ReadoutProcess(is_urgent=release_interval is not None)
     steps = NextStepWatcher(settings, process.compute, notifier, pages_url, show) if readouts else None
     access = AccessChecks(flags, lambda: responder.book, notifier, pages_url) if flags else None
 

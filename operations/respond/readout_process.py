@@ -22,7 +22,9 @@ _TIMEOUT_S: Final = 3_600
 class ReadoutProcess:
     """Runs `evidence readout --json`, with this process's settings and cache."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_urgent: bool = False) -> None:
+        """Readouts have a low priority, unless they are urgent. On a busy machine, that makes them ten times slower."""
+        self._is_urgent = is_urgent
         self._running: subprocess.Popen[bytes] | None = None
         self._turn = threading.Lock()
         self._is_stopped = False
@@ -43,8 +45,9 @@ class ReadoutProcess:
         before = _cpu_of_children()
         with subprocess.Popen(command, stdout=PIPE, stderr=PIPE, env=sharing_environment()) as process:  # noqa: S603
             self._running = process
-            with suppress(OSError):
-                os.setpriority(os.PRIO_PROCESS, process.pid, _NICENESS)
+            if not self._is_urgent:
+                with suppress(OSError):
+                    os.setpriority(os.PRIO_PROCESS, process.pid, _NICENESS)
             try:
                 output, errors = process.communicate(timeout=_TIMEOUT_S)
             except subprocess.TimeoutExpired:

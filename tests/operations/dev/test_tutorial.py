@@ -79,7 +79,7 @@ def test_the_tutorial_ends_in_a_verified_rollback(language, tmp_path, monkeypatc
                 assert "the responder rolls this flag back" in get(page).text
                 if language == "python":
                     until(lambda: "Start the canary again" in log.read_text(), 240, "the request for approval")
-                    take("8. Repair and restart", "Step 4, canary: verified")
+                    take("8. Repair and restart", "Step 4, canary: applied")
         finally:
             dev.send_signal(signal.SIGINT)
             assert dev.wait(60) == 0, log.read_text()
