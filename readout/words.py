@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from contracts.formatting import amount, duration
+from contracts.formatting import amount, count_of, duration
 from contracts.margins import Margin
 from contracts.release_steps import Step
 from readout.format import (
@@ -480,7 +480,7 @@ def notes(row: MetricRow) -> str:
     if row.is_final:
         parts.append("final analysis")
     if row.uncovered_units:
-        parts.append(f"{row.uncovered_units:,} units not covered")
+        parts.append(f"{count_of(row.uncovered_units, 'unit')} not covered")
     if row.chosen_later:
         parts.append("chosen after the start")
     return ", ".join(parts)

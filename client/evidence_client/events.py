@@ -148,13 +148,18 @@ def guardrail(  # noqa: PLR0913  # the fields of a guardrail
 def encode(kind: Kind, body: Body, event_id: object, timestamp: str) -> Message:
     """Return the message of a body with its ID and time. Raises InvalidEvent, or TooLarge."""
     event = {**body, "eventId": _validate_text(event_id, "eventId"), "timestamp": timestamp}
+    text = json.dumps(event, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
     try:
-        value = json.dumps(event, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+        key = body["unitId"].encode()
     except UnicodeEncodeError:
         raise InvalidEvent("a string contains half of a surrogate pair, which UTF-8 cannot encode") from None
+    try:
+        value = text.encode()
+    except UnicodeEncodeError:  # half an emoji, in a text that was cut, becomes U+FFFD as it does in workers
+        value = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace").encode()
     if len(value) > MAX_VALUE_BYTES:
         raise TooLarge(f"the event has {len(value)} bytes, more than the limit of {MAX_VALUE_BYTES}")
-    return Message(kind, body["unitId"].encode(), value)
+    return Message(kind, key, value)
 
 
 def time_of(at: object, now: float) -> str:

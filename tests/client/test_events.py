@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from evidence_client import Evidence, Kind, Loss, MemoryPublisher, Run
+from evidence_client import Assignment, Evidence, Kind, Loss, MemoryPublisher, Run
 from evidence_client.events import MAX_VALUE_BYTES
 from pipeline.decode.decoder import BatchDecoder
 from tests.support.client.assignments import RAN, assigned
@@ -376,3 +376,10 @@ def test_events_can_be_published_with_only_a_unit_id() -> None:
     assert outcome.keys() == {"event", "eventId", "unitId", "timestamp"}
     assert (guardrail["unitId"], guardrail["guardrail"]) == ("conv_1", "unsafe_answer")
     assert evidence.counts().dropped == {"invalid": 1}
+
+
+def test_half_an_emoji_in_an_attribute_does_not_lose_the_event() -> None:
+    publisher = MemoryPublisher()
+    assignment = Assignment("route", "conv_1", "candidate", "conversation", attributes={"title": "Hi \ud83d"})
+    Evidence(publisher).outcome(assignment, "done", {"solved": True})
+    assert publisher.outcomes[0]["attributes"] == {"title": "Hi \ufffd"}

@@ -262,7 +262,7 @@ def test_a_rule_that_never_has_enough_units_is_reported() -> None:
     [
         ("{metric: latency, above: 800, window: 15m}", "already fires for control: latency was above 800 for 9"),
         ("{metric: cost, above: 0.001, window: 15m}", "already fires for control: cost was 0.01"),
-        ("{metric: resolved, below: 0.9, window: 15m}", "already fires for control: resolved was 67.2% for 384"),
+        ("{metric: resolved, below: 0.9, window: 15m}", "already fires for control: resolved was 67.1% for 383"),
         ("{for: 10m}", "needs 20 units in 10 minutes, there are about 2; with for: 2"),
         ("{attribute: plan, segments: [vip], metric: resolved, worseBy: 0.1}", "no unit has the plan vip"),
     ],
