@@ -131,6 +131,21 @@ def test_five_units_without_an_answer_are_enough(units, fires):
     assert bool(signals_of(harmed(requests, ending=Ending.FAILED))) == fires
 
 
+@pytest.mark.parametrize(("units", "fires"), [(14, False), (15, True)])
+def test_harm_to_every_second_unit_needs_a_likelihood_ratio_of_300000(units, fires):
+    requests = steady(apart=20, until=20 * units)
+    assert (
+        bool(
+            signals_of(
+                requests.changed(
+                    requests.is_candidate & requests.during(0) & (requests.user % 2 == 1), ending=Ending.FAILED
+                )
+            )
+        )
+        == fires
+    )
+
+
 def test_one_user_cannot_fire_the_rule():
     requests = harmed(steady(), ending=Ending.FAILED)
     assert not signals_of(replace(requests, user=np.where(requests.is_harmed, 0, requests.user)))

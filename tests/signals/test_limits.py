@@ -78,7 +78,7 @@ def switching_off_is_a_rollback(seconds):
 
 
 def is_restarted(units):
-    events = traffic(np.append(np.arange(-1_200, 0, 0.5), 200 + np.arange(units)), np.arange(-1_200, 400, 0.5))
+    events = traffic(np.append(np.arange(-1_200, 0, 10), 201 + np.arange(units)), np.arange(-1_200, 400, 0.5))
     return len(find_restarts(events, 0, NOON, NOON + 400 * SECOND)) > 0
 
 
@@ -116,7 +116,15 @@ def rare_variation_is_silent(units):
     return is_silent(40, own=units, other=units, other_afterwards=units)
 
 
+def is_reassigned_with_a_rest_of(units):
+    counts = np.full((2, 2, SPANS_NEEDED * 10), 1_000)
+    counts[:, :, -10:] = [[units], [2_000 - units]]
+    counts[1, 0, -10:] = 0  # the variation's outcomes have stopped
+    return not find_silence(counts, counts, 10, 0).fires.item()
+
+
 LIMITS = [
+    (is_reassigned_with_a_rest_of, 51, 50),
     (fires_in_15_minutes, 86, 87),
     (fires_in_an_hour, 83, 84),
     (recovers_from_ten_percent, 51, 50),
@@ -126,7 +134,7 @@ LIMITS = [
     (busy_pause_is_a_rollback, 59, 60),
     (rare_pause_is_a_rollback, 13, 14),
     (switching_off_is_a_rollback, 176, 177),
-    (is_restarted, 7, 8),
+    (is_restarted, 2, 3),
     (is_outlier, 10, 11),
     (mean_is_above_one, 693, 694),
     (high_mean_is_above_one, 399, 400),

@@ -99,7 +99,7 @@ def test_an_outage_that_is_over_gives_one_signal_that_has_ended():
 
 
 @pytest.mark.parametrize(
-    ("units", "failures", "fires"), [(20, 10, False), (20, 11, True), (10_000, 1_490, False), (10_000, 1_510, True)]
+    ("units", "failures", "fires"), [(100, 21, False), (100, 22, True), (10_000, 1_490, False), (10_000, 1_510, True)]
 )
 def test_an_outage_is_ten_points_above_the_threshold_at_one_in_100_million(units, failures, fires):
     shares = SpanShares(*np.array([[units], [failures / units], [units], [failures]], float))
