@@ -130,7 +130,8 @@ class SignalStore:
 
         A new signal that has already ended is one file and one message, so that nobody sees it open and acts on it.
         """
-        return self.end(signal) if signal.ended is not None and self.has(signal) else self.add(signal)
+        is_end = signal.ended is not None and self.has(signal)
+        return self.end(signal) if is_end else self.add(signal)
 
     def unsent(self) -> list[Signal]:
         """Return the signals whose start or end is not marked as published, oldest first. Raises DamagedFile."""

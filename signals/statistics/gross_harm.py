@@ -92,7 +92,8 @@ class HarmTest:
         logs = (comparison.candidate, comparison.control, newer_control)
         shares = SpanShares.of_sums(np.stack([log.sum_terms() for log in logs], axis=1))
         candidate, *control = shares.hits / np.maximum(shares.trials, 1e-9)
-        return bool(candidate >= _GROSS * (max(control) + self.margin) and shares.z_score(0, 1, self.margin) >= _MIN_Z)
+        allowed = max(control) + self.margin
+        return bool(candidate >= _GROSS * allowed) and shares.z_score(0, 1, self.margin) >= _MIN_Z
 
     @cached_property
     def _allowed_share(self) -> Floats:

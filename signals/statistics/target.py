@@ -25,6 +25,9 @@ _REPEATED_HEALTHIER_Z: Final = 4.5
 _LONGEST_HANG: Final = 10 * MINUTE
 """A target that has not answered for this long has no traffic. Requests rarely hang for longer."""
 
+_BASELINE_GAPS: Final = (BLIP, 2 * MINUTE, 4 * MINUTE)
+"""How long before an incident the usual traffic is counted. Requests that take minutes are missing from the nearest."""
+
 
 def target_of(contract: Contract) -> str | None:
     """Return the variation whose traffic shows how healthy a rollback's target is.
@@ -103,7 +106,8 @@ class TargetComparison:
         For example, both had 100 units per minute. If the variation now has under 150, the target's units are missing.
         """
         length = incident.until - incident.since
-        own_before, target_before = self._units(TimeSpan(incident.since - BLIP - length, incident.since - BLIP))
+        earlier = [TimeSpan(incident.since - gap - length, incident.since - gap) for gap in _BASELINE_GAPS]
+        own_before, target_before = max(map(self._units, earlier), key=lambda units: units[1])
         is_missing = target_before > 0 and self._units(incident)[0] <= own_before + target_before / 2
         return bool(is_missing and length < _LONGEST_HANG)
 

@@ -113,13 +113,18 @@ def test_the_decoder_accepts_what_the_schema_of_contracts_accepts(data: st.DataO
         pytest.param({"timestamp": "2000-01-01T00:00:00+01:00"}, True, id="just before the year 2000, by its offset"),
         pytest.param({"timestamp": "9999-01-01T00:00:00Z"}, True, id="the future"),
         pytest.param({"timestamp": "2026-06-07T10:15:30Z\n"}, True, id="a newline that Python's $ lets pass"),
-        pytest.param({"modelRoute": "\ud800"}, True, id="half a surrogate pair"),
     ],
 )
 def test_the_schema_accepts_some_events_that_the_decoder_refuses(event: dict[str, Any], by_schema: bool) -> None:  # noqa: FBT001
     whole = {**VALID["exposure"], **event}
     assert VALIDATORS["one", "exposure"].is_valid(whole) is by_schema
     assert not accepted("one", "exposure", whole)
+
+
+def test_the_schema_and_the_decoder_accept_half_a_surrogate_pair() -> None:
+    whole = {**VALID["exposure"], "modelRoute": "\ud800"}
+    assert VALIDATORS["one", "exposure"].is_valid(whole)
+    assert accepted("one", "exposure", whole)
 
 
 def test_metrics_are_described_and_other_fields_are_allowed() -> None:

@@ -28,7 +28,7 @@ def test_gross_harm_is_stopped_in_time(harm, service):
     [
         *zip(HARMLESS, cycle(reversed(WITH_CONTROL))),
         ("20 s of errors", "100% of 5/s"),
-        ("healthy", "agents, 20% of 2/s"),
+        ("both hang, control for longer", "agents, 20% of 2/s"),
     ],
 )
 def test_a_harmless_incident_rolls_nothing_back(incident, service):
