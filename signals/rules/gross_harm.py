@@ -76,9 +76,9 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
                 finding = _describe_endings(numbers, total)
 
         span = duration(numbers["incident_minutes"] * MINUTE)
-        sample = " (a sample)" if "one_in" in numbers else ""
+        sample = "a sample of " if "one_in" in numbers else ""
         control = f"{numbers['control_harmed']:,.0f} of {numbers['control_requests']:,.0f}"
-        return f"for {signal.variation}{sample}, {finding} in {span}, against {control} for {self.contract.control}"
+        return f"{finding} ({sample}{signal.variation}, in {span}), against {control} in {self.contract.control}"
 
     def scale(self) -> ChartScale:
         title = "How many more answers than in control were unusable, slow or expensive"

@@ -81,8 +81,8 @@ def seconds(time):
 )
 def test_the_signal_says_what_users_got(values, finding):
     [signal] = signals_of(harmed(steady(), **values))
-    assert signal.summary.startswith(f"for candidate, {finding} in 3")
-    assert " seconds, against 0 of 10" in signal.summary
+    assert signal.summary.startswith(f"{finding} (candidate, in 3")
+    assert " seconds), against 0 of 10" in signal.summary
     assert (signal.variation, seconds(signal.time), signal.ended) == ("candidate", 40, None)
     assert signal.rollback_helps
 
