@@ -45,7 +45,7 @@ _TEMPORARY: Final = {  # right after a topic was created, or while a broker leav
     Code.OFFSET_NOT_AVAILABLE,
     Code._NOENT,  # noqa: SLF001  # the client's code for partitions without leaders
 }
-_NO_ANSWER: Final = {Code._TIMED_OUT, Code._TRANSPORT, Code._ALL_BROKERS_DOWN}  # noqa: SLF001  # documented
+_NO_ANSWER: Final = {Code._TIMED_OUT, Code._TRANSPORT, Code._ALL_BROKERS_DOWN, Code._DESTROY_BROKER}  # noqa: SLF001
 _PERMANENT: Final = {Code._AUTHENTICATION, Code._SSL}  # noqa: SLF001  # trying again does not help
 
 _T = TypeVar("_T")
