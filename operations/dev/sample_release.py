@@ -100,7 +100,8 @@ class SampleRelease:
 
     def _candidate_share(self) -> float:
         weights = self._weights({})
-        return sum(weight for name, weight in weights if name != self._control) / sum(weight for _, weight in weights)
+        candidate_weight = sum(weight for name, weight in weights if name != self._control)
+        return candidate_weight / sum(weight for _, weight in weights)
 
     def _evaluate_flag(self, unit: str, attributes: Mapping[str, str]) -> str:
         names, weights = zip(*self._weights(attributes), strict=True)

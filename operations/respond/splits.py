@@ -173,4 +173,5 @@ def _candidate_share(flag: PlannedFlag, weights: Sequence[tuple[str, float]]) ->
         raise TargetingNotUnderstood(f"its split also serves {others[0]}; a release compares only two variations")
     if not served or (flag.candidate in served and len(served) > len({*served})):
         raise TargetingNotUnderstood("its split must give each variation one range; simplify it")
-    return sum(weight for name, weight in weights if name == flag.candidate) / sum(weight for _, weight in weights)
+    candidate_weight = sum(weight for name, weight in weights if name == flag.candidate)
+    return candidate_weight / sum(weight for _, weight in weights)
