@@ -14,7 +14,7 @@ import numpy.typing as npt
 from contracts.comparison import ArmStats
 from contracts.flags import Metric
 from contracts.margins import Margin
-from readout.comparison import ComparisonCriteria, MetricComparison, compare, looks_worse
+from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare, looks_worse
 from readout.observed import MetricSample
 from readout.statistics import ATTRITION_LEVEL, ConfidenceLevel, ErrorBudget
 from unit_metrics.population.cohort import ControlAndCandidate

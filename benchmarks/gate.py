@@ -8,7 +8,7 @@ import sys
 import numpy as np
 
 from contracts.flag_files import GateScore
-from readout.gate.scores import PairedScore
+from readout.decide.gate.scores import PairedScore
 
 SIZES = (20, 100, 500, 2_000)
 QUALITY = GateScore.model_validate({"goal": "increase", "margin": 0.05})

@@ -20,9 +20,9 @@ import pyarrow as pa
 from contracts.comparison import ArmStats
 from contracts.flags import Metric
 from contracts.margins import Margin
-from readout.comparison import ComparisonCriteria, compare
+from readout.decide.comparison import ComparisonCriteria, compare
+from readout.observe.samples import sample_of
 from readout.observed import MetricSample
-from readout.observing.samples import sample_of
 from readout.result import GOOD_VERDICTS, Verdict
 from readout.statistics import ErrorBudget
 from unit_metrics.population.cohort import ControlAndCandidate

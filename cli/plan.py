@@ -20,7 +20,7 @@ from pipeline.runtime.settings import load
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from readout.plan import Bottleneck, PlannedMetric, PlanningInputs, SampleSizePlan
+    from readout.decide.plan import Bottleneck, PlannedMetric, PlanningInputs, SampleSizePlan
 
 _NUMBER: Final = r"[0-9]{1,12}(?:\.[0-9]{1,12})?"
 _PER_CENT: Final = re.compile(rf"({_NUMBER}) ?%")
@@ -49,7 +49,7 @@ def plan(
     as_json: JsonOption = False,
 ) -> None:
     """Estimate how many units and days a test needs to detect a change in each metric."""
-    from readout.plan import plan as compute_plan  # noqa: PLC0415 - loads NumPy
+    from readout.decide.plan import plan as compute_plan  # noqa: PLC0415 - loads NumPy
 
     change = _parse_change(detect) if detect else None
     contract, figures = _load_flag(flag)
@@ -70,8 +70,8 @@ def plan(
 
 def _load_flag(flag: str) -> "tuple[Contract, PlanningInputs]":
     """Return the flag's contract, from its file or else from the lake, and the test's statistics so far."""
-    from readout.lake import observe  # noqa: PLC0415 - loads DuckDB
-    from readout.plan import PlanningInputs, planning_inputs  # noqa: PLC0415
+    from readout.decide.plan import PlanningInputs, planning_inputs  # noqa: PLC0415
+    from readout.observe.lake import observe  # noqa: PLC0415 - loads DuckDB
 
     settings = load()
     files = load_contracts(settings.flags) if settings.flags.exists() else ()
@@ -130,7 +130,7 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
     from rich.text import Text  # noqa: PLC0415
 
     from readout.format import join_names, label, unit_name  # noqa: PLC0415
-    from readout.terminal import make_table  # noqa: PLC0415
+    from readout.show.terminal import make_table  # noqa: PLC0415
 
     units = unit_name(contract.assignment_unit)
     rate = f", {result.units_a_day:,.0f} per day" if result.units_a_day else ""

@@ -31,8 +31,8 @@ def readout(  # noqa: PLR0913, PLR0917 - options
     ] = None,
 ) -> None:
     """Show the next step of a release, such as expand, continue, pause or roll back, and the evidence for it."""
-    from readout.readout import readout as compute  # noqa: PLC0415 - loads DuckDB
-    from readout.saved import text_to_save  # noqa: PLC0415
+    from readout.decide.readout import readout as compute  # noqa: PLC0415 - loads DuckDB
+    from readout.observe.saved import text_to_save  # noqa: PLC0415
 
     if saved and experiment:
         raise SettingsError("--from reads the experiment that was saved; leave out --experiment")
@@ -43,7 +43,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
     if save is not None:
         write_output_file(save, text_to_save(observed))
     if html is not None:
-        from readout.web.page import page  # noqa: PLC0415
+        from readout.show.web.page import page  # noqa: PLC0415
 
         write_output_file(html, page(result, trace_url=trace_url))
     if as_json:
@@ -51,7 +51,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
     else:
         from rich.console import Console  # noqa: PLC0415
 
-        from readout.terminal import render_readout  # noqa: PLC0415
+        from readout.show.terminal import render_readout  # noqa: PLC0415
 
         console = Console(width=None if sys.stdout.isatty() else 120)
         console.print(render_readout(result, console.width, trace_url), crop=False)
@@ -60,7 +60,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
 def _read_lake(flag: str, experiment: str | None) -> "ObservedRelease":
     from operations.local_flag import local_flag_file  # noqa: PLC0415
     from pipeline.runtime.allocator import retain_freed_memory  # noqa: PLC0415
-    from readout.lake import observe  # noqa: PLC0415
+    from readout.observe.lake import observe  # noqa: PLC0415
 
     retain_freed_memory()
     settings = load()
@@ -72,8 +72,8 @@ def _read_lake(flag: str, experiment: str | None) -> "ObservedRelease":
 
 
 def _read_saved(flag: str, file: Path) -> "ObservedRelease":
-    from readout.lake import observe_checkpoints  # noqa: PLC0415
-    from readout.saved import SavedCheckpoints, read_saved  # noqa: PLC0415
+    from readout.observe.lake import observe_checkpoints  # noqa: PLC0415
+    from readout.observe.saved import SavedCheckpoints, read_saved  # noqa: PLC0415
 
     saved = read_saved(file, flag)
     return observe_checkpoints(load().lake, saved) if isinstance(saved, SavedCheckpoints) else saved

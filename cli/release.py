@@ -25,11 +25,11 @@ from operations.release.approvals import StepNotPossible, new_step, shown_by_tra
 from operations.release.desk import ReleaseDesk
 from pipeline.flag_directory import read_flag_files
 from pipeline.runtime.settings import load
-from readout.lake import observe
-from readout.readout import readout as compute
-from readout.release import words
-from readout.release.rows import ReleaseProgress
+from readout.decide.readout import readout as compute
+from readout.observe.lake import observe
+from readout.release_result import ReleaseProgress
 from readout.result import BaseReadout
+from readout.show import release_words as words
 from sinks.storage import open_storage
 
 release_app = typer.Typer(

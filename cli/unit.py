@@ -18,8 +18,8 @@ from cli.progress import delayed_progress
 from contracts.text import safe_text
 from pipeline.runtime.settings import load
 from readout.format import label, trace_address
-from readout.unit.result import PathOfUnit, UnitUnderFlag
-from readout.unit.words import headline, metric_value, numbers, timeline
+from readout.show.unit_words import headline, metric_value, numbers, timeline
+from readout.unit_result import PathOfUnit, UnitUnderFlag
 
 _WIDTH: Final = 120  # columns of a line that goes to a file or a pipe
 _FIXED_COLUMNS_WIDTH: Final = 48  # the width of a timeline without its details column
@@ -34,7 +34,7 @@ def unit(
     as_json: JsonOption = False,
 ) -> None:
     """Show all records of a unit, how each was processed, and whether the unit counts in the readout."""
-    from readout.unit.path import read_unit_path  # noqa: PLC0415 - loads DuckDB
+    from readout.observe.unit.path import read_unit_path  # noqa: PLC0415 - loads DuckDB
 
     settings = load()
     with delayed_progress() as progress:

@@ -11,7 +11,7 @@ from typing import Final
 
 from contracts.durations import HOUR
 from contracts.flags import Contract
-from readout.gate.results import GATES_DIRECTORY, directory_of
+from readout.decide.gate.results import GATES_DIRECTORY, directory_of
 from signals.responses import RollbackReader
 from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted

@@ -268,7 +268,7 @@ def _has_stopped(rollback: RollbackRecord, signal: Signal) -> bool:
 
 def _is_restarted(storage: Storage, contract: Contract | None, rollback: RollbackRecord, now: int) -> bool:
     """Return whether a variation has had requests in the last hour, after its rollback was verified."""
-    from readout.live.activity import ActivityReader  # noqa: PLC0415 - loads the readout, which is rarely needed
+    from readout.observe.live.activity import ActivityReader  # noqa: PLC0415 - loads the readout, which is rarely needed
 
     if contract is None:
         return False

@@ -7,7 +7,7 @@ from typing import Final
 from urllib.parse import quote
 
 from contracts.formatting import amount, in_unit
-from readout.live.rows import ProvisionalMetric
+from readout.live_result import ProvisionalMetric
 from readout.result import EffectRow
 
 _NEGLIGIBLE_PERCENT: Final = 1e-3

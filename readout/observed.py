@@ -11,8 +11,8 @@ from typing import Final, Literal, get_args
 from contracts.comparison import ArmStats
 from contracts.exclusions import Exclusion
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
-from readout.live.rows import ProtectionStatus, ProvisionalMetric, RecentActivity
-from readout.release.rows import ObservedPlan
+from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity
+from readout.release_result import ObservedPlan
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
 from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings

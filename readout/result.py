@@ -13,8 +13,8 @@ from contracts.exclusions import Exclusion
 from contracts.flag_files import Goal, State
 from contracts.flags import Role, Route
 from contracts.margins import Margin
-from readout.live.rows import ProtectionStatus, ProvisionalMetric, RecentActivity
-from readout.release.rows import ReleaseProgress
+from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity
+from readout.release_result import ReleaseProgress
 from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings
 

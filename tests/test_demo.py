@@ -15,8 +15,8 @@ from contracts.flags import load_contract
 from operations.demo.demo import EXAMPLE, contract_for, run_demo
 from operations.demo.ramp import RAMP, STAGES, TEST
 from operations.demo.traffic import RESOLVED
-from readout.lake import observe
-from readout.readout import readout
+from readout.decide.readout import readout
+from readout.observe.lake import observe
 from readout.result import FullReadout
 from tests.support.installation import installed
 from tests.support.pages import ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse

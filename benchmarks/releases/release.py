@@ -17,8 +17,8 @@ from benchmarks.releases.services import Services
 from benchmarks.releases.t_tests import t_tests_ship
 from benchmarks.releases.worker import LocalWorker, Worker
 from contracts.flags import load_contract
-from readout.lake import observe
-from readout.readout import readout
+from readout.decide.readout import readout
+from readout.observe.lake import observe
 
 
 @dataclass(frozen=True, slots=True)

@@ -114,7 +114,7 @@ def backtest(
         raise EvidenceError(f"the lake has no events of {flag} since {since}; begin earlier with --since")
     report = backtested(detectors, history)
     if html is not None:
-        from readout.web.backtest import page  # noqa: PLC0415
+        from readout.show.web.backtest import page  # noqa: PLC0415
 
         write_output_file(html, page(report))
     if as_json:

@@ -182,10 +182,10 @@ def _flag_file(home: Path, now_us: int, share: float) -> Contract:
 
 def _show_readout(home: Path, flag_key: str, now: datetime) -> None:
     """Print the readout of the test, and write it as a page."""
-    from readout.lake import observe  # noqa: PLC0415
-    from readout.readout import readout  # noqa: PLC0415
-    from readout.terminal import render_readout  # noqa: PLC0415
-    from readout.web.page import page  # noqa: PLC0415 - `evidence traffic` does not need it
+    from readout.decide.readout import readout  # noqa: PLC0415
+    from readout.observe.lake import observe  # noqa: PLC0415
+    from readout.show.terminal import render_readout  # noqa: PLC0415
+    from readout.show.web.page import page  # noqa: PLC0415 - `evidence traffic` does not need it
 
     result = readout(observe(home / "lake", flag_key, now))
     file = home / "readout.html"

@@ -34,7 +34,7 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import BATCH, WAIT_S, new_consumer
 from pipeline.runtime.kafka.topics import create_topics
 from pipeline.runtime.settings import PREFIX, Settings
-from readout.web.site import path_segment
+from readout.show.web.site import path_segment
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import open_storage
 

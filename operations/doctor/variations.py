@@ -17,8 +17,8 @@ from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail
 from operations.doctor.requests import last_attempts
 from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.units import match_id_variants, shared_id
-from readout.observing.splits import period_rows
-from readout.proofs.assignment import find_ratio_mismatch
+from readout.decide.proofs.traffic_split import find_ratio_mismatch
+from readout.observe.splits import period_rows
 from readout.statistics import proportions_differ
 from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.history import DeclaredSplit

@@ -10,9 +10,9 @@ from operations.gate.cases import AnswersByCase, check_cases, merge_runs
 from operations.gate.inspect_logs import is_inspect_log, read_log
 from operations.gate.labels import VariationLabels
 from operations.gate.tables import read_table
+from readout.decide.gate.results import Evaluation
+from readout.decide.gate.scores import ResultsByCase
 from readout.format import shortlist
-from readout.gate.results import Evaluation
-from readout.gate.scores import ResultsByCase
 from readout.result import GateInput
 from unit_metrics.files.listing import find_files
 from unit_metrics.files.text import cite

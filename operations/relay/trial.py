@@ -31,7 +31,7 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import read_ranges
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
-from readout.observing.relay import may_affect_flag
+from readout.observe.relay import may_affect_flag
 
 _MAX_PATHS: Final = 300
 _OFFSETS_PER_RECORD: Final = 2  # a record may be followed by a transaction marker

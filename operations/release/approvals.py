@@ -10,8 +10,8 @@ from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import Stage, StepKind
 from contracts.release_steps import ReleaseHistory, Split, Step
-from readout.release import words
-from readout.release.rows import ProposedStep, ReleaseProgress
+from readout.release_result import ProposedStep, ReleaseProgress
+from readout.show import release_words as words
 from sinks.committing.step_store import log_id
 
 

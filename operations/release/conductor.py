@@ -23,7 +23,7 @@ from operations.release.tracker import ReleaseTracker
 from operations.respond.notifications import Notification, Notifier
 from operations.respond.rollback import RollbackRefused, expected_answers
 from operations.respond.splits import SplitService
-from readout.release import words
+from readout.show import release_words as words
 from signals.store import SignalStore
 from sinks.committing.step_store import log_id
 from sinks.storage import Storage

@@ -19,7 +19,7 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import BY_PLAN, WRITE_TIME, Split, Step
 from operations.release.approvals import new_step, shown_by_traffic
 from operations.respond.splits import ServiceSplit
-from readout.release.rows import ReleaseProgress
+from readout.release_result import ReleaseProgress
 from readout.result import STOP_STEPS, NextStep
 
 MAX_LAKE_LAG: Final = timedelta(minutes=30)

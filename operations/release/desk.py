@@ -7,7 +7,7 @@ from contracts.errors import EvidenceError, UnknownFlag
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from operations.release.approvals import StepNotPossible, new_step
-from readout.live.protection import running_responders
+from readout.observe.live.protection import running_responders
 from signals.responses import ResponderPresence, read_presences
 from sinks.committing.contract_store import planned_flag, releases_of
 from sinks.committing.lineage import read_lake_id

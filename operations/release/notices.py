@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 from contracts.release_plan import StepKind
 from contracts.release_steps import BY_PLAN, Step
 from operations.release.decision import Situation, takeover
-from readout.release import words
-from readout.release.rows import ProposedStep, ReleaseProgress
+from readout.release_result import ProposedStep, ReleaseProgress
+from readout.show import release_words as words
 
 PROPAGATION_TIME: Final = timedelta(minutes=10)
 """How long the traffic may differ from a new split before people are told."""

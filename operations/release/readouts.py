@@ -15,7 +15,7 @@ from operations.release.lake_progress import LakeProgress
 from operations.respond.next_steps import MAX_CPU_SHARE, ComputedReadout
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
-from readout.release.rows import ReleaseProgress
+from readout.release_result import ReleaseProgress
 from sinks.storage import open_storage
 
 

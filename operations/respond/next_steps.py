@@ -19,7 +19,7 @@ from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from operations.respond.notifications import Notification, Notifier
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.settings import Settings
-from readout.release.rows import ReleaseProgress
+from readout.release_result import ReleaseProgress
 from sinks.committing.contract_store import ContractStore
 from sinks.snapshot import active_flags
 from sinks.storage import open_storage

@@ -14,11 +14,12 @@ from rich.console import Console
 
 from contracts.errors import EvidenceError
 from operations.results.tables import flag_keys, metrics_table, units_query
-from readout import result, words
-from readout.lake import observe
-from readout.readout import readout
-from readout.terminal import render_readout
-from readout.web.page import page
+from readout import result
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.show import words
+from readout.show.terminal import render_readout
+from readout.show.web.page import page
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import is_bucket, location_of, open_storage
 from unit_metrics.population.history import ExperimentHistory

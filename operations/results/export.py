@@ -13,8 +13,8 @@ import pyarrow.parquet as pq
 from contracts.errors import SettingsError, StorageUnavailable
 from contracts.flags import load_contract
 from operations.results.tables import metrics_table, units_query
-from readout.lake import observe_on
-from readout.readout import readout
+from readout.decide.readout import readout
+from readout.observe.lake import observe_on
 from sinks.storage import Storage, is_bucket, location_of, open_storage
 from sinks.storage.temporary import process_directory
 from unit_metrics.query.calls import read_calls

@@ -1,4 +1,4 @@
-"""The server of `evidence serve`. `readout.web` renders its pages.
+"""The server of `evidence serve`. `readout.show.web` renders its pages.
 
 Start with `routes.py` for the requests, and `site.py` for the cached content.
 """

@@ -12,11 +12,11 @@ from contracts.flags import Contract
 from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
-from readout.lake import observe
-from readout.readout import readout
-from readout.web.dead_letters import count_dead_letters
-from readout.web.overview import FlagRow, summarize
-from readout.web.page import page
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.show.web.dead_letters import count_dead_letters
+from readout.show.web.overview import FlagRow, summarize
+from readout.show.web.page import page
 from signals.responses import RollbackReader, RollbackRecord
 from signals.signal import Signal
 from signals.store import IssueReview, SignalStore

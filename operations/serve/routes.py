@@ -17,13 +17,13 @@ from operations.serve.cache import CachedResult
 from operations.serve.content import RenderedReadout
 from operations.serve.site import FRESH_S, SiteContent
 from pipeline.runtime.clock import Clock
-from readout.web.dead_letters import count_refused_by_flag, dead_letters_page
-from readout.web.manual import manual_page, manual_pages
-from readout.web.overview import FlagRow, by_urgency, overview_page
-from readout.web.right_now import replace_right_now, right_now_section
-from readout.web.signals import signal_page, signals_page
-from readout.web.site import path_segment, render, with_age, with_refresh
-from readout.web.unit import unit_page
+from readout.show.web.dead_letters import count_refused_by_flag, dead_letters_page
+from readout.show.web.manual import manual_page, manual_pages
+from readout.show.web.overview import FlagRow, by_urgency, overview_page
+from readout.show.web.right_now import replace_right_now, right_now_section
+from readout.show.web.signals import signal_page, signals_page
+from readout.show.web.site import path_segment, render, with_age, with_refresh
+from readout.show.web.unit import unit_page
 from signals.explanation import explain_signal
 
 _FIRST_OVERVIEW_S: Final = 10.0

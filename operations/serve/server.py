@@ -22,7 +22,7 @@ from operations.serve.routes import SiteRoutes, health
 from operations.serve.site import SiteContent
 from pipeline.runtime.http_server import HttpServer
 from pipeline.runtime.settings import Settings
-from readout.web.site import REFRESH_SCRIPT
+from readout.show.web.site import REFRESH_SCRIPT
 
 log = logging.getLogger(__name__)
 

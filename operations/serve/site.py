@@ -12,8 +12,8 @@ from contracts.errors import StorageUnavailable, UnknownFlag
 from operations.serve.cache import CachedResult
 from operations.serve.content import CatalogReader, RenderedReadout, SiteCatalog, render_readout
 from pipeline.runtime.clock import Clock
-from readout.live.activity import ActivityReader
-from readout.live.rows import RecentActivity
+from readout.live_result import RecentActivity
+from readout.observe.live.activity import ActivityReader
 from sinks.storage import open_storage
 
 if TYPE_CHECKING:

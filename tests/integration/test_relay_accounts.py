@@ -19,9 +19,9 @@ from operations.relay.trial import try_sources
 from pipeline.relay_loss_recorder import read_letters, waiting_offsets
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topics import offsets_of
-from readout.lake import observe
-from readout.readout import readout
-from readout.web.dead_letters import dead_letters_page
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.show.web.dead_letters import dead_letters_page
 from tests.support.commands import EVIDENCE, environment
 from tests.support.lake.searching import plain
 from tests.support.pages import ROOT

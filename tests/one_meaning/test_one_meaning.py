@@ -15,7 +15,7 @@ from contracts.aggregates import AGGREGATES
 from contracts.flag_files import MetricDefinition, RatioDefinition
 from contracts.times import to_microseconds
 from operations.results.api import open_lake
-from readout.unit.path import read_unit_path
+from readout.observe.unit.path import read_unit_path
 from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
 from signals.rules.detector import WAITED_MINUTES, TimeRange

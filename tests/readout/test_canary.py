@@ -10,11 +10,11 @@ from contracts.times import to_microseconds
 from operations.respond.next_steps import ComputedReadout, NextStepWatcher
 from operations.respond.notifications import Notifier
 from pipeline.runtime.settings import Settings
-from readout import words
+from readout.decide.readout import readout
 from readout.observed import CurrentSplit, MetricSample, MetricStats, RequestStats
-from readout.readout import readout
-from readout.web.overview import summarize
-from readout.web.page import page
+from readout.show import words
+from readout.show.web.overview import summarize
+from readout.show.web.page import page
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.observations import EQUAL, in_state, with_metric, with_trial
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, said, split, status

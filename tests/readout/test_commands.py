@@ -16,9 +16,9 @@ import pytest
 from msgspec import convert
 from rich.console import Console
 
-from readout import words
 from readout.result import FullReadout
-from readout.terminal import render_readout
+from readout.show import words
+from readout.show.terminal import render_readout
 from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import open_storage

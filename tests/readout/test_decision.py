@@ -5,10 +5,10 @@ from datetime import timedelta
 
 import pytest
 
-from readout import words
-from readout.checks import grade_evidence, refused_unequally
+from readout.decide.checks import grade_evidence, refused_unequally
+from readout.decide.readout import readout
 from readout.observed import EMPTY_SAMPLE, ObservedSignal, RecordLosses, RequestStats, SegmentSamples, SourceCoverage
-from readout.readout import readout
+from readout.show import words
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_metric, with_trial
 from tests.support.readout.releases import row

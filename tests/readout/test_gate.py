@@ -5,11 +5,11 @@ import pytest
 from scipy import stats
 
 from benchmarks.gate import COST, QUALITY, SITUATIONS, pass_rate
-from readout import words
-from readout.gate.intervals import confidence_limit
-from readout.gate.results import judge, record_result
-from readout.gate.scores import PairedScore
-from readout.web.page import page
+from readout.decide.gate.intervals import confidence_limit
+from readout.decide.gate.results import judge, record_result
+from readout.decide.gate.scores import PairedScore
+from readout.show import words
+from readout.show.web.page import page
 from tests.support.readout.releases import Play, at, said
 
 GATE = {"correct": {"goal": "increase", "margin": 0.05}}

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from benchmarks.decisions import segment_holds
-from readout import words
+from readout.decide.readout import readout
 from readout.observed import InfluentialUnit, SegmentSamples
-from readout.readout import readout
+from readout.show import words
 from tests.support.readout.observations import BETTER, EQUAL, in_state, observation, with_metric
 from tests.support.readout.releases import row
 

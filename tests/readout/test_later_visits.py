@@ -4,7 +4,7 @@ import pytest
 
 from benchmarks.decisions import Visits
 from contracts.errors import EvidenceError
-from readout import words
+from readout.show import words
 from tests.support.readout.releases import COST, MINUTE, Play, at, metric, row, said
 
 FIRST_DAY = metric("solved", "proportion", "each", "increase", "1d")

@@ -8,14 +8,14 @@ import numpy as np
 import pytest
 
 from contracts.times import to_microseconds
-from readout import words
-from readout.live.activity import ActivityReader
-from readout.live.protection import protection_of
-from readout.live.rows import RequestSummary
-from readout.live.words import describe_protection, source_hints
-from readout.observing.splits import period_rows
-from readout.web.overview import FlagRow, by_urgency, summarize
-from readout.web.page import page
+from readout.live_result import RequestSummary
+from readout.observe.live.activity import ActivityReader
+from readout.observe.live.protection import protection_of
+from readout.observe.splits import period_rows
+from readout.show import words
+from readout.show.live_words import describe_protection, source_hints
+from readout.show.web.overview import FlagRow, by_urgency, summarize
+from readout.show.web.page import page
 from signals.responses import ResponderPresence, RollbackRecord
 from signals.store import SignalStore
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, split, status

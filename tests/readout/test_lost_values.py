@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from readout.decide.readout import readout
 from readout.observed import ObservedSignal
-from readout.readout import readout
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.observations import observation
 

@@ -4,7 +4,7 @@ import pyarrow as pa
 import pytest
 
 from contracts.errors import ContractError
-from readout.unit.path import read_unit_path
+from readout.observe.unit.path import read_unit_path
 from sinks.maintenance.forgetting import UnitRemover
 from tests.support.lake.auditing import audited
 from tests.support.lake.searching import files_with

@@ -5,14 +5,14 @@ from dataclasses import replace
 
 import pytest
 
+from readout.decide.readout import readout
 from readout.format import format_value
-from readout.lake import observe
+from readout.observe.lake import observe
+from readout.observe.saved import read_saved, text_to_save
 from readout.observed import ObservedSignal
-from readout.readout import readout
-from readout.saved import read_saved, text_to_save
-from readout.web.links import with_links
-from readout.web.page import page
-from readout.web.plots import ReleasePlots
+from readout.show.web.links import with_links
+from readout.show.web.page import page
+from readout.show.web.plots import ReleasePlots
 from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row
 
 LATENCY = metric("latencyMs", "quantile", "each", "decrease", quantile=0.95)

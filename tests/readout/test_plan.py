@@ -11,7 +11,14 @@ from cli.main import main
 from contracts.comparison import ArmStats, half_width
 from contracts.flags import load_contract
 from contracts.margins import Margin
-from readout.plan import IntervalDesign, PlanningInputs, ValuesPerUnit, minimum_detectable_effect, plan, units_to_show
+from readout.decide.plan import (
+    IntervalDesign,
+    PlanningInputs,
+    ValuesPerUnit,
+    minimum_detectable_effect,
+    plan,
+    units_to_show,
+)
 from readout.statistics import ConfidenceLevel
 from tests.support.commands import run
 from tests.support.pipeline.records import CONTRACT, EXAMPLE

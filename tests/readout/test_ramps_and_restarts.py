@@ -2,7 +2,7 @@
 
 import pytest
 
-from readout.readout import readout
+from readout.decide.readout import readout
 from tests.support.readout.observations import BETTER, in_state, with_trial
 from tests.support.readout.releases import COST, MINUTE, Play, metric, split, status
 from unit_metrics.population.cohort import ControlAndCandidate

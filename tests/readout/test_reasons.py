@@ -4,11 +4,11 @@ import pytest
 from msgspec import structs
 from rich.console import Console
 
-from readout import words
 from readout.format import change, interval
-from readout.terminal import render_readout
-from readout.web.page import page
-from readout.words import margins, unknowns
+from readout.show import words
+from readout.show.terminal import render_readout
+from readout.show.web.page import page
+from readout.show.words import margins, unknowns
 from tests.support.readout.observations import a_readout
 
 

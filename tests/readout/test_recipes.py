@@ -7,8 +7,8 @@ import pytest
 
 from contracts.yaml_lines import read_yaml
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route
-from readout.lake import observe
-from readout.plan import plan, planning_inputs
+from readout.decide.plan import plan, planning_inputs
+from readout.observe.lake import observe
 from tests.support import ROOT
 from tests.support.readout.releases import MINUTE, MODELS, SOLVED, Play, at, metric, row
 

@@ -9,7 +9,7 @@ import pytest
 
 from contracts.durations import DAY
 from contracts.flags import load_contract
-from readout.lake import observe
+from readout.observe.lake import observe
 from readout.observed import ObservedRelease
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractRelease, ContractStore

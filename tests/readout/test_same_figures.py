@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 from msgspec import to_builtins
 
-from readout.lake import observe
-from readout.readout import readout
-from readout.saved import read_saved, text_to_save
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.observe.saved import read_saved, text_to_save
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, split
 
 pytestmark = pytest.mark.slow

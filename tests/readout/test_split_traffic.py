@@ -7,7 +7,7 @@ import pytest
 
 from contracts.exclusions import AttributeValue
 from contracts.release_steps import Split
-from readout.release.traffic import UnitCount, judge_traffic
+from readout.decide.release.traffic import UnitCount, judge_traffic
 
 START = datetime(2026, 6, 7, tzinfo=UTC)
 PRO = AttributeValue("plan", "pro")

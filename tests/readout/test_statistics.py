@@ -10,7 +10,7 @@ from benchmarks.decisions import total_errors
 from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, units_for_power
 from contracts.comparison import ArmStats, half_width, sequential_boundary
 from contracts.quantiles import WeightedDistribution
-from readout.observing.samples import sample_of
+from readout.observe.samples import sample_of
 from readout.statistics import (
     ErrorBudget,
     TreatmentEffect,

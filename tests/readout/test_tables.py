@@ -10,8 +10,8 @@ import pytest
 import yaml
 from obstore.store import from_url
 
-from readout.lake import observe
-from readout.readout import readout
+from readout.decide.readout import readout
+from readout.observe.lake import observe
 from tests.support.pages import blocks, docs
 from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
 

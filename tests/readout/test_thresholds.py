@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from readout import thresholds
-from readout.objections import CAUSES
+from readout.decide.objections import CAUSES
 from tests.support import ROOT
 
 

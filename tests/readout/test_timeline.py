@@ -3,8 +3,8 @@
 import pytest
 
 from contracts.errors import UnknownExperiment
-from readout import words
-from readout.lake import observe
+from readout.observe.lake import observe
+from readout.show import words
 from tests.support.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 
 BY_USER = {"solved": metric("solved", "mean", "mean", "increase", "3d"), "cost": COST | {"window": "3d"}}

@@ -9,8 +9,8 @@ import pytest
 from msgspec import to_builtins
 
 from contracts.errors import UnknownFlag
-from readout.lake import observe
-from readout.readout import readout
+from readout.decide.readout import readout
+from readout.observe.lake import observe
 from tests.support.readout.lakes import BEGIN, FLAG, Unit, experiment, written
 
 DAY = 24 * 60

@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 
 from contracts.comparison import ArmStats
-from readout import words
-from readout.readout import readout
+from readout.decide.readout import readout
+from readout.show import words
 from sinks.imports import ImportFindings
 from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_metric
 from tests.support.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status

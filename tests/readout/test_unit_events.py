@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from readout.lake import observe
+from readout.observe.lake import observe
 from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
 
 pytestmark = pytest.mark.slow

@@ -9,12 +9,12 @@ import pytest
 from contracts.comparison import ArmStats
 from contracts.flags import Metric, Role
 from contracts.margins import Margin
-from readout.comparison import ComparisonCriteria
+from readout.decide.comparison import ComparisonCriteria
+from readout.decide.verdicts import VerdictContext, judge
+from readout.observe.samples import sample_of
 from readout.observed import EMPTY_SAMPLE, MetricSample, MetricStats
-from readout.observing.samples import sample_of
 from readout.result import Verdict
 from readout.statistics import ConfidenceLevel
-from readout.verdicts import VerdictContext, judge
 from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.values import GroupValues
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli.signals import terminal
-from readout.web.signals import signal_page
+from readout.show.web.signals import signal_page
 from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of
 from signals.rules.severe_issue import severe_issues

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from contracts.dead_letters import REASONS, DeadLetter
+from readout.decide.readout import readout
+from readout.observe.saved import read_saved
 from readout.observed import ObservedRelease
-from readout.readout import readout
-from readout.saved import read_saved
 from sinks.committing.manifest import SCHEMA_VERSION
 from tests.support.lake.formats import formats
 from tests.support.lake.released import STORED_LAKES

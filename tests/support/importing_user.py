@@ -10,8 +10,8 @@ from operations.importing.job import ImportDialogue, ImportJob, ImportRequest
 from operations.importing.plan import plan_new_flag
 from pipeline.flag_directory import load_contracts
 from pipeline.runtime.settings import Settings
-from readout.lake import observe
-from readout.readout import readout
+from readout.decide.readout import readout
+from readout.observe.lake import observe
 from unit_metrics.files.listing import find_files
 from unit_metrics.files.sheets import read_sheets, scratch_database
 from unit_metrics.views import connect

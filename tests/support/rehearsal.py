@@ -19,11 +19,11 @@ from operations.respond.responder import Responder, ResponsePolicy
 from operations.respond.splits import SplitService
 from pipeline.flags_in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
-from readout.lake import observe
+from readout.decide.readout import readout
+from readout.decide.release.proposal import with_release
+from readout.observe.lake import observe
 from readout.observed import ObservedRelease, ObservedSignal
-from readout.readout import readout
-from readout.release.proposal import with_release
-from readout.release.rows import ObservedPlan, SplitTraffic
+from readout.release_result import ObservedPlan, SplitTraffic
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake

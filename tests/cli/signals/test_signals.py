@@ -9,10 +9,10 @@ from typing import Final
 import pytest
 
 from operations.demo.traffic import HarmName
-from readout import signal_words as words
-from readout.lake import observe
-from readout.readout import readout
-from readout.web.page import page
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.show import signal_words as words
+from readout.show.web.page import page
 from signals.backtest import backtest, latest_contract, read_history
 from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from operations.release.approvals import StepNotPossible
-from readout.web.page import page
+from readout.show.web.page import page
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import Process, Rehearsal
 

@@ -13,7 +13,7 @@ from contracts.flags import load_contract
 from operations.serve.content import RenderedReadout
 from operations.serve.server import warn_if_exposed
 from pipeline.runtime.settings import Settings
-from readout.web.overview import FlagRow
+from readout.show.web.overview import FlagRow
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake

@@ -12,9 +12,9 @@ from contracts.durations import DAY
 from contracts.errors import DamagedFile, Fenced, TopicsUnfit
 from operations.dead_letters.reading import DeadLetterFilter, read_letters
 from operations.forget.request import ErasureRequest
-from readout.lake import observe
-from readout.readout import readout
-from readout.unit.path import read_unit_path
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.observe.unit.path import read_unit_path
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.delta_log import update_logs

@@ -13,10 +13,10 @@ from contracts.dead_letters import REASONS as OF_DEAD_LETTERS
 from contracts.durations import DAY
 from contracts.errors import UnknownUnit
 from contracts.fates import UNJOINED_REASONS
-from readout.unit.path import explain_unknown_unit, read_unit_path
-from readout.unit.result import PathOfUnit
-from readout.unit.words import REASONS, headline, metric_value
-from readout.web.unit import unit_page
+from readout.observe.unit.path import explain_unknown_unit, read_unit_path
+from readout.show.unit_words import REASONS, headline, metric_value
+from readout.show.web.unit import unit_page
+from readout.unit_result import PathOfUnit
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy

@@ -2,8 +2,8 @@
 
 import pytest
 
-from readout.unit.result import MetricOfUnit
-from readout.unit.words import metric_value
+from readout.show.unit_words import metric_value
+from readout.unit_result import MetricOfUnit
 from tests.support.readout.lakes import BEGIN
 
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from contracts.comparison import ArmStats
+from readout.decide.readout import readout
 from readout.observed import (
     EMPTY_SAMPLE,
     INCIDENTS,
@@ -13,7 +14,6 @@ from readout.observed import (
     ObservedRelease,
     RequestStats,
 )
-from readout.readout import readout
 from readout.result import PeriodRow
 from tests.support.readout.lakes import BEGIN
 from unit_metrics.population.cohort import ControlAndCandidate

@@ -11,9 +11,9 @@ from typing import Final
 from PIL import Image
 from playwright.sync_api import sync_playwright
 
-from readout.lake import observe
-from readout.readout import readout
-from readout.web.page import page
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.show.web.page import page
 from tests.support.pages import ROOT
 
 _FLAG: Final = "support_answer_model_route"

@@ -8,9 +8,9 @@ import numpy as np
 
 from contracts.flags import load_contract
 from contracts.times import to_microseconds
-from readout import words
-from readout.lake import observe
-from readout.readout import readout
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.show import words
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage

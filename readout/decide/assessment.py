@@ -1,0 +1,297 @@
+"""A candidate's metrics with their verdicts, and the other properties that proofs and decisions need."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from functools import cached_property
+from typing import Final
+
+from contracts.comparison import tuned_to
+from contracts.errors import EvidenceError
+from contracts.flag_files import State
+from contracts.flags import Contract, Metric, RatioMetric
+from contracts.times import to_microseconds
+from readout.decide.checks import exposed_unequally, refused_unequally
+from readout.decide.comparison import ComparisonCriteria, compare, has_enough_values
+from readout.decide.forecast import SampleSizeForecast
+from readout.decide.objections import ReleaseObjection
+from readout.decide.remedies import suggest_remedy
+from readout.decide.rows import metric_row, segment_row
+from readout.decide.verdicts import MetricJudgement, VerdictContext, judge
+from readout.format import round_significant, to_second
+from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, metrics_by_role
+from readout.result import EffectTrend, MetricRow, SegmentRow, TrendPoint, UnitDeficit, Verdict
+from readout.statistics import ConfidenceLevel, ErrorBudget
+from readout.thresholds import DAY_TOLERANCE, MAX_SOURCE_DELAY, MAX_UNRELAYED_SHARE
+from unit_metrics.population.cohort import ControlAndCandidate
+
+_MAX_MAGNITUDE: Final = 1e60
+
+
+@dataclass(frozen=True)
+class CandidateAssessment:
+    """The assessment of one candidate against control."""
+
+    contract: Contract
+    observed: ObservedRelease
+    names: ControlAndCandidate[str]
+
+    @property
+    def trial(self) -> CandidateStats:
+        return self.observed.trials[self.names.candidate]
+
+    @cached_property
+    def budget(self) -> ErrorBudget:
+        observed = self.observed
+        return ErrorBudget(
+            candidates=len(observed.trials),
+            metrics=len(self.contract.all_metrics),
+            tuned_to=tuned_to(self.contract),
+            has_planned_end=observed.planned_end is not None,
+            is_equal=observed.has_equal_budget,
+        )
+
+    @cached_property
+    def deciding_metrics(self) -> list[Metric | RatioMetric]:
+        """The primary metric and the guardrail metrics."""
+        return [metric for metric in metrics_by_role(self.contract) if metric.role != "other"]
+
+    @cached_property
+    def judgements(self) -> dict[str, MetricJudgement]:
+        return {
+            metric.name: self._judge(metric, self.trial.metrics[metric.name])
+            for metric in metrics_by_role(self.contract)
+        }
+
+    def verdict(self, metric: Metric | RatioMetric) -> Verdict:
+        return self.judgements[metric.name].ruling.verdict
+
+    @property
+    def primary(self) -> Metric | RatioMetric | None:
+        return next((metric for metric in self.deciding_metrics if metric.role == "primary"), None)
+
+    @property
+    def is_concurrent(self) -> bool:
+        """Whether control and the candidate ever got units at the same time."""
+        return any(period.weight for period in self.trial.periods)
+
+    @property
+    def is_comparable(self) -> bool:
+        """Whether a difference can be attributed to the candidate. Internal traffic is not a random sample."""
+        return self.is_concurrent and self.observed.phase != "internal"
+
+    @property
+    def refused(self) -> ControlAndCandidate[int]:
+        """How many records of each variation were refused, and have not been replayed or replaced."""
+        return ControlAndCandidate(*(self.observed.losses.refused.get(name, 0) for name in self.names))
+
+    @property
+    def has_unequal_refusals(self) -> bool:
+        """Whether one variation lost more records than the other, which may bias the result for the candidate."""
+        return refused_unequally(self.refused, [self.observed.units[name] for name in self.names])
+
+    @property
+    def unexposed(self) -> ControlAndCandidate[int]:
+        """How many units of each variation have outcomes before any exposure."""
+        return ControlAndCandidate(*(self.observed.losses.unexposed.get(name, 0) for name in self.names))
+
+    @cached_property
+    def _exposed_shares(self) -> ControlAndCandidate[float]:
+        units = [self.observed.units[name] for name in self.names]
+        if self.has_unequal_refusals or not exposed_unequally(self.unexposed, units):  # one objection per cause
+            return ControlAndCandidate(1.0, 1.0)
+        return ControlAndCandidate(
+            *(count / max(count + outside, 1) for count, outside in zip(units, self.unexposed, strict=True))
+        )
+
+    @property
+    def state(self) -> State | None:
+        return state_of(self.contract, self.observed)
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether the test is over: its state is `decision` or `cleanup`, or a later experiment has replaced it."""
+        return self.state in {"decision", "cleanup"}
+
+    @property
+    def gains_units(self) -> bool:
+        return not self.is_decided and all(self.trial.calls.is_running) and self.observed.imported is None
+
+    @property
+    def has_final_analysis(self) -> bool:
+        """Whether the final analysis has taken place, with enough units."""
+        final = self.trial.metrics[self.primary.name].final if self.primary else None
+        if self.primary is None or final is None:
+            return False
+        has_values = all(has_enough_values(sample, self.primary) for sample in final)
+        return has_values and min(sample.units for sample in final) >= self._minimum_units
+
+    @cached_property
+    def unit_deficit(self) -> UnitDeficit | None:
+        """The variation that is furthest below `minimumUnits`; None if both variations have enough units."""
+        minimum = self._minimum_units
+        count = min(self.trial.units)
+        if count >= minimum:
+            return None
+        variation = self.names[self.trial.units.index(count)]
+        return UnitDeficit(variation, count, minimum, self._forecast.time_to_gain(variation, minimum - count))
+
+    @cached_property
+    def runs_until(self) -> datetime | None:
+        """When the primary metric's values will cover `minimumDays` of traffic; None if they already do."""
+        if self.primary is None:
+            return None
+        days = self.trial.metrics[self.primary.name].days
+        if self.has_minimum_days(days):
+            return None
+
+        as_of = self.observed.as_of
+        first_value = (self.observed.first or as_of) + timedelta(microseconds=self.primary.window.minimum)
+        return to_second(max(as_of, first_value) + timedelta(days=self._minimum_days - days))
+
+    def has_minimum_days(self, days: float) -> bool:
+        return days + DAY_TOLERANCE >= self._minimum_days
+
+    def objection(
+        self, cause: str, metrics: Sequence[str] = (), *, breaks: bool = False, **figures: object
+    ) -> ReleaseObjection:
+        """Return an objection whose figures include the names of the two variations."""
+        return ReleaseObjection(cause, self.names._asdict() | figures, metrics, breaks)
+
+    def judge_subgroup(self, metric: Metric | RatioMetric, pair: SamplePair, level: ConfidenceLevel) -> MetricJudgement:
+        """Judge a metric for a subgroup of the units, such as a segment, with the metric's usual margin."""
+        standard = ComparisonCriteria(level, contrast=self.trial.metrics[metric.name].contrast)
+        return judge(metric, MetricStats(pair), standard, self.subgroup_context)
+
+    @cached_property
+    def subgroup_context(self) -> VerdictContext:
+        """The context for judging a subgroup. It omits missing data, which is judged once, for all units."""
+        imported = self.observed.imported
+        return VerdictContext(
+            is_comparable=self.is_comparable,
+            has_minimum_units=self.unit_deficit is None,
+            is_guessed=imported is not None and bool(imported.open_questions),
+        )
+
+    def row(self, metric: Metric | RatioMetric) -> MetricRow:
+        return self._row(metric, self.judgements[metric.name])
+
+    def clean_row(self, metric: Metric | RatioMetric) -> MetricRow:
+        """Return the row of the readout's first metric, computed only from the units that had no incident."""
+        stats = replace(
+            self.trial.metrics[metric.name], overall=self.trial.clean, declared=None, final=None, dominants=()
+        )
+        return self._row(metric, self._judge(metric, stats))
+
+    def segment_rows(self, metric: Metric | RatioMetric) -> Iterator[SegmentRow]:
+        level = self.budget.segments(self.segment_count)
+        for segment in self.trial.metrics[metric.name].segments:
+            yield segment_row(metric, self.names.candidate, self.judge_subgroup(metric, segment.pair, level), segment)
+
+    @property
+    def segment_count(self) -> int:
+        """The number of segment comparisons over all metrics, for the multiple-testing correction."""
+        return sum(len(stats.segments) for stats in self.trial.metrics.values())
+
+    def trends(self) -> Iterator[EffectTrend]:
+        """Yield for each metric how its effect has developed."""
+        for metric in metrics_by_role(self.contract):
+            points = []
+            for point in self.trial.metrics[metric.name].trend:
+                if effect := compare(point.pair, metric, self.criteria(metric)).effect:
+                    figures = map(
+                        round_significant, (effect.absolute.estimate, effect.absolute.low, effect.absolute.high)
+                    )
+                    points.append(TrendPoint(to_second(point.at), sum(sample.units for sample in point.pair), *figures))
+            yield EffectTrend(metric.name, self.names.candidate, points)
+
+    def count_relay_losses(self, metric: Metric | RatioMetric) -> int:
+        """Return how many of a metric's records the relay lost; 0 if they are too few to matter."""
+        lost = max(self.observed.losses.unrelayed_readings.get(part.name, 0) for part in metric.parts)
+        read = sum(sample.read for sample in self.trial.metrics[metric.name].overall)
+        return lost if lost > MAX_UNRELAYED_SHARE * read else 0
+
+    def criteria(self, metric: Metric | RatioMetric) -> ComparisonCriteria:
+        """Return the criteria that a metric must meet in the sequential test."""
+        return ComparisonCriteria(
+            level=self.budget.metric(metric.role),
+            limit=self.budget.guardrail_limit if metric.role == "guardrail" else None,
+            contrast=self.trial.metrics[metric.name].contrast,
+            exposed=self._exposed_shares,
+        )
+
+    def _judge(self, metric: Metric | RatioMetric, stats: MetricStats) -> MetricJudgement:
+        first = self.observed.first
+        last = self.observed.last
+        circumstances = replace(
+            self.subgroup_context,
+            has_unequal_refusals=self.has_unequal_refusals or self.count_relay_losses(metric) > 0,
+            has_waited=first is not None and last is not None and last - first > MAX_SOURCE_DELAY,
+        )
+
+        standard = self.criteria(metric)
+        final = replace(standard, limit=self.budget.final_guardrail_limit)
+        if metric.role == "primary":
+            final = replace(standard, level=self.budget.final)
+        return judge(metric, stats, standard, circumstances, final if self.has_final_analysis else None)
+
+    def _row(self, metric: Metric | RatioMetric, judgement: MetricJudgement) -> MetricRow:
+        stats = self.trial.metrics[metric.name]
+        comparison = judgement.comparison
+        is_open = judgement.ruling.verdict in {"open", "too_few"}
+        needs_remedy = judgement.is_inconclusive and self.observed.phase == "ab"
+        needs_sample_size = is_open and self.observed.imported is not None
+        ready_at = self._forecast.ready_at(metric, stats, comparison) if is_open else None
+        units_needed = self._forecast.units_needed(metric, stats, comparison) if needs_sample_size else None
+
+        return metric_row(
+            metric,
+            self.names.candidate,
+            judgement,
+            stats,
+            chosen_later=metric.name in self.observed.chosen_later,
+            is_provisional=self.observed.phase != "ab",
+            ready_at=ready_at,
+            units_needed=units_needed,
+            remedy=suggest_remedy(metric, stats.usage) if needs_remedy else None,
+        )
+
+    @property
+    def _forecast(self) -> SampleSizeForecast:
+        return SampleSizeForecast(self.observed, self.names, self.budget, self.gains_units)
+
+    @property
+    def _minimum_days(self) -> float:
+        return (self.contract.experiment.minimum_days if self.contract.experiment else None) or 0
+
+    @property
+    def _minimum_units(self) -> int:
+        return (self.contract.experiment.minimum_units if self.contract.experiment else None) or 0
+
+
+def state_of(contract: Contract, observed: ObservedRelease) -> State | None:
+    """Return the release state that the readout is for.
+
+    If a later experiment of the flag has begun, this experiment counts as being in the state `decision`.
+    """
+    if observed.is_superseded:
+        return "decision"
+    return contract.state_at(to_microseconds(observed.as_of)) if contract.states else "ab"
+
+
+def assess(contract: Contract, observed: ObservedRelease, control: str) -> list[CandidateAssessment]:
+    """Return the assessment of each candidate."""
+    _check_magnitudes(observed)
+    return [CandidateAssessment(contract, observed, ControlAndCandidate(control, name)) for name in observed.trials]
+
+
+def _check_magnitudes(observed: ObservedRelease) -> None:
+    """Raise EvidenceError for values whose squares would overflow."""
+    for trial in observed.trials.values():
+        for name, stats in trial.metrics.items():
+            arms = [sample.arm for sample in stats.overall if sample.arm]
+            if any(max(abs(arm.value), arm.variance**0.5) > _MAX_MAGNITUDE for arm in arms):
+                raise EvidenceError(
+                    f"the values of {name} are too large to compare; find the service that publishes them, and take "
+                    "the metric out of the flag file until that is fixed"
+                )

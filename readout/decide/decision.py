@@ -1,0 +1,307 @@
+"""Answers the question of the current state for one candidate: the next step, and its reasons."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Final, NamedTuple, get_args
+
+from contracts.flags import Metric, RatioMetric
+from contracts.formatting import duration
+from readout.decide.assessment import CandidateAssessment
+from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
+from readout.decide.halts import EnrolmentHalt, awaits_values, find_halt
+from readout.decide.objections import ReleaseObjection
+from readout.decide.proofs.data_quality import prove_evidence
+from readout.decide.proofs.model_calls import prove_execution, with_one_failure_rate
+from readout.decide.proofs.proof import Proof
+from readout.decide.proofs.safety import prove_safety
+from readout.decide.proofs.traffic_split import prove_assignment
+from readout.format import change, future_day, plain, shortlist, unit_name
+from readout.observed import metrics_by_role
+from readout.result import GOOD_VERDICTS, NextStep, ProofName, Proposal, ReasonCode, ReasonRow
+from readout.states import STATE_POLICIES, StatePolicy
+from readout.statistics import CANARY_HARM_LEVEL
+from readout.thresholds import MIN_CANARY_TIME, MIN_UNITS_FOR_ABSENCE, MIN_UNITS_FOR_ROUTE
+
+PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
+    "expand": "expand",
+    "make_default": "expand",
+    "continue": "continue",
+    "exclude_segment": "pause",
+    "pause": "pause",
+    "roll_back": "roll_back",
+}
+"""The proposal that programs act on, for each step. The other steps have no proposal."""
+
+_NO_METRIC: Final[Sequence[str | None]] = [None]
+
+_ABSOLUTE_HARM_RULES: Final[Sequence[ReasonCode]] = ("rollback_rule", "threshold")
+"""The rules that show harm without a comparison with control."""
+
+_DATA_INTEGRITY_RULES: Final[Sequence[ReasonCode]] = ("accounted", "refused", "balance")
+"""The reason codes for faulty data. With such a fault, even a worse primary metric may be an artefact."""
+
+
+class CandidateAdvice(NamedTuple):
+    """What to do with a candidate."""
+
+    step: NextStep | None
+    reasons: Sequence[ReasonRow]
+
+
+def prove(assessment: CandidateAssessment) -> list[Proof]:
+    """Return the four proofs.
+
+    In the state `internal`, comparisons break no proof, because employees are not a random sample.
+    """
+    proofs = [check(assessment) for check in (prove_assignment, prove_execution, prove_evidence, prove_safety)]
+    proofs = with_one_failure_rate(proofs)
+    if assessment.observed.phase != "internal":
+        return proofs
+
+    def soften(objection: ReleaseObjection) -> ReleaseObjection:
+        return replace(objection, breaks=objection.breaks and objection.rule in _ABSOLUTE_HARM_RULES)
+
+    return [replace(proof, objections=[*map(soften, proof.objections)]) for proof in proofs]
+
+
+def advise(assessment: CandidateAssessment, proofs: Sequence[Proof]) -> CandidateAdvice:
+    """Return the next step for a candidate.
+
+    In every state, stopping harm takes priority, unless the test is over and the candidate is no longer in use.
+    """
+    if assessment.subgroup_context.is_guessed:
+        return CandidateAdvice(None, [])
+
+    adviser = _Adviser(assessment, proofs, STATE_POLICIES[assessment.state])
+    harm = adviser.on_harm()
+    is_in_use = assessment.trial.calls.is_running.candidate and not assessment.observed.is_superseded
+    if harm and (is_in_use or not assessment.is_decided):
+        return harm
+
+    if assessment.state == "cleanup" and adviser.is_cleaned_up(is_harmful=harm is not None):
+        return adviser.after_cleanup()
+    if harm:
+        return CandidateAdvice("keep_control", harm.reasons)
+    return adviser.after_test() if assessment.observed.phase == "ab" else adviser.before_test()
+
+
+def reasons_of(assessment: CandidateAssessment, objections: Iterable[ReleaseObjection]) -> list[ReasonRow]:
+    """Return a row for each objection, and for each metric that it is about."""
+    name = assessment.names.candidate
+    reasons = []
+    for objection in objections:
+        for metric in objection.metrics or _NO_METRIC:
+            reasons.append(ReasonRow(name, objection.rule, metric, str(objection)))  # noqa: PERF401 - reads better
+    return reasons
+
+
+def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
+    """Return the step that a flag with several candidates shows first."""
+    return max((step for step in steps if step), key=get_args(NextStep).index, default=None)
+
+
+def _is_confined_to_segments(broken: Sequence[ReleaseObjection], worse: Sequence[Metric | RatioMetric]) -> bool:
+    """Return whether all harm can be attributed to segments.
+
+    That requires a harmed segment for every metric that is worse overall or in recent traffic, and no other fault.
+    """
+    explained = {metric for objection in broken if objection.rule == "segment" for metric in objection.metrics}
+    harmed = {metric.name for metric in worse}
+    harmed.update(metric for objection in broken for metric in objection.metrics)
+    has_other_fault = any(objection.rule not in {"segment", "recent"} for objection in broken)
+    return bool(explained) and harmed == explained and not has_other_fault
+
+
+@dataclass(frozen=True)
+class _Adviser:
+    """Chooses the next step for one candidate, from its assessment, its proofs and the current state."""
+
+    assessment: CandidateAssessment
+    proofs: Sequence[Proof]
+    stage: StatePolicy
+
+    def on_harm(self) -> CandidateAdvice | None:
+        """Return how to stop the candidate, if a deciding metric is worse or a proof is broken."""
+        assessment = self.assessment
+        broken = [objection for proof in self.proofs for objection in proof.objections if objection.breaks]
+        worse = [metric for metric in assessment.deciding_metrics if assessment.verdict(metric) == "worse"]
+        reasons = [*self._verdict_reasons(worse), *reasons_of(assessment, broken)]
+        if not reasons:
+            return None
+        if not assessment.trial.calls.is_running.candidate:
+            reasons += self._reasons_for("stopped")
+
+        is_sound = not any(objection.rule in _DATA_INTEGRITY_RULES for objection in broken)
+        if is_sound and assessment.primary in worse:
+            return CandidateAdvice("roll_back", reasons)
+        return CandidateAdvice("exclude_segment" if _is_confined_to_segments(broken, worse) else "pause", reasons)
+
+    def before_test(self) -> CandidateAdvice:
+        """Return the next step in the states `internal` and `canary`, in which control need not get traffic."""
+        assessment = self.assessment
+        if self.stage.good is None:
+            return CandidateAdvice(None, [])
+        halt = find_halt(assessment)
+        if halt and (assessment.is_decided or not assessment.trial.calls.is_running.candidate):
+            return self._after_halt(halt)
+
+        is_internal = assessment.state == "internal"
+        blockers = self._objections_to(self.stage.proofs)
+        blockers += self._too_few(MIN_UNITS_FOR_ROUTE) if is_internal else self._canary_blockers()
+        if blockers:
+            return CandidateAdvice(self.stage.waiting, blockers)
+        return CandidateAdvice(
+            self.stage.good, [*self._reasons_for("route_runs" if is_internal else "harmless_canary")]
+        )
+
+    def after_test(self) -> CandidateAdvice:
+        assessment = self.assessment
+        blockers = self._blockers()
+        reasons = blockers or self._gains()
+        if assessment.state == "cleanup":
+            loser = assessment.names.candidate if blockers else assessment.names.control
+            reasons = [*self._reasons_for("still_runs", variation=loser), *reasons]
+
+        if self.stage.good is None or any(reason.rule == "import" for reason in blockers):
+            return CandidateAdvice(None, reasons)
+        if not blockers:
+            is_rolled_out = not assessment.trial.calls.is_running.control
+            return CandidateAdvice("make_default" if is_rolled_out else self.stage.good, reasons)
+        if assessment.has_final_analysis and not self._has_gain:
+            return self._after_halt(EnrolmentHalt(assessment.objection("final_analysis")), reasons)
+
+        halt = find_halt(assessment)
+        if halt is None:
+            return CandidateAdvice(self.stage.waiting, reasons)
+        if awaits_values(assessment):
+            return CandidateAdvice(self.stage.waiting, [*self._reasons_for("last_values", halt=halt.reason), *reasons])
+        return self._after_halt(halt, reasons if halt.may_resume else [*reasons, *self._offer_choice(reasons)])
+
+    def _offer_choice(self, blockers: Sequence[ReasonRow]) -> list[ReasonRow]:
+        """Return reasons that leave the choice to the owner, if only inconclusive guardrails prevent a win."""
+        judgements = self.assessment.judgements
+        if not self._has_gain or any(blocker.rule not in {"open", "dominant"} for blocker in blockers):
+            return []
+        names = [blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric]
+        if not all(judgements[name].is_inconclusive for name in names):
+            return []
+        return [*self._gains(), *reasons_of(self.assessment, [self.assessment.objection("open_guardrail", names)])]
+
+    def is_cleaned_up(self, *, is_harmful: bool) -> bool:
+        """Return whether the losing variation is out of use."""
+        quiet_days = self.assessment.trial.calls.quiet_days
+        if quiet_days.control:
+            return True
+        return bool(quiet_days.candidate and (is_harmful or self._blockers()))
+
+    def after_cleanup(self) -> CandidateAdvice:
+        assessment = self.assessment
+        quiet_days = assessment.trial.calls.quiet_days
+        unused = assessment.names.candidate if quiet_days.candidate > quiet_days.control else assessment.names.control
+        results = [
+            metric for metric in assessment.deciding_metrics if assessment.verdict(metric) in {"better", "worse"}
+        ]
+        return CandidateAdvice(
+            "remove_route", [*self._reasons_for("unused_route", variation=unused), *self._verdict_reasons(results)]
+        )
+
+    @property
+    def _better_metrics(self) -> list[Metric | RatioMetric]:
+        return [
+            metric
+            for metric in metrics_by_role(self.assessment.contract)
+            if self.assessment.verdict(metric) == "better"
+        ]
+
+    @property
+    def _has_gain(self) -> bool:
+        """Whether the primary metric is better, or is as good while another metric is better."""
+        primary = self.assessment.primary
+        return primary is not None and self.assessment.verdict(primary) in GOOD_VERDICTS and bool(self._better_metrics)
+
+    def _gains(self) -> list[ReasonRow]:
+        return self._verdict_reasons(dict.fromkeys(filter(None, [self.assessment.primary, *self._better_metrics])))
+
+    def _blockers(self) -> list[ReasonRow]:
+        """Return the reasons why the candidate has not won yet."""
+        assessment = self.assessment
+        primary = self.assessment.primary
+        blockers = self._objections_to(self.stage.proofs)
+        if primary is None:
+            return [*blockers, *self._reasons_for("no_primary_metric")]
+
+        undecided = [
+            metric
+            for metric in assessment.deciding_metrics
+            if metric is not primary and assessment.verdict(metric) not in GOOD_VERDICTS
+        ]
+        blockers += self._verdict_reasons(undecided if self._has_gain else [primary, *undecided])
+        return [*blockers, *self._unmet_minimums(primary)]
+
+    def _unmet_minimums(self, primary: Metric | RatioMetric) -> Iterator[ReasonRow]:
+        """Yield a reason if the test has not reached `minimumUnits`, and another for `minimumDays`."""
+        assessment = self.assessment
+        if deficit := assessment.unit_deficit:
+            unit = unit_name(assessment.contract.assignment_unit)
+            figures = {"variation": deficit.variation, "units": deficit.units, "minimum": deficit.minimum, "unit": unit}
+            if deficit.ready_at:
+                date = future_day(deficit.ready_at, assessment.observed.as_of)
+                yield from self._reasons_for("too_early_until", date=date, **figures)
+            else:
+                yield from self._reasons_for("too_early" if assessment.gains_units else "too_small", **figures)
+
+        if assessment.runs_until:
+            cause = "too_young" if assessment.gains_units else "too_short"
+            yield from self._reasons_for(
+                cause, days=assessment.trial.metrics[primary.name].days, date=assessment.runs_until
+            )
+
+    def _canary_blockers(self) -> Iterator[ReasonRow]:
+        assessment = self.assessment
+        yield from self._too_few(MIN_UNITS_FOR_ABSENCE)
+        if not assessment.is_concurrent:
+            yield from self._objections_to(["assignment"])
+
+        first = assessment.observed.first
+        last = assessment.observed.last
+        planned = assessment.observed.plan.canary_time if assessment.observed.plan else None
+        if first and last and last - first < (planned or MIN_CANARY_TIME):
+            length = duration(planned / timedelta(microseconds=1)) if planned else "a whole day"
+            yield from self._reasons_for("short_canary", length=length)
+
+        suspects = [
+            f"{plain(metric.name)} ({change(assessment.row(metric))})"
+            for metric in assessment.deciding_metrics
+            if looks_worse(
+                compare(assessment.trial.metrics[metric.name].overall, metric, ComparisonCriteria(CANARY_HARM_LEVEL)),
+                metric,
+            )
+        ]
+        if suspects:
+            yield from self._reasons_for("suspect", changes=shortlist(suspects))
+
+    def _after_halt(self, halt: EnrolmentHalt, reasons: Sequence[ReasonRow] = ()) -> CandidateAdvice:
+        """Return what to do with a candidate that has neither won nor shown harm, and gets no new units."""
+        if halt.may_resume:
+            return CandidateAdvice(self.stage.halted, [*self._reasons_for("interrupted", halt=halt.reason), *reasons])
+        return CandidateAdvice("keep_control", [*reasons_of(self.assessment, [halt.reason]), *reasons])
+
+    def _too_few(self, minimum: int) -> Iterator[ReasonRow]:
+        units = self.assessment.observed.units[self.assessment.names.candidate]
+        if units < minimum:
+            unit = unit_name(self.assessment.contract.assignment_unit)
+            yield from self._reasons_for("few_units", units=units, minimum=minimum, unit=unit)
+
+    def _objections_to(self, names: Sequence[ProofName]) -> list[ReasonRow]:
+        """Return the objections of these proofs. Values that are far worse come first."""
+        proofs = (proof for proof in self.proofs if proof.name in names)
+        objections = (objection for proof in proofs for objection in proof.objections)
+        return reasons_of(self.assessment, sorted(objections, key=lambda objection: objection.rule != "provisional"))
+
+    def _reasons_for(self, cause: str, **figures: object) -> list[ReasonRow]:
+        return reasons_of(self.assessment, [ReleaseObjection(cause, self.assessment.names._asdict() | figures)])
+
+    def _verdict_reasons(self, metrics: Iterable[Metric | RatioMetric]) -> list[ReasonRow]:
+        name = self.assessment.names.candidate
+        return [ReasonRow(name, self.assessment.verdict(metric), metric.name) for metric in metrics]

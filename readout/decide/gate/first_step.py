@@ -1,0 +1,60 @@
+"""Chooses the next step of a release that has not reached its first live state."""
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from contracts.flags import Contract
+from contracts.times import to_microseconds
+from readout.format import moment
+from readout.observed import EarlyTraffic, ObservedRelease
+from readout.result import NextStep
+from readout.show.gate_words import headline, summary
+
+
+class FirstStep(NamedTuple):
+    """What to do with each candidate, and why; both are empty if there is nothing to say."""
+
+    steps: Mapping[str, NextStep | None]
+    reason: str
+
+
+def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
+    """Stop traffic that comes too early. Otherwise, a candidate that has passed its gate gets internal traffic."""
+    passed_at = {result.variation: result.at for result in observed.gates if result.status == "passed"}
+    early = [
+        traffic
+        for traffic in observed.early_traffic
+        if traffic.is_recent and passed_at.get(traffic.variation, traffic.last) <= traffic.last
+    ]
+    if early:
+        fix = "Stop that traffic in the flag service. If it is intended, add its state to the flag file."
+        return FirstStep({traffic.variation: "pause" for traffic in early}, " ".join([*map(_describe, early), fix]))
+
+    if contract.offline_gate and not observed.gates:
+        return FirstStep(
+            {}, f"The offline gate has no result yet: run evidence gate {contract.flag_key} FILE --record."
+        )
+    reasons = [f"{headline(result)}. {summary(result)}" for result in observed.gates]
+    return FirstStep(dict.fromkeys(passed_at, "start_internal"), " ".join(reasons))
+
+
+def describe_past(contract: Contract, observed: ObservedRelease) -> Iterator[str]:
+    """Warn if a live release skipped the offline gate, or had traffic before its first live state.
+
+    Such traffic is reported only if the flag file's first state is `offline`. Otherwise the test is assumed to have
+    been restarted, and the traffic to be from before the restart.
+    """
+    if to_microseconds(observed.as_of) < contract.live_since:
+        return
+    if contract.states and contract.states[0][0] == "offline":
+        yield from map(_describe, observed.early_traffic)
+    if contract.offline_gate and not observed.gates:
+        yield "The offline gate has no recorded result."
+    yield from (f"{headline(result)}." for result in observed.gates if result.status != "passed")
+
+
+def _describe(traffic: EarlyTraffic) -> str:
+    exposures = f"{traffic.exposures:,} exposure{'s' * (traffic.exposures > 1)}"
+    return (
+        f"{traffic.variation} has had {exposures} before the first live state, the last on {moment(traffic.last)} UTC."
+    )

@@ -1,0 +1,61 @@
+"""Finds out whether a comparison still gains units, and if not, whether it has ended or is only interrupted."""
+
+from datetime import timedelta
+from typing import NamedTuple
+
+from readout.decide.assessment import CandidateAssessment
+from readout.decide.objections import ReleaseObjection
+from readout.thresholds import ABANDONED_DAYS, MAX_SOURCE_DELAY, REPAIR_TIME
+
+
+class EnrolmentHalt(NamedTuple):
+    """The reason why a comparison gets no new units."""
+
+    reason: ReleaseObjection
+    may_resume: bool = False
+    """Whether traffic may resume. A rollback need not be the candidate's fault, so the owner decides."""
+
+
+def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
+    """Return why a comparison gets no new units; None if it still gets new units."""
+    calls = assessment.trial.calls
+    if assessment.is_decided:
+        return EnrolmentHalt(
+            assessment.objection("test_ended" if assessment.observed.phase == "ab" else "never_tested")
+        )
+    if assessment.observed.imported is not None:
+        return EnrolmentHalt(assessment.objection("imported"))
+    if (days := min(calls.quiet_days)) >= ABANDONED_DAYS:
+        return EnrolmentHalt(assessment.objection("idle_flag", days=days))
+
+    # A candidate that stops while other candidates are still tested was dropped.
+    was_dropped = any(all(trial.calls.is_running) for trial in assessment.observed.trials.values())
+    for name, is_running, days in zip(assessment.names, calls.is_running, calls.quiet_days, strict=True):
+        if is_running:
+            continue
+        if days >= ABANDONED_DAYS:
+            return EnrolmentHalt(assessment.objection("abandoned", variation=name, days=days))
+        return EnrolmentHalt(assessment.objection("no_traffic", variation=name), may_resume=not was_dropped)
+    return None
+
+
+def awaits_values(assessment: CandidateAssessment) -> bool:
+    """Return whether a comparison that gets no new units should still wait for data.
+
+    It waits if metric values are outstanding, or if events that workers have yet to read may satisfy `minimumDays`.
+    """
+    last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
+    if last is None or assessment.observed.imported is not None:
+        return False
+
+    for metric in assessment.deciding_metrics:
+        stats = assessment.trial.metrics[metric.name]
+        coverage = stats.coverage
+        overdue = assessment.observed.as_of - last - timedelta(microseconds=metric.window.minimum)
+        may_reach_minimum_days = assessment.runs_until is not None and assessment.has_minimum_days(
+            stats.days + stats.unread_days
+        )
+        is_behind = coverage.has_tail or may_reach_minimum_days
+        if (coverage.pending_units and overdue < MAX_SOURCE_DELAY) or (is_behind and overdue < REPAIR_TIME):
+            return True
+    return False

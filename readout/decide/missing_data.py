@@ -1,0 +1,412 @@
+"""Finds data that one variation lacks and the other has, and bounds the bias that this can cause.
+
+This is a worst-case sensitivity analysis for differential attrition. Missing values may be the bad ones, so the values
+that remain can make a broken candidate look good. The variation with more data shows how much data the other variation
+should have.
+
+For example, all of control's units report whether they were resolved, but only 90% of the candidate's units do. Of
+those, 80% were resolved. The candidate's true rate is between 72%, if no missing unit was resolved, and 82%, if all
+were. So `down` is 0.08 and `up` is 0.02. The candidate is better only if its whole interval is more than 8 points above
+control, and worse only if it is still worse after adding 2 points.
+
+Optional values, such as ratings, are treated differently: a change in the response rate can prevent a win, but never
+excuses harm.
+"""
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Final, Literal, NamedTuple
+
+from contracts.aggregates import aggregate_traits
+from contracts.flags import Metric, RatioMetric
+from readout.decide.optional_values import is_optional
+from readout.observed import MetricSample, SamplePair
+from readout.statistics import proportions_differ, rates_differ
+from readout.thresholds import (
+    COMPLETE_SHARE,
+    EXPECTED_SHARE,
+    MAX_EXPOSURE_GAP,
+    MIN_UNITS_FOR_ABSENCE,
+    NEARLY_ALL_SHARE,
+    WORST_CASE_DEVIATIONS,
+)
+from unit_metrics.population.cohort import ControlAndCandidate
+from unit_metrics.population.values import is_expense
+from unit_metrics.query.metrics import is_expected_per_request
+
+_ROUNDING_ERROR: Final = 1e-9
+
+MissingKind = Literal[
+    "events",  # all events of the metric
+    "reports",  # some results of a check that should report on every unit
+    "values",  # the values of some units
+    "outcomes",  # the values of some units whose requests were answered
+    "fields",  # the metric's field in some events
+    "calls",  # the events of some calls
+    "amounts",  # any value other than 0
+    "ids",  # the attribute that names the metric's unit, such as the customer
+    "exposures",  # the exposures of some units
+    "responses",  # optional values, such as ratings
+]
+
+
+class DataShares(NamedTuple):
+    """The share of the data that a variation has, and the share to expect, judging by the other variation."""
+
+    actual: float
+    expected: float
+
+    @property
+    def gap(self) -> float:
+        return self.expected - self.actual
+
+    @property
+    def missing(self) -> float:
+        """The share of the expected data that is missing: 0.25 for an actual 60% and an expected 80%."""
+        return 1 - self.actual / self.expected
+
+
+class _Bounds(NamedTuple):
+    """How far a variation's true value may be above and below its observed value."""
+
+    up: float
+    down: float
+
+
+_UNBOUNDED: Final = _Bounds(math.inf, math.inf)
+
+
+@dataclass(frozen=True, slots=True)
+class MissingData:
+    """A kind of data that one variation lacks significantly more often than the other variation."""
+
+    kind: MissingKind
+    is_of_candidate: bool
+    shares: DataShares
+    up: float
+    down: float
+    """How far the incomplete variation's true value may be above (`up`) and below (`down`) its observed value."""
+
+    @property
+    def gap(self) -> float:
+        return self.shares.gap
+
+    @property
+    def pauses_release(self) -> bool:
+        """Whether the release pauses, rather than waits, if the metric has no good verdict in the worst case."""
+        if self.kind == "exposures":
+            return self.gap > MAX_EXPOSURE_GAP
+        return self.is_of_candidate and self.kind != "responses"
+
+    def max_favourable_bias(self, goal: str) -> float:
+        """Return by how much the missing data may make the candidate look better than it is."""
+        return self.down if self._higher_favours_candidate(goal) else self.up
+
+    def max_adverse_bias(self, goal: str) -> float:
+        """Return by how much the missing data may make the candidate look worse than it is."""
+        if self.kind == "responses":  # harm among the users who respond is real harm
+            return 0.0
+        return self.up if self._higher_favours_candidate(goal) else self.down
+
+    def _higher_favours_candidate(self, goal: str) -> bool:
+        """Return whether a higher value in the incomplete variation makes the candidate look better."""
+        return self.is_of_candidate == (goal == "increase")
+
+
+def find_missing_data(
+    pair: SamplePair, metric: Metric | RatioMetric, alpha: float, exposed: ControlAndCandidate[float]
+) -> list[MissingData]:
+    """Return the data that either variation lacks.
+
+    `alpha` is the false positive rate of each test. `exposed` is the share of each variation's units with an exposure.
+    """
+    control = _CompletenessCheck(metric, alpha, pair.control, reference=pair.candidate, is_candidate=False)
+    candidate = _CompletenessCheck(metric, alpha, pair.candidate, reference=pair.control, is_candidate=True)
+    return [
+        *control.check_metric(),
+        *control.check_exposures(DataShares(exposed.control, exposed.candidate)),
+        *candidate.check_metric(),
+        *candidate.check_exposures(DataShares(exposed.candidate, exposed.control)),
+    ]
+
+
+@dataclass(frozen=True, slots=True)
+class _CompletenessCheck:
+    """Checks the `sample` of one variation, using the other variation's sample as the `reference`."""
+
+    metric: Metric | RatioMetric
+    alpha: float
+    sample: MetricSample
+    reference: MetricSample
+    is_candidate: bool
+
+    def check_metric(self) -> Iterator[MissingData]:
+        yield from self._check_ids()
+        if not self.sample.units or not self.reference.units:
+            return
+
+        yield from self._check_events() if self._has_default_value else self._check_values()
+        yield from self._check_fields()
+        yield from self._check_calls()
+        yield from self._check_amounts()
+        if isinstance(self.metric, RatioMetric):
+            yield from self._check_ratio_parts()
+
+    def check_exposures(self, exposed: DataShares) -> Iterator[MissingData]:
+        """Look for units that are outside the test because this variation did not publish their exposures."""
+        if exposed.gap > MAX_EXPOSURE_GAP:
+            yield self._report("exposures", exposed, _UNBOUNDED)
+        elif (gap := exposed.gap - self._shared_loss) > 0:
+            yield self._report("exposures", exposed, self._bound_missing_units(gap / exposed.expected))
+
+    def _check_ids(self) -> Iterator[MissingData]:
+        """Look for assigned units that do not name the metric's unit, such as their customer."""
+        identified, units = zip(self.sample.identified, self.reference.identified, strict=True)
+        shares = DataShares(identified[0] / max(units[0], 1), identified[1] / max(units[1], 1))
+        if shares.gap > 0 and proportions_differ(identified, units, self.alpha):
+            yield self._report("ids", shares, self._bound_missing_units(shares.missing))
+
+    def _check_values(self) -> Iterator[MissingData]:
+        """Look for units without a value.
+
+        Values that control lacks because of failed calls do not count as missing. The candidate gets no such allowance.
+        """
+        values, units = _count_values_and_units(self.sample)
+        reference_values, reference_units = _count_values_and_units(self.reference)
+        unit_counts = [units, reference_units]
+
+        shares = DataShares(self.sample.known, self.reference.known)
+        excused = 0 if self.is_candidate else self._extra_failures
+        gap = shares.gap - excused - self._shared_loss
+        if gap > _ROUNDING_ERROR and proportions_differ([values, reference_values], unit_counts, self.alpha):
+            missing = self._report("values", shares, self._bound_missing_units(gap / shares.expected))
+            yield from self._allow_for_optional_values(missing)
+            return
+
+        # If control lacks values only after failed calls, a candidate that never fails should have all its values.
+        if self.is_candidate and self.reference.known + self.reference.unserved >= COMPLETE_SHARE:
+            avoided_failures = max(self.reference.unserved - self.sample.failed, 0)
+            shares = DataShares(self.sample.known, self.reference.known + avoided_failures)
+            expected_values = round(shares.expected * reference_units)
+            gap = shares.gap - self._shared_loss
+            if gap > _ROUNDING_ERROR and proportions_differ([values, expected_values], unit_counts, self.alpha):
+                yield self._report("outcomes", shares, self._bound_missing_units(gap / shares.expected))
+
+    def _check_events(self) -> Iterator[MissingData]:
+        """Look for lost events of a metric that has a default value (`missing`).
+
+        Every unit has a value for such a metric, so this compares the shares of units that have an event.
+        """
+        with_events = [self.sample.read, self.reference.read]
+        units = [self.sample.units, self.reference.units]
+        shares = DataShares(self.sample.read / self.sample.units, self.reference.read / self.reference.units)
+
+        if not self.sample.read:
+            # If the events report harm, a variation without any events may simply have caused no harm.
+            is_result = self._reads_guardrail or (self.metric.goal == "decrease" and not self.is_candidate)
+            expects_events = self._should_report_every_unit or not is_result
+            if expects_events and rates_differ(with_events, units, self.alpha):
+                yield self._report("events", shares, _UNBOUNDED)
+            return
+
+        gap = shares.gap - self._extra_failures  # a failed call has no answer to check
+        if (
+            self._should_report_every_unit
+            and gap > _ROUNDING_ERROR
+            and proportions_differ(with_events, units, self.alpha)
+        ):
+            worst_value = 1.0 if self.metric.kind == "proportion" else self._worst_case_total / shares.expected
+            yield self._report("reports", shares, _Bounds(up=gap * worst_value, down=0))
+
+    def _check_fields(self) -> Iterator[MissingData]:
+        """Look for events without the metric's field. A sum with missing terms looks like a small sum."""
+        excused = 0 if self.is_candidate else max(self.sample.lacking_failed - self.reference.lacking_failed, 0)
+        shares = DataShares(1 - self.sample.lacking + excused, 1 - self.reference.lacking)
+        expects_field = not self._has_default_value or shares.expected >= EXPECTED_SHARE
+
+        with_events = [self.sample.read, self.reference.read]
+        without_field = [round((1 - share) * count) for share, count in zip(shares, with_events, strict=True)]
+        if not (expects_field and shares.gap > 0 and proportions_differ(without_field, with_events, self.alpha)):
+            return
+
+        missing = self._report("fields", shares, self._bound_missing_readings(shares.missing))
+        if any(map(is_expense, self.metric.parts)):
+            yield missing
+        else:
+            yield from self._allow_for_optional_values(missing)
+
+    def _check_calls(self) -> Iterator[MissingData]:
+        """Look for a variation that publishes an event for a unit's first call, but not for its later calls.
+
+        This applies only if the other variation has an event for each call.
+        """
+        is_per_request = all(map(is_expected_per_request, self.metric.parts))
+        expects_events = self._should_report_every_unit or not self._has_default_value
+        if not (is_per_request and expects_events and self.sample.further and _has_event_per_call(self.reference)):
+            return
+
+        samples = (self.sample, self.reference)
+        shares = DataShares(*(1 - sample.unreported / sample.further for sample in samples))
+        unreported = [round(sample.unreported * sample.read) for sample in samples]
+        later_calls = [round(sample.further * sample.read) for sample in samples]
+
+        # A small gap is tolerated: if outcomes are slower, the end of the window cuts off a few more of them.
+        if shares.actual < EXPECTED_SHARE * shares.expected and proportions_differ(unreported, later_calls, self.alpha):
+            yield self._report("calls", shares, self._bound_missing_readings(self.sample.further * shares.gap))
+
+    def _check_amounts(self) -> Iterator[MissingData]:
+        """Look for a cost or a time that is always 0. Gateways report 0 for a model that they have no price for."""
+        is_amount = isinstance(self.metric, Metric) and self.metric.kind != "proportion" and not self.metric.where
+        zero_looks_good = self.is_candidate and self.metric.goal == "decrease" and not self._has_default_value
+        if not (is_amount and zero_looks_good) or min(self.sample.read, self.reference.read) < MIN_UNITS_FOR_ABSENCE:
+            return
+
+        is_always_zero = self.sample.cleared == self.sample.read
+        reference_has_amounts = 1 - self.reference.cleared / self.reference.read >= COMPLETE_SHARE
+        if is_always_zero and reference_has_amounts:
+            yield self._report("amounts", DataShares(0, 1), _UNBOUNDED)
+
+    def _check_ratio_parts(self) -> Iterator[MissingData]:
+        """Check the numerator and the denominator of a ratio separately."""
+        # A unit without a numerator or denominator has no ratio either, which the check of the whole ratio finds.
+        ignored_kinds = {"values", "outcomes", "responses"}
+        sources = {(part.reads, part.event, part.table) for part in self.metric.parts}
+        if len(sources) == 1:
+            # Both parts read the same events, so their ratio does not depend on how many events there are.
+            ignored_kinds |= {"reports", "calls"}
+
+        parts = zip(self.metric.parts, self.sample.parts, self.reference.parts, strict=False)
+        for index, (part, sample, reference) in enumerate(parts):
+            per_unit = replace(part, kind="mean", quantile=None) if part.per_call or part.quantile else part
+            check = replace(self, metric=per_unit, sample=sample, reference=reference)
+            for missing in check.check_metric():
+                if missing.kind not in ignored_kinds:
+                    bounds = self._bound_ratio(missing, is_numerator=index == 0)
+                    yield self._report(missing.kind, missing.shares, bounds)
+
+    def _allow_for_optional_values(self, missing: MissingData) -> Iterator[MissingData]:
+        """Yield the missing data, with the kind `responses` if the value is optional.
+
+        Yield nothing if the candidate merely gets more responses, such as ratings from 12% of units instead of 8%.
+        """
+        actual, expected = missing.shares
+        rates = ControlAndCandidate(expected, actual) if self.is_candidate else ControlAndCandidate(actual, expected)
+        if not is_optional(self.metric, rates):
+            yield missing
+        elif self.is_candidate or rates.candidate >= NEARLY_ALL_SHARE or self._sums_expenses:
+            yield replace(missing, kind="responses")
+
+    def _report(self, kind: MissingKind, shares: DataShares, bounds: _Bounds) -> MissingData:
+        return MissingData(kind, self.is_candidate, shares, bounds.up, bounds.down)
+
+    def _bound_missing_units(self, missing_share: float) -> _Bounds:
+        """Return how far the variation's value moves if this share of its units have extreme values."""
+        if self.sample.arm is None or self.reference.arm is None:
+            return _UNBOUNDED
+
+        value = self.sample.arm.value
+        if self.metric.kind == "proportion":
+            return _Bounds(up=missing_share * (1 - value), down=missing_share * value)
+
+        deviation = math.sqrt(max(self.sample.arm.variance, self.reference.arm.variance))
+        if quantile := self.metric.quantile:
+            # The rank moves by the missing share. With 5% missing, a p95 may be above every observed value.
+            root_odds = math.sqrt(quantile / (1 - quantile))
+            up = missing_share * deviation * root_odds if missing_share < 1 - quantile else math.inf
+            down = missing_share * deviation / root_odds if missing_share < quantile else math.inf
+            return _Bounds(up, down)
+
+        max_rise = max(WORST_CASE_DEVIATIONS * deviation, abs(value), abs(self.reference.arm.value))
+        max_fall = max_rise if self.sample.may_be_negative else value
+        return _Bounds(missing_share * max_rise, missing_share * max_fall)
+
+    def _bound_missing_readings(self, missing_share: float) -> _Bounds:
+        """Return how far the variation's value moves if its units lack this share of their readings."""
+        bounds = self._bound_missing_units(missing_share)
+        if self.metric.kind in {"proportion", "quantile"}:
+            return bounds
+        return _Bounds(up=missing_share * self._worst_case_total, down=bounds.down)
+
+    def _bound_ratio(self, missing: MissingData, *, is_numerator: bool) -> _Bounds:
+        """Return how far a ratio moves, given the missing data of its numerator or its denominator."""
+        numerator, denominator = (abs(part.arm.value) if part.arm else 0.0 for part in self.sample.parts)
+        if not denominator or math.isinf(missing.up):
+            return _UNBOUNDED
+        if is_numerator:
+            return _Bounds(missing.up / denominator, missing.down / denominator)
+
+        value = numerator / denominator
+        highest = numerator / (denominator - missing.down) if missing.down < denominator else math.inf
+        lowest = numerator / (denominator + missing.up)
+        return _Bounds(up=highest - value, down=value - lowest)
+
+    @property
+    def _extra_failures(self) -> float:
+        """The share of units with a failed call and no data for the metric, in excess of the other variation's."""
+        return max(self.sample.failed - self.reference.failed, 0)
+
+    @property
+    def _shared_loss(self) -> float:
+        """The share of missing units that is explained by both variations losing events at the same rate.
+
+        Suppose that 2% of all events are lost. A variation with one request per unit loses 2% of its units. A variation
+        with five requests per unit loses almost no units; instead, some units have fewer or more events than calls.
+        """
+        if not _has_event_per_call(self.reference):
+            return 0.0
+
+        loss = min(self.sample.unreported, self.sample.surplus)
+        reference_loss = min(self.reference.unreported, self.reference.surplus)
+        single_request_share = 1 - self.sample.further / self.reference.further
+        return max(min(reference_loss - loss, reference_loss * single_request_share), 0)
+
+    @property
+    def _should_report_every_unit(self) -> bool:
+        """Whether the metric reads a check that also reports when it finds no harm.
+
+        A unit without a report was then not checked, and cannot be assumed to be unharmed.
+        """
+        mostly_reports_zero = 2 * self.reference.cleared > self.reference.read
+        if not isinstance(self.metric, Metric) or not mostly_reports_zero:
+            return False
+
+        reported_share = self.reference.read / self.reference.units
+        if self.metric.goal == "decrease" and reported_share >= EXPECTED_SHARE:
+            return True
+
+        # A count with `where` also gives 0 for a report of another kind of harm. Its zeros therefore do not show that
+        # the check reports harmless results.
+        is_filtered_count = bool(self.metric.where) and not aggregate_traits(self.metric.aggregate).reads_values
+        return self._reads_guardrail and not is_filtered_count
+
+    @property
+    def _worst_case_total(self) -> float:
+        """A unit's total if all its readings were extreme, assuming a standard deviation equal to their mean."""
+        arms = [sample.arm for sample in (self.sample, self.reference) if sample.arm]
+        return (1 + WORST_CASE_DEVIATIONS) * max((abs(arm.value) for arm in arms), default=0)
+
+    @property
+    def _sums_expenses(self) -> bool:
+        """Whether it is harmful in itself that more units have a value, as with refunds."""
+        return isinstance(self.metric, Metric) and self.metric.aggregate == "sum" and is_expense(self.metric)
+
+    @property
+    def _has_default_value(self) -> bool:
+        return isinstance(self.metric, Metric) and self.metric.missing is not None
+
+    @property
+    def _reads_guardrail(self) -> bool:
+        return isinstance(self.metric, Metric) and self.metric.reads == "guardrail"
+
+
+def _count_values_and_units(sample: MetricSample) -> tuple[int, int]:
+    """Return the effective number of units with a value, and of all units."""
+    if sample.arm is None or not sample.arm.count:
+        return 0, sample.units
+    return sample.arm.count, round(sample.arm.count / sample.known)
+
+
+def _has_event_per_call(sample: MetricSample) -> bool:
+    """Return whether units with several calls have about one event for each call."""
+    return sample.further > 0 and 1 - (sample.unreported + sample.surplus) / sample.further >= EXPECTED_SHARE

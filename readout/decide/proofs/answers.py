@@ -1,0 +1,57 @@
+"""Compares the shares of answers that were refused, filtered, truncated or empty. It is part of the execution proof."""
+
+from collections.abc import Iterator
+
+from contracts.flags import Metric
+from contracts.formatting import amount
+from contracts.margins import DEFAULT_MARGIN, Margin
+from readout.decide.assessment import CandidateAssessment
+from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
+from readout.decide.objections import ReleaseObjection
+from readout.decide.proofs.proof import share_metric
+from readout.format import join_names
+from readout.observed import UNUSABLE_RATE
+from readout.statistics import UNUSABLE_LEVEL
+from readout.thresholds import FAILURE_RATE_MARGIN, OUTAGE_SHARE
+
+
+def unusable_metric(assessment: CandidateAssessment) -> Metric:
+    """Define the share of unusable answers as a guardrail metric.
+
+    Its margin is one point, or a tenth of control's share if that is more: 4 points if control truncates 40%.
+    """
+    control = assessment.trial.calls.unusable.overall.control.arm
+    margin = max(FAILURE_RATE_MARGIN, DEFAULT_MARGIN.in_unit_of(control.value if control else 0))
+    return share_metric(UNUSABLE_RATE, Margin(margin, is_relative=False))
+
+
+def answer_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Yield an objection if more of the candidate's answers are unusable. It breaks the proof once that is certain."""
+    calls = assessment.trial.calls
+    pair = calls.unusable.overall
+    control, candidate = (sample.arm.value if sample.arm else 0.0 for sample in pair)
+    if assessment.is_comparable and pair.control.arm:
+        metric = unusable_metric(assessment)
+        is_worse = compare(pair, metric, ComparisonCriteria(assessment.budget.calls())).finding == "worse"
+        is_suspect = looks_worse(compare(pair, metric, ComparisonCriteria(UNUSABLE_LEVEL)), metric)
+    else:
+        is_worse = False
+        is_suspect = candidate - control > OUTAGE_SHARE
+
+    if is_worse or is_suspect:
+        yield assessment.objection(
+            "more_unusable" if pair.control.arm else "unusable",
+            share=candidate,
+            control_share=control,
+            faults=join_names(calls.faults, "or"),
+            breaks=is_worse,
+        )
+
+
+def summarise_answers(assessment: CandidateAssessment) -> str:
+    """Give both shares of unusable answers; the text is empty unless both variations report their answers."""
+    control, candidate = (sample.arm for sample in assessment.trial.calls.unusable.overall)
+    if control is None or candidate is None:
+        return ""
+    of_control, of_candidate = (amount(arm.value, "proportion") for arm in (control, candidate))
+    return f" Refused, filtered, truncated or empty answers: {of_candidate} against {of_control}."

@@ -1,0 +1,40 @@
+"""What the four proofs have in common."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from contracts.flags import Metric
+from contracts.margins import Margin
+from readout.decide.objections import ReleaseObjection
+from readout.result import ProofName, ProofStatus
+
+
+@dataclass(frozen=True, slots=True)
+class Proof:
+    """One proof for one candidate."""
+
+    name: ProofName
+    figure: str
+    """The summary that is shown if there is no objection."""
+    objections: Sequence[ReleaseObjection]
+    is_complete: bool = True
+    """False if the proof had nothing to compare, or has a caveat in its summary.
+
+    The proof is then not shown, but only objections hold a release back.
+    """
+
+    @property
+    def status(self) -> ProofStatus:
+        if any(objection.breaks for objection in self.objections):
+            return "broken"
+        return "shown" if self.is_complete and not self.objections else "not_shown"
+
+    @property
+    def text(self) -> str:
+        worst_first = sorted(self.objections, key=lambda objection: not objection.breaks)
+        return " ".join([*dict.fromkeys(map(str, worst_first))][:2]) or self.figure
+
+
+def share_metric(name: str, margin: Margin | None = None) -> Metric:
+    """Define a guardrail metric for a built-in rate that should be low, such as the failure rate."""
+    return Metric(name, "", None, "proportion", "mean", 0, "decrease", role="guardrail", margin=margin)

@@ -1,0 +1,155 @@
+"""The safety proof, which is called `control` in the JSON.
+
+It requires that no rollback signal blocks the candidate, that no rule's threshold is exceeded, that no provisional
+value is far worse, and that neither a segment nor recent traffic shows harm.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
+
+from contracts.aggregates import aggregate_traits
+from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
+from contracts.flags import Metric, RatioMetric
+from contracts.formatting import amount
+from readout.decide.assessment import CandidateAssessment
+from readout.decide.comparison import has_enough_values
+from readout.decide.objections import ReleaseObjection
+from readout.decide.proofs.early_harm import find_early_harm
+from readout.decide.proofs.hidden_harm import find_hidden_harm
+from readout.decide.proofs.proof import Proof, share_metric
+from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample, MetricStats, ObservedSignal, SamplePair
+from readout.statistics import mean_bounds, quantile_bounds
+from signals.lost_values import RULE_PREFIX
+
+
+class _Threshold(NamedTuple):
+    """The metric that a rollback rule limits, its sample over the whole phase, and its limits."""
+
+    metric: Metric | RatioMetric
+    sample: MetricSample | None
+    above: float | None
+    below: float | None = None
+
+
+def prove_safety(assessment: CandidateAssessment) -> Proof:
+    objections = [
+        *_signal_objections(assessment),
+        *_threshold_objections(assessment),
+        *find_early_harm(assessment),
+        *find_hidden_harm(assessment),
+    ]
+    is_complete = _is_compared(assessment, lambda stats: [stats.overall, *stats.recent.values()])
+    return Proof("control", _summarise(assessment, is_complete=is_complete), objections, is_complete)
+
+
+def holds(signal: ObservedSignal, variation: str) -> bool:
+    """Return whether a signal keeps a variation from being expanded."""
+    return signal.holds and signal.variation in {variation, None}
+
+
+def _summarise(assessment: CandidateAssessment, *, is_complete: bool) -> str:
+    """Say what was compared and showed no harm."""
+    # Data quality reports the warnings about lost values, and would contradict "no signal".
+    has_warning = any(holds(signal, assessment.names.candidate) for signal in assessment.observed.signals)
+    signals = "No rollback rule has fired" if has_warning else "No signal is open"
+    if not is_complete:
+        why = "too few values count" if assessment.is_comparable else "the variations are not comparable yet"
+        return f"{signals}. Segments and recent traffic are not compared, because {why}."
+
+    places = []
+    segments = {
+        (segment.attribute, segment.value)
+        for metric in assessment.deciding_metrics
+        for stats in [assessment.trial.metrics[metric.name]]
+        for segment in (*stats.segments, *stats.recent_segments)
+        if _has_enough(segment.pair, metric)
+    }
+    if len(segments) > 1:
+        places.append(f"in {len(segments)} segments")
+    if _is_compared(assessment, lambda stats: stats.recent.values()):
+        when = "" if all(assessment.trial.calls.is_running) else " in which both variations ran"
+        places.append(f"in the last 1, 3 and 7 days{when}")
+
+    is_worse = any(assessment.verdict(metric) == "worse" for metric in assessment.deciding_metrics)
+    if is_worse or not places:
+        return f"{signals}, and no threshold is exceeded."
+    return f"{signals}, and no harm shows {' or '.join(places)}."
+
+
+def _is_compared(assessment: CandidateAssessment, pairs_of: Callable[[MetricStats], Iterable[SamplePair]]) -> bool:
+    """Return whether any of these samples of any deciding metric is large enough to show harm."""
+    return assessment.is_comparable and any(
+        _has_enough(pair, metric)
+        for metric in assessment.deciding_metrics
+        for pair in pairs_of(assessment.trial.metrics[metric.name])
+    )
+
+
+def _has_enough(pair: SamplePair, metric: Metric | RatioMetric) -> bool:
+    return all(has_enough_values(sample, metric) for sample in pair)
+
+
+def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    name = assessment.names.candidate
+    signals = [signal for signal in assessment.observed.signals if holds(signal, name)]
+    if issues := [signal for signal in signals if signal.is_severe_issue]:
+        cause = "severe_issue" if len(issues) == 1 else "severe_issues"
+        yield assessment.objection(cause, count=len(issues), id=issues[0].id[:8], breaks=True)
+    if any(signal.severity == "severe" and not signal.is_severe_issue for signal in signals):
+        yield assessment.objection("rule_fired", breaks=True)
+    warnings = [signal for signal in signals if signal.severity != "severe"]
+    if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):  # data quality has the others
+        yield assessment.objection("telemetry")
+
+
+def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Yield the rules whose threshold the candidate exceeds over the whole phase, beyond sampling error."""
+    thresholds = {name: _threshold(assessment, rule) for name, rule in assessment.contract.rollback_rules.items()}
+    level = assessment.budget.calls(sum(threshold is not None for threshold in thresholds.values()))
+    for rule, threshold in thresholds.items():
+        sample = threshold.sample if threshold else None
+        if threshold is None or sample is None or sample.arm is None or not has_enough_values(sample, threshold.metric):
+            continue
+
+        errors = level.critical_value(sample.arm.count)
+        bounds, _ = mean_bounds(sample.arm, sample.arm, errors, rare=float(threshold.metric.kind == "proportion"))
+        if sample.ladder:
+            bounds = quantile_bounds(sample.ladder, errors)
+
+        if threshold.above is not None and bounds.value - bounds.down > threshold.above:
+            side = "above"
+            limit = threshold.above
+        elif threshold.below is not None and bounds.value + bounds.up < threshold.below:
+            side = "below"
+            limit = threshold.below
+        else:
+            continue
+        kind = "proportion" if threshold.metric.name in assessment.observed.shares else threshold.metric.kind
+        yield assessment.objection(
+            "threshold",
+            [threshold.metric.name],
+            value=rule,
+            amount=amount(bounds.value, kind),
+            side=side,
+            threshold=amount(limit, kind),
+            breaks=True,
+        )
+
+
+def _threshold(assessment: CandidateAssessment, rule: RollbackRule) -> _Threshold | None:
+    rates = assessment.trial.calls.rates
+    match rule:
+        case FallbackRule():
+            return _Threshold(share_metric(FALLBACK_RATE), rates.get("fallback"), rule.above)
+        case FailureRule():
+            sample = rates.get("unanswered" if rule.cancelled else "failure")
+            return _Threshold(share_metric(FAILURE_RATE), sample, rule.above)
+        case MetricRule():
+            [metric] = assessment.contract.metric(rule.metric).parts
+            # Before the test, windows are still open, so a growing value such as a sum is too low.
+            may_be_low = assessment.observed.phase != "ab" and aggregate_traits(metric.aggregate).grows
+            sample = assessment.trial.metrics[metric.name].overall.candidate
+            below = None if may_be_low else rule.below
+            return _Threshold(metric, sample, rule.above, below)
+        case _:
+            return None

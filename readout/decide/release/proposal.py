@@ -1,0 +1,140 @@
+"""Chooses the step of a release plan that follows from a readout. Pure."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, Literal
+
+from msgspec.structs import replace
+
+from contracts.exclusions import AttributeValue
+from contracts.flags import load_contract
+from contracts.planned_flags import PlannedFlag
+from contracts.release_plan import SHARE_DIGITS, Stage, StepKind
+from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress, SplitTraffic
+from readout.result import STOP_STEPS, BaseReadout, FullReadout, NextStep
+from readout.show import words
+from readout.show.release_words import command, describe_traffic
+
+_PROPOSED_BY: Final[Mapping[Stage, NextStep]] = {"canary": "start_canary", "ab": "start_test", "expand": "expand"}
+
+_Obstacle = tuple[Literal["early", "blocked"], str]
+
+
+def with_release(readout: BaseReadout, observed: ObservedPlan) -> BaseReadout:
+    """Return the readout with the progress of its plan, the present split, and the commands that stop harm."""
+    flag = PlannedFlag(load_contract(observed.text, f"{readout.flag_key}.yaml"), tuple(observed.records))
+    share = flag.history.split.share
+    shares = {flag.candidate: share, flag.control: round(1 - share, SHARE_DIGITS)}
+    variations = [replace(row, planned_share=shares.get(row.name, 0.0)) for row in readout.variations]
+    stop, exclude = (command(name, readout.flag_key) for name in ("stop", "exclude"))
+    decision = replace(readout.decision, stop=stop, scoped=exclude)
+    return replace(readout, release=_progress(flag, readout, observed), variations=variations, decision=decision)
+
+
+def _progress(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan) -> ReleaseProgress:
+    history = flag.history
+    harmed = [*dict.fromkeys([*_harmed_segments(readout), *observed.signalled_segments])]
+    harmed = [segment for segment in harmed if segment not in history.split.excluded]
+    next_stage = _propose_stage(flag, readout, observed.traffic)
+    return ReleaseProgress(
+        version=flag.file.version,
+        stages=flag.plan.stages,
+        stage=history.stage,
+        is_stopped=history.stop is not None,
+        steps=history.steps,
+        split=history.split,
+        traffic=observed.traffic,
+        pending_traffic=observed.pending_traffic,
+        next=_propose_retreat(flag, readout, harmed) or next_stage,
+        next_stage=next_stage,
+        harmed_segments=harmed,
+        is_current=observed.is_current,
+        has_responder=observed.has_responder,
+    )
+
+
+def _propose_retreat(flag: PlannedFlag, readout: BaseReadout, harmed: Sequence[AttributeValue]) -> ProposedStep | None:
+    """Return the rollback or the exclusion that is due, if any."""
+    history = flag.history
+    split = history.split
+    if history.stop or not split.serves_candidate:
+        return None
+
+    narrower = split.without([*harmed, *flag.exclusions])
+    has_lost = readout.next_step == "keep_control" and history.stage != "expand"
+    if readout.next_step == "roll_back" or has_lost or not narrower.serves_candidate:
+        return ProposedStep("stop", split.stopped(), "ready", "", words.brief(readout), _is_automatic(flag, "stop"))
+    if narrower == split:
+        return None
+    because = words.brief(readout) if harmed else "The flag file has a new exclusion."
+    return ProposedStep("exclude", narrower, "ready", "", because, _is_automatic(flag, "exclude"))
+
+
+def _propose_stage(flag: PlannedFlag, readout: BaseReadout, traffic: SplitTraffic | None) -> ProposedStep | None:
+    stage = flag.next_stage
+    if stage is None:
+        return None
+
+    because = ""
+    obstacle = _open_signal(flag, readout)
+    if flag.history.stop:
+        obstacle = obstacle or _before_restart(flag, readout)
+    elif flag.history.current is None:
+        obstacle = obstacle or _before_first_step(flag, readout)
+    else:
+        obstacle = obstacle or _unverified(flag, traffic) or _not_proposed(readout, stage)
+        because = "" if obstacle else words.brief(readout)
+    status, waits_for = obstacle or ("ready", "")
+    return ProposedStep(stage, flag.split_of(stage), status, waits_for, because, _is_automatic(flag, stage))
+
+
+def _is_automatic(flag: PlannedFlag, kind: StepKind) -> bool:
+    """Return whether a step needs no approval. After a rollback or a refusal, a person must look at the flag first."""
+    history = flag.history
+    was_refused = history.last is not None and history.last.status == "refused"
+    return kind in flag.plan.automatic and not history.stop and (kind == "stop" or not was_refused)
+
+
+def _harmed_segments(readout: BaseReadout) -> list[AttributeValue]:
+    """Return the segments that the readout would exclude, and that a flag service can tell by an attribute's value."""
+    segments = readout.exclude.segments if isinstance(readout, FullReadout) and readout.exclude else ()
+    return [segment for segment in segments if isinstance(segment, AttributeValue) and segment.value is not None]
+
+
+def _open_signal(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
+    """Block every stage while a signal is open. Its rule raises no second signal, so new harm would go unnoticed."""
+    for signal in readout.signals:
+        if signal.severity == "severe" and signal.ended is None and signal.variation in {flag.candidate, None}:
+            return "blocked", f"The signal {signal.id[:8]} must end first: {signal.summary}."
+    return None
+
+
+def _before_restart(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
+    stop = flag.history.stop
+    if stop and stop.is_pending:
+        return "blocked", "The rollback must take effect first."
+    if stop and stop.status != "verified":
+        return "early", "The rollback is not verified yet."
+    for signal in readout.signals:
+        if signal.severity == "severe" and signal.recent:
+            return "early", f"A severe issue awaits an acknowledgement: evidence signals ack {signal.id[:8]}."
+    return None
+
+
+def _before_first_step(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
+    lacks_gate = bool(flag.file.offline_gate) and readout.next_step != "start_internal"
+    return ("early", words.summary(readout)) if lacks_gate or readout.next_step in STOP_STEPS else None
+
+
+def _unverified(flag: PlannedFlag, traffic: SplitTraffic | None) -> _Obstacle | None:
+    if traffic and traffic.status == "differs":
+        return "blocked", f"The traffic does not show the split: {describe_traffic(traffic)}."
+    is_verified = flag.history.current is not None and flag.history.current.status == "verified"
+    if is_verified or (traffic and traffic.status == "shown"):
+        return None
+    return "early", "There are too few units yet to verify the split."
+
+
+def _not_proposed(readout: BaseReadout, stage: Stage) -> _Obstacle | None:
+    if readout.next_step == _PROPOSED_BY[stage]:
+        return None
+    return "early", f"{words.headline(readout)}. {words.brief(readout)}"

@@ -1,0 +1,84 @@
+"""Turns judgements into the rows of a readout. Numbers are rounded here, and nothing is decided from them."""
+
+from typing import Any
+
+from contracts.flags import Metric, RatioMetric
+from readout.decide.verdicts import MetricJudgement
+from readout.format import finite_or_none, round_significant, to_second
+from readout.observed import MetricSample, MetricStats, SegmentSamples
+from readout.result import EffectRow, MetricRow, SegmentRow
+from readout.statistics import ConfidenceInterval
+
+
+def effect_row(metric: Metric | RatioMetric, variation: str, judgement: MetricJudgement) -> EffectRow:
+    return EffectRow(**_effect_fields(metric, variation, judgement))
+
+
+def segment_row(
+    metric: Metric | RatioMetric, variation: str, judgement: MetricJudgement, segment: SegmentSamples
+) -> SegmentRow:
+    return SegmentRow(
+        **_effect_fields(metric, variation, judgement),
+        attribute=segment.attribute,
+        value=segment.value,
+        treatment_value=_value(segment.pair.candidate),
+    )
+
+
+def metric_row(
+    metric: Metric | RatioMetric,
+    variation: str,
+    judgement: MetricJudgement,
+    stats: MetricStats,
+    **outlook: Any,  # noqa: ANN401 - fields of the row
+) -> MetricRow:
+    """Return the row of a metric; `outlook` has the fields that depend on the test as a whole."""
+    comparison = judgement.comparison
+    coverage = stats.coverage
+    control, candidate = comparison.pair
+    has_lost_field = coverage.has_tail and coverage.lacks_field
+    return MetricRow(
+        **_effect_fields(metric, variation, judgement),
+        **outlook,
+        value=_value(candidate),
+        margin=str(metric.margin or comparison.margin),
+        margin_is_default=metric.margin is None,
+        could_lose=finite_or_none(judgement.possible_loss),
+        control_units=control.units,
+        units=candidate.units,
+        control_known=round_significant(control.known),
+        known=round_significant(candidate.known),
+        window=metric.window.minimum / 1_000_000,
+        max_window=metric.window_us / 1_000_000 if metric.window.grows else None,
+        unit=metric.unit,
+        stopped_at=to_second(coverage.gaps[-1][0]) if has_lost_field else None,
+        problem=coverage.problem,
+        contrast=stats.contrast,
+        uncovered_units=coverage.uncovered_units,
+        is_final=judgement.is_final,
+        cause=judgement.ruling.cause,
+    )
+
+
+def _effect_fields(metric: Metric | RatioMetric, variation: str, judgement: MetricJudgement) -> dict[str, Any]:
+    """Return the fields of `EffectRow`."""
+    effect = judgement.comparison.effect
+    absolute = _figures(effect.absolute if effect else None)
+    relative = _figures(effect.relative if effect else None)
+    return {
+        **{name: getattr(metric, name) for name in ("name", "role", "kind", "quantile", "goal", "measured_in")},
+        "variation": variation,
+        "is_share": isinstance(metric, Metric) and metric.has_share_values,
+        "control_value": _value(judgement.comparison.pair.control),
+        **dict(zip(("effect", "low", "high"), absolute, strict=True)),
+        **dict(zip(("relative", "relative_low", "relative_high"), relative, strict=True)),
+        "verdict": judgement.ruling.verdict,
+    }
+
+
+def _figures(interval: ConfidenceInterval | None) -> list[float | None]:
+    return [*map(finite_or_none, (interval.estimate, interval.low, interval.high))] if interval else [None] * 3
+
+
+def _value(sample: MetricSample) -> float | None:
+    return finite_or_none(sample.arm.value) if sample.arm else None

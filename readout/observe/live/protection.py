@@ -1,0 +1,68 @@
+"""Finds the rollbacks that are still in effect, and what would happen if a candidate failed now."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Final, get_args
+
+from contracts.flag_files import ComparisonRule, FailureRule, GrossHarmRule, RollbackRule, SegmentRule, State
+from contracts.flags import Contract
+from contracts.times import to_microseconds
+from readout.live_result import ProtectionStatus
+from readout.observed import ObservedSignal
+from signals.responses import ResponderMode, ResponderPresence, RollbackRecord
+from unit_metrics.population.traffic import TrafficCounts
+from unit_metrics.unit_values.observing import RANDOMISED_STATES
+
+_MAX_SILENCE: Final = timedelta(minutes=3)
+"""A responder records its presence in the lake once a minute. After this time without that, it counts as stopped."""
+
+
+def rollbacks_in_effect(
+    signals: Iterable[ObservedSignal], records: Mapping[str, RollbackRecord], traffic: TrafficCounts
+) -> list[RollbackRecord]:
+    """Return each variation's newest rollback, unless the variation was restarted. `signals` has the newest first.
+
+    A restart is a request after the rollback was verified or, without a verification, after its signal has ended.
+    """
+    newest: dict[str, ObservedSignal] = {}
+    for signal in signals:
+        if signal.id in records and signal.variation:
+            newest.setdefault(signal.variation, signal)
+
+    rollbacks = []
+    for variation, signal in newest.items():
+        record = records[signal.id]
+        settled_at = record.status_at if record.status == "rolled_back" else signal.ended
+        last_request = traffic.last[traffic.is_variation(variation)].max(initial=0)
+        if settled_at is None or last_request <= to_microseconds(max(settled_at, record.status_at)):
+            rollbacks.append(record)
+    return rollbacks
+
+
+def running_responders(presences: Iterable[ResponderPresence], now: datetime) -> list[ResponderPresence]:
+    return [presence for presence in presences if now - presence.seen_at < _MAX_SILENCE]
+
+
+def protection_of(
+    contract: Contract, presences: Sequence[ResponderPresence], now: datetime, *, has_control: bool = True
+) -> ProtectionStatus:
+    """Return which rules can fire now, and what a responder would do. `has_control` is whether control gets traffic."""
+    state = contract.state_at(to_microseconds(now)) if contract.states else "ab"
+    active = {
+        name: rule for name, rule in contract.rollback_rules.items() if _can_fire(rule, state, has_control=has_control)
+    }
+
+    modes = [presence.mode_for(contract.flag_key) for presence in running_responders(presences, now)]
+    return ProtectionStatus(
+        responder=min(modes, key=get_args(ResponderMode).index, default=None),
+        responder_seen_at=max((presence.seen_at for presence in presences), default=None),
+        rules=[*active],
+        inactive_rules=[name for name in contract.rollback_rules if name not in active],
+        watches_failures=any(isinstance(rule, FailureRule | GrossHarmRule) for rule in active.values()),
+    )
+
+
+def _can_fire(rule: RollbackRule, state: State | None, *, has_control: bool) -> bool:
+    if isinstance(rule, ComparisonRule | SegmentRule):
+        return has_control and state in RANDOMISED_STATES
+    return not isinstance(rule, GrossHarmRule) or (has_control and state != "offline")

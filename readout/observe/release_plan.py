@@ -1,0 +1,97 @@
+"""Reads a flag's release plan from the lake, and counts who has got the candidate since its last step."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from datetime import timedelta
+from typing import Final
+
+import duckdb
+
+from contracts.durations import DAY
+from contracts.exclusions import AttributeValue
+from contracts.flag_files import SegmentRule
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
+from contracts.times import to_datetime, to_microseconds
+from readout.decide.release.traffic import UnitCount, judge_traffic, segments_to_count
+from readout.release_result import ObservedPlan, SplitTraffic
+from signals.responses import ResponderPresence
+from signals.signal import Signal
+from sinks.sql_text import literal
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.unit_values.eligibility import is_excluded_sql, matches_sql
+
+_SPANS: Final = 200
+"""The time since a step is divided into this many spans, to find when its split took effect."""
+
+_LOOK_BACK: Final = 7 * DAY
+_LOOK_BACK_IF_VERIFIED: Final = DAY
+
+_UNITS: Final = """
+    WITH units AS (
+        SELECT
+            max(epoch_us(event_time)) AS time,
+            arg_max(variation, event_time) = {candidate} AS has_candidate,
+            arg_max({segment_number}, event_time) AS segment
+        FROM source.records
+        WHERE flag_key = {flag_key} AND kind = 'exposure' AND epoch_us(event_time) >= {since} AND NOT ({is_left_out})
+        GROUP BY unit_id
+    )
+    SELECT min(time), segment, count(*), count(*) FILTER (has_candidate)
+    FROM units
+    GROUP BY (time - {since}) // {span}, segment
+"""
+
+
+def observe_plan(
+    connection: duckdb.DuckDBPyConnection,
+    history: ExperimentHistory,
+    flag: PlannedFlag,
+    signals: Iterable[Signal],
+    responders: Iterable[ResponderPresence],
+) -> ObservedPlan:
+    """Return what a readout needs of a plan. `responders` are those that are running."""
+    expected = flag.contract()
+    is_current = (expected.flag, expected.experiment) == (history.contract.flag, history.contract.experiment)
+    last_call = int(history.traffic.last.max(initial=0))
+    current, pending = (
+        _read_traffic(connection, flag, step, last_call) if step else None
+        for step in (flag.history.current, flag.history.pending)
+    )
+    canary_time = timedelta(microseconds=flag.plan.canary_time) if flag.plan.canary_time else None
+    has_responder = any(responder.sets_splits for responder in responders)
+    segments = [*_signalled_segments(flag, signals)]
+    return ObservedPlan(
+        flag.file.text, flag.records, is_current, has_responder, canary_time, current, pending, segments
+    )
+
+
+def _signalled_segments(flag: PlannedFlag, signals: Iterable[Signal]) -> Iterator[AttributeValue]:
+    for signal in signals:
+        rule = flag.file.rollback_rules.get(signal.rule)
+        if isinstance(rule, SegmentRule) and signal.ended is None and signal.variation == flag.candidate:
+            watched = {f"{rule.attribute}={value}": AttributeValue(rule.attribute, value) for value in rule.segments}
+            yield from filter(None, [watched.get(signal.segment or "")])
+
+
+def _read_traffic(connection: duckdb.DuckDBPyConnection, flag: PlannedFlag, step: Step, last_call: int) -> SplitTraffic:
+    """Judge a step by each unit's last exposure since then."""
+    before = flag.history.split_before(step)
+    segments = segments_to_count(before, step.split)
+    look_back = _LOOK_BACK_IF_VERIFIED if step.status == "verified" else _LOOK_BACK
+    since = max(to_microseconds(step.since or step.approved_at), last_call - look_back)
+
+    cases = "".join(f"WHEN {matches_sql([segment])} THEN {number} " for number, segment in enumerate(segments, 1))
+    outside_split = tuple(exclusion for exclusion in flag.file.exclusions if exclusion not in segments)
+    query = _UNITS.format(
+        candidate=literal(flag.candidate),
+        segment_number=f"CASE {cases}ELSE 0 END" if cases else "0",
+        flag_key=literal(flag.file.flag_key),
+        since=since,
+        is_left_out=is_excluded_sql(replace(flag.file, exclusions=outside_split)),
+        span=max(last_call - since, 0) // _SPANS + 1,
+    )
+    groups = [None, *segments]
+    rows = connection.execute(query).fetchall()
+    counts = [UnitCount(to_datetime(time), groups[number], units, hits) for time, number, units, hits in rows]
+    return judge_traffic(before, step.split, counts)

@@ -1,0 +1,173 @@
+"""Says how a unit counts under one flag, and which records its metrics are from."""
+
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from typing import Any, NamedTuple
+
+import duckdb
+import msgspec
+
+from contracts.aggregates import aggregate_traits
+from contracts.flags import Metric
+from contracts.times import to_datetime, to_microseconds
+from readout.observe.unit.entry import UnitEntry
+from readout.observed import metrics_by_role
+from readout.show.unit_words import CAVEATS, NOT_COMPARED, OUTAGE, as_other_unit, caveats, explain_not_counted
+from readout.unit_result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.progress import Progress
+from unit_metrics.query.session import configure_for_entries
+
+Row = Mapping[str, Any]
+
+
+class UnitRows(NamedTuple):
+    """The records and windows of a unit under one flag."""
+
+    unit: str
+    flag_key: str
+    records: Sequence[Row]
+    windows: Sequence[Row] = ()
+
+
+def as_assigned_unit(unit_rows: UnitRows, progress: Progress, connection: duckdb.DuckDBPyConnection) -> UnitUnderFlag:
+    """Return how an ID counts as the unit that the flag assigns."""
+    unit, flag_key, rows, _ = unit_rows
+    records = msgspec.convert(rows, list[RecordOfUnit])
+    configure_for_entries(connection)
+    history = ExperimentHistory.read(connection, flag_key)
+    lengths = {version.contract.version: _duration(version.contract.window_us) for version in history.versions}
+    ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in unit_rows.windows]
+    windows = [
+        msgspec.convert({**row, "end": end}, UnitWindow) for row, end in zip(unit_rows.windows, ends, strict=True)
+    ]
+
+    entry = UnitEntry.read(connection, history, unit, None, progress)
+    if entry.variation is None or not entry.is_compared:
+        why = NOT_COMPARED if entry.variation else explain_not_counted(windows, records, entry.reason_against)
+        return UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=windows, records=records)
+
+    events_since = to_datetime(entry.population.horizon.events_since)
+    answered = entry.has("answered") or any((record.fate, record.kind) == ("by_unit", "outcome") for record in records)
+    is_open = entry.entered_at + _duration(history.contract.window.minimum) > entry.known_until
+    incidents = [text for mark, text in CAVEATS.items() if entry.has(mark)]
+    counted_rows = [row for row in rows if not entry.is_from_outage(row["time"])]
+    if len(counted_rows) < len(rows):
+        incidents.append(OUTAGE)
+    metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric)]
+    return UnitUnderFlag(
+        flag_key=flag_key,
+        counts_as=entry.variation,
+        why=caveats(
+            incidents,
+            entry.variation,
+            answered=answered,
+            is_open=is_open,
+            events_since=events_since if entry.entered_at < events_since else None,
+        ),
+        windows=windows,
+        metrics=[_metric_of_unit(metric, entry, counted_rows) for metric in metrics],
+        records=records,
+    )
+
+
+def as_other_units(
+    unit_rows: UnitRows, progress: Progress, connection: duckdb.DuckDBPyConnection
+) -> list[UnitUnderFlag]:
+    """Return how an ID counts as a metric's own unit, such as a customer; nothing if no exposure has that ID."""
+    unit, flag_key, rows, _ = unit_rows
+    configure_for_entries(connection)
+    history = ExperimentHistory.read(connection, flag_key)
+    metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric) and metric.unit]
+    records = msgspec.convert(rows, list[RecordOfUnit])
+
+    results = []
+    for attribute in dict.fromkeys(metric.unit for metric in metrics):
+        entry = UnitEntry.read(connection, history, unit, attribute, progress)
+        if entry.variation is not None and entry.is_compared:
+            counted_rows = [row for row in rows if row["fate"] == "by_unit" and not entry.is_from_outage(row["time"])]
+            under = UnitUnderFlag(
+                flag_key=flag_key,
+                counts_as=entry.variation,
+                why=as_other_unit(attribute or "", entry.assigned_id, entry.entered_at),
+                metrics=[
+                    _metric_of_unit(metric, entry, counted_rows) for metric in metrics if metric.unit == attribute
+                ],
+                records=records,
+            )
+            results.append(under)
+        elif exposed_at := entry.first_exposure:
+            why = NOT_COMPARED if entry.variation else entry.reason_against(exposed_at)
+            results.append(UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, records=records))
+    return results
+
+
+def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> MetricOfUnit:
+    value, is_known, left_out = entry.value(metric)
+    exposed = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
+    read = [row for row in rows if row["variation"] in {None, *exposed} and _reads(metric, row, entry)]
+    # List no records if the metric is about another kind of unit, such as this unit's customer.
+    if metric.unit != entry.attribute:
+        read = []
+    horizon = entry.population.horizon
+    return MetricOfUnit(
+        name=metric.name,
+        kind=metric.kind,
+        unit=metric.unit,
+        value=value,
+        known=entry.entered_at + _duration(metric.window.minimum),
+        is_known=is_known,
+        problem=horizon.table_errors.get(metric.name),
+        records=[msgspec.convert(row, RecordOfUnit).place for row in _deciding_records(metric, read)],
+        is_deleted=entry.entered_at < to_datetime(horizon.events_since) and value is None and metric.table is None,
+        measured_in=metric.measured_in,
+        left_out=left_out,
+    )
+
+
+def _reads(metric: Metric, row: Row, entry: UnitEntry) -> bool:
+    """Return whether a metric reads a record of the unit."""
+    event_name = row["guardrail"] if metric.reads == "guardrail" else row["event"]
+    if not row["is_counted"] or (row["kind"], event_name) != (metric.reads, metric.event):
+        return False
+
+    length = metric.window.length(to_microseconds(entry.entered_at), entry.population.grows_until)
+    is_in_window = _duration(metric.min_event_age) <= row["time"] - entry.entered_at < _duration(length)
+    has_field = metric.field is None or metric.field in (row["values"] or {})
+    return is_in_window and has_field and all(condition.holds(*_fields_of(row)) for condition in metric.where)
+
+
+def _fields_of(row: Row) -> tuple[dict[str, str], dict[str, float]]:
+    """Return the texts and the numbers of a record that a condition may name."""
+    texts = dict(row["attributes"] or {})
+    numbers = dict(row["values"] or {})
+    if row["severity"] is not None:
+        texts["severity"] = row["severity"]
+    if row["confirmed"] is not None:
+        numbers["confirmed"] = float(row["confirmed"])
+    return texts, numbers
+
+
+def _deciding_records(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
+    """Return the records that the value comes from: one for an aggregate such as `last`, and all for a sum or mean."""
+
+    def value(row: Row) -> float:
+        return 1.0 if metric.field is None else float(row["values"][metric.field])
+
+    if len(rows) < 2:  # noqa: PLR2004
+        return rows
+    match aggregate_traits(metric.aggregate).reduction.picks:
+        case "last":
+            return [max(rows, key=lambda row: (row["time"], row["tiebreak"]))]
+        case "first":
+            return [min(rows, key=lambda row: (row["time"], row["tiebreak"]))]
+        case "max":
+            return [max(rows, key=value)]
+        case "min":
+            return [min(rows, key=value)]
+        case None:
+            return rows
+
+
+def _duration(microseconds: int) -> timedelta:
+    return timedelta(microseconds=microseconds)

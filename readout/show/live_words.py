@@ -1,0 +1,187 @@
+"""The texts of the live sections, shared by the terminal and the pages. All times are UTC."""
+
+from collections.abc import Iterator, Mapping
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+
+from contracts.formatting import amount, duration, share
+from readout.format import format_value, join_names, moment, shortlist
+from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
+from readout.result import STOP_STEPS, BaseReadout, FullReadout
+from readout.show.release_words import command
+from signals.responses import ResponderMode, RollbackRecord, RollbackStatus
+from unit_metrics.unit_values.answers import ANSWER_FAULTS
+
+RESTART: Final = (
+    "Fix the cause, and wait for the signal to end. Then give the variation traffic again in your flag service. To "
+    "leave the incident out of the results, mark its time as offline in the flag file's states."
+)
+
+_ROLLBACK_HEADLINES: Final[Mapping[RollbackStatus, str]] = {
+    "changed": "Flag changed {}, verifying the rollback",
+    "unverified": "Flag changed {}, but the rollback is not verified",
+    "still_exposed": "The rollback {} has failed",
+    "rolled_back": "Rolled back {}, verified",
+}
+_RESPONDERS: Final[Mapping[ResponderMode, str]] = {
+    "rolls_back": "If a rule fires, the responder rolls this flag back.",
+    "cannot_roll_back": "A responder is running, but cannot change this flag: see its log.",
+    "notifies": "If a rule fires, the responder only notifies, and does not change the flag.",
+}
+
+
+class ActivityCell(NamedTuple):
+    """A figure of the last hour. A count above 0 has its share of the requests."""
+
+    text: str
+    share: str = ""
+
+
+def how_to_restart(readout: BaseReadout) -> str:
+    if readout.release is None:
+        return RESTART
+    return f"Fix the cause, and wait for the signal to end. Then run {command('advance', readout.flag_key)}."
+
+
+def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
+    """Return the rollback that the headline reports.
+
+    Returns None if other harm is still ongoing, because that harm gets the headline.
+    """
+    for rollback in readout.rollbacks:
+        if rollback.status == "still_exposed":
+            return rollback
+
+    harmful = {signal.variation for signal in readout.signals if signal.recent and signal.severity == "severe"}
+    harmful |= {name for name, step in readout.next_steps.items() if step in STOP_STEPS}
+    if harmful - stopped_variations(readout) or readout.next_step in {"keep_control", "remove_route"}:
+        return None
+    return next(iter(readout.rollbacks), None)
+
+
+def stopped_variations(readout: BaseReadout) -> set[str | None]:
+    return {rollback.variation for rollback in readout.rollbacks if rollback.status != "still_exposed"}
+
+
+def rollback_headline(rollback: RollbackRecord, now: datetime) -> str:
+    preposition = "at" if rollback.changed_at.date() == now.date() else "on"
+    return _ROLLBACK_HEADLINES[rollback.status].format(f"{preposition} {clock_time(rollback.changed_at, now)}")
+
+
+def explain_rollback(readout: BaseReadout, rollback: RollbackRecord) -> str:
+    """Say why a variation was rolled back, and what the responder did."""
+    [signal] = (signal for signal in readout.signals if signal.id == rollback.signal_id)
+    return f"{signal.summary}. What was done: {rollback.detail}"
+
+
+def describe_protection(protection: ProtectionStatus, now: datetime) -> str:
+    """Say which rules watch the flag, and what a responder would do if a rule fired."""
+    idle = len(protection.inactive_rules)
+    waiting = f"{idle} {'rule is' if idle == 1 else 'rules are'} off until users are split at random with control."
+    if not protection.rules:
+        remedy = f". {waiting}" if idle else ": add rollbackWhen."
+        return f"No rule watches this flag, so nothing would stop failed requests or other harm{remedy}"
+
+    sentences = [f"Active rules: {shortlist(protection.rules)}."]
+    if idle:
+        sentences.append(waiting)
+    if not protection.watches_failures:
+        sentences.append("No rule watches failed requests.")
+    if protection.responder:
+        sentences.append(_RESPONDERS[protection.responder])
+    else:
+        since = f" since {clock_time(protection.responder_seen_at, now)} UTC" if protection.responder_seen_at else ""
+        sentences.append(f"No responder has been seen{since}: run evidence respond.")
+    return " ".join(sentences)
+
+
+def has_counted_values(readout: BaseReadout) -> bool:
+    """Return whether the comparison has any value to show."""
+    rows = readout.metrics if isinstance(readout, FullReadout) else ()
+    return any(row.value is not None or row.control_value is not None for row in rows)
+
+
+def provisional_cell(metric: ProvisionalMetric, variation: str) -> tuple[str, str]:
+    """Return a variation's value, and the number of units behind it."""
+    if (provisional := metric.variations.get(variation)) is None:
+        return "no value", ""
+    return format_value(provisional.value, metric), f"{provisional.units:,}"
+
+
+def when_counted(metric: ProvisionalMetric, now: datetime) -> str:
+    """Say when the provisional values will count for a verdict."""
+    if metric.counts_from is None or metric.all_count_at is None:
+        return "already" if metric.variations else "–"
+    if metric.counts_from > now:
+        return f"from {clock_time(metric.counts_from, now)}"
+    if metric.all_count_at > now:
+        return f"all by {clock_time(metric.all_count_at, now)}"
+    return "once later events are read"
+
+
+def last_seen(metric: ProvisionalMetric, now: datetime) -> dict[str, str]:
+    """Return how long ago each source of a metric was seen, by the source's name."""
+    return {source.name: ago(source.last_seen, now) if source.last_seen else "never" for source in metric.sources}
+
+
+def source_hints(readout: BaseReadout) -> list[str]:
+    """List the event and field names that have arrived, for metrics whose own event or field is missing."""
+    sources = [source for metric in readout.provisional for source in metric.sources]
+    return [*dict.fromkeys(hint for source in sources for hint in _hints(source))]
+
+
+def _hints(source: SourceStatus) -> Iterator[str]:
+    if source.other_events:
+        yield f"No event named {source.name!r} has come. Events that did come: {join_names(source.other_events)}."
+    if source.other_fields is not None:
+        yield f"No {source.name!r} event has the field {source.field!r}. Its fields: {join_names(source.other_fields)}."
+
+
+def activity_table(activity: RecentActivity) -> dict[str, list[ActivityCell]]:
+    """Return the columns of the last hour by their titles, with a cell per variation.
+
+    A fault of answers gets a column if any answer had that fault.
+    """
+    summaries = [*activity.variations.values()]
+    faults = [fault for fault in ANSWER_FAULTS if any(getattr(summary, fault) for summary in summaries)]
+    return {
+        "requests": [ActivityCell(f"{summary.requests:,}") for summary in summaries],
+        **{
+            name: [_count_cell(summary, name) for summary in summaries] for name in ("unanswered", *faults, "fallbacks")
+        },
+        "median latency": [ActivityCell(format_latency(summary.latency_ms)) for summary in summaries],
+        "mean cost": [ActivityCell(format_cost(summary.cost)) for summary in summaries],
+    }
+
+
+def share_of_requests(summary: RequestSummary, count: str) -> float | None:
+    """Return a count, such as `refused`, as a share of the requests; None without requests."""
+    return min(int(getattr(summary, count)) / summary.requests, 1) if summary.requests else None
+
+
+def _count_cell(summary: RequestSummary, count: str) -> ActivityCell:
+    part = share_of_requests(summary, count)
+    return ActivityCell(f"{getattr(summary, count):,}", share(part) if part else "")
+
+
+def far_worse(readout: BaseReadout) -> list[tuple[str, str]]:
+    """Return the metrics whose provisional values are far worse than control's, each with its variation."""
+    harms = readout.harms if isinstance(readout, FullReadout) else ()
+    return [(harm.metric, harm.variation) for harm in harms if harm.kind == "far_worse"]
+
+
+def format_latency(milliseconds: float | None) -> str:
+    return "–" if milliseconds is None else f"{amount(milliseconds)} ms"
+
+
+def format_cost(cost: float | None) -> str:
+    return "–" if cost is None else f"${amount(cost)}"
+
+
+def clock_time(time: datetime, now: datetime) -> str:
+    """Return a time as in 14:05, with its date unless that is today."""
+    return f"{time:%H:%M}" if time.date() == now.date() else moment(time)
+
+
+def ago(time: datetime, now: datetime) -> str:
+    return f"{duration((now - time) // timedelta(microseconds=1))} ago"

@@ -1,0 +1,177 @@
+"""The texts about a release plan, shared by the commands, the pages and the notifications. All times are UTC."""
+
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import Final, Literal, NamedTuple
+
+from contracts.formatting import share
+from contracts.release_plan import StepKind
+from contracts.release_steps import Split, Step, StepStatus
+from readout.format import moment
+from readout.release_result import GroupTraffic, ProposedStep, ReleaseProgress, SplitTraffic
+
+TITLES: Final[Mapping[StepKind, str]] = {
+    "internal": "Internal traffic",
+    "canary": "Canary",
+    "ab": "A/B test",
+    "expand": "All users",
+    "exclude": "Exclusion",
+    "stop": "Rollback",
+}
+ACTIONS: Final[Mapping[StepKind, str]] = {
+    "internal": "Start internal traffic",
+    "canary": "Start the canary",
+    "ab": "Start the A/B test",
+    "expand": "Expand to all users",
+    "exclude": "Exclude a segment",
+    "stop": "Roll back",
+}
+RESULTS: Final[Mapping[StepKind, str]] = {
+    "internal": "Internal traffic has started",
+    "canary": "The canary has started",
+    "ab": "The A/B test has started",
+    "expand": "Expanded to all users",
+    "exclude": "Segment excluded",
+    "stop": "Rolled back",
+}
+STATUSES: Final[Mapping[StepStatus, str]] = {
+    "approved": "approved, not applied yet",
+    "applying": "being applied",
+    "applied": "applied",
+    "verified": "verified",
+    "dropped": "dropped",
+    "refused": "refused",
+}
+STEP_COLUMNS: Final = ("step", "time (UTC)", "candidate for", "approved by", "status")
+
+_TRAFFIC_VERDICTS: Final = {
+    "shown": "That fits the split.",
+    "too_few": "That is too little to verify the split.",
+    "differs": "That does not fit the split.",
+}
+
+
+class PathStop(NamedTuple):
+    """One stage on the path of a release, or the rollback that has interrupted it."""
+
+    title: str
+    position: Literal["past", "present", "stopped", "ahead"]
+    note: str
+
+
+def path(progress: ReleaseProgress) -> Iterator[PathStop]:
+    """Yield the stages of the present attempt, and those ahead."""
+    taken = {step.kind: step for step in progress.steps if step.is_taken}
+    reached = progress.stages.index(progress.stage) if progress.stage in progress.stages else -1
+    for position, stage in enumerate(progress.stages):
+        step = taken.get(stage) if position <= reached else None
+        is_present = position == reached and not progress.is_stopped
+        note = f"{share(step.split.share)}, " if step and 0 < step.split.share < 1 else ""
+        note += moment(step.since) if step and step.since else ""
+        yield PathStop(TITLES[stage], "present" if is_present else "past" if step else "ahead", note)
+        if position == reached and (stop := progress.stop):
+            yield PathStop(TITLES["stop"], "stopped", moment(stop.since or stop.approved_at))
+
+
+def stop_headline(stop: Step) -> str:
+    """Return the headline of a readout after a stop that no signal explains."""
+    if stop.is_pending:
+        return "A rollback is approved, but not applied yet"
+    status = "verified" if stop.status == "verified" else "not verified yet"
+    return f"Rolled back on {moment(stop.since or stop.approved_at)}, {status}"
+
+
+def describe_split(split: Split) -> str:
+    return f"the candidate for {split}"
+
+
+def describe_traffic(traffic: SplitTraffic | None) -> str:
+    """Say who has got the candidate, as in `12 of 240 units (5%); plan pro: 0 of 31 units (0%)`."""
+    if traffic is None or not traffic.groups:
+        return "No exposures yet"
+    return "; ".join(map(_describe_group, traffic.groups))
+
+
+def step_cells(step: Step) -> list[str]:
+    """Return the texts for `STEP_COLUMNS`."""
+    status = [
+        f"{STATUSES[step.status].capitalize()}.",
+        step.detail,
+        f"Reason: {step.why.rstrip('.')}." if step.why else "",
+    ]
+    time = moment(step.since or step.approved_at)
+    return [f"{step.number}. {TITLES[step.kind]}", time, str(step.split), step.by, " ".join(filter(None, status))]
+
+
+def describe_approval(step: Step) -> str:
+    return f"Approved by {step.by}" + (f": {step.why.rstrip('.')}." if step.why else ".")
+
+
+def describe_record(step: Step) -> str:
+    """Return a line about a step's new status."""
+    subject = f"Step {step.number}, {step.kind}"
+    status = f"approved by {step.by}" if step.status == "approved" else step.status
+    result = f"The flag serves {describe_split(step.split)}." if step.status == "applied" else step.detail
+    return f"{subject}: {status}. {result}".strip()
+
+
+def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
+    action = ACTIONS[step.kind] + (" again" if progress.is_stopped else "")
+    is_obvious = step.kind == "stop" or (step.kind == "expand" and not step.split.excluded)
+    return f"{action}." if is_obvious else f"{action}, with {describe_split(step.split)}."
+
+
+def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
+    """Yield the titles and texts that say where a release is."""
+    yield "Planned", f"The candidate for {progress.split}."
+    if traffic := progress.traffic:
+        yield "Observed", f"{describe_traffic(traffic)}. {_TRAFFIC_VERDICTS[traffic.status]}"
+    if progress.steps and progress.steps[-1].status in {"dropped", "refused"}:
+        last = progress.steps[-1]
+        yield last.status.capitalize(), f"{ACTIONS[last.kind]}: {last.detail}"
+    yield "Next", describe_next(progress)
+    if (step := progress.ready) and not step.is_automatic:
+        yield "Approve", approval_command(flag_key, step)
+
+
+def describe_next(progress: ReleaseProgress) -> str:
+    """Say what happens next, and what it waits for."""
+    if pending := progress.pending:
+        waits_for = "A responder applies it within minutes." if progress.has_responder else instruction(pending.split)
+        if not progress.has_responder and progress.pending_traffic and progress.pending_traffic.status == "shown":
+            waits_for = "The traffic shows it. A responder, or the next command, records that."
+        return f"{ACTIONS[pending.kind]}: approved. {waits_for}"
+    if not progress.is_current:
+        return "Workers have not applied the last step or edit yet; see evidence status."
+
+    step = progress.next
+    if step is None:
+        return "The release is complete. Remove the losing route from your code."
+    action = describe_action(progress, step)
+    if step.status != "ready":
+        return f"{action} Not yet: {step.waits_for}"
+    return f"{action} {'It is automatic.' if step.is_automatic else 'It waits for approval.'}"
+
+
+def instruction(split: Split) -> str:
+    """Say what a person must set, if no responder can."""
+    return (
+        "No responder that sets splits is running. Start one, or set this in your flag service: "
+        f"{describe_split(split)}, and control for all other users. Keep the order of the variations. "
+        "The step counts once the traffic shows it."
+    )
+
+
+def approval_command(flag_key: str, step: ProposedStep) -> str:
+    """Return the command that approves exactly this step, so that an old notification approves no later step."""
+    return command(step.kind if step.kind in {"exclude", "stop"} else f"advance --to {step.kind}", flag_key)
+
+
+def command(arguments: str, flag_key: str) -> str:
+    separator = " --" if flag_key.startswith("-") else ""
+    return f"evidence release {arguments}{separator} {shlex.quote(flag_key)}"
+
+
+def _describe_group(group: GroupTraffic) -> str:
+    figures = f"{group.candidate_units:,} of {group.units:,} units ({share(group.candidate_units / group.units)})"
+    return f"{group.segment}: {figures}" if group.segment else figures

@@ -1,0 +1,120 @@
+"""The overview of all flags: its rows, which are also its JSON, and its page."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import date, datetime
+from typing import Final, Literal
+
+from readout.result import BaseReadout
+from readout.show import words
+from readout.show.live_words import far_worse, leading_rollback
+from readout.show.web.dead_letters import DeadLetterCount
+from readout.show.web.site import render
+from signals.responses import RollbackRecord
+from signals.signal import Signal
+
+_URGENCY: Final = ("roll_back", "pause", "unreadable", "expand", "continue", "pending", "ready")
+"""The proposals, and the statuses of flags without a proposal, from most to least urgent."""
+
+
+@dataclass(frozen=True, slots=True)
+class SignalLink:
+    """A signal that is open, or that awaits an acknowledgement."""
+
+    id: str
+    rule: str
+    summary: str
+    variation: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class FlagRow:
+    """A flag in the overview."""
+
+    flag_key: str
+    status: Literal["ready", "pending", "unreadable"]
+    headline: str
+    reason: str = ""
+    error: str | None = None
+    """Why the readout, or its last refresh, has failed."""
+    as_of: datetime | None = None
+    proposal: str | None = None
+    next_step: str | None = None
+    state: str | None = None
+    owner: str | None = None
+    decision_date: date | None = None
+    units: int | None = None
+    dead_letters: Mapping[str, int] = field(default_factory=dict)
+    """By reason."""
+    signals: Sequence[SignalLink] = ()
+    rollback: RollbackRecord | None = None
+    """The rollback that the headline reports."""
+    stopped: Sequence[str] = ()
+    """The variations whose rollback is verified."""
+    far_worse: Sequence[str] = ()
+    """The metrics whose provisional values are far worse than control's."""
+
+    @property
+    def has_unstopped_harm(self) -> bool:
+        if any(signal.variation not in self.stopped for signal in self.signals):
+            return True
+        if self.rollback:
+            return self.rollback.status != "rolled_back"
+        return self.proposal in {"pause", "roll_back"} or (self.proposal == "continue" and bool(self.far_worse))
+
+    @property
+    def needs_decision(self) -> bool:
+        step = self.proposal or self.next_step
+        return (
+            bool(self.signals or self.rollback or self.far_worse)
+            or self.status == "unreadable"
+            or step not in {"continue", None}
+        )
+
+
+def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> FlagRow:
+    """Return the row of a flag, without signals."""
+    by_reason = Counter[str]()
+    for count in dead_letters:
+        by_reason[count.reason] += count.records
+    return FlagRow(
+        flag_key=readout.flag_key,
+        status="ready",
+        headline=words.headline(readout),
+        reason=words.brief(readout),
+        as_of=readout.as_of,
+        proposal=readout.proposal,
+        next_step=readout.next_step,
+        state=next((step.state for step in readout.ladder if step.current), None),
+        owner=readout.decision.owner,
+        decision_date=readout.decision.date,
+        units=sum(readout.units.values()),
+        dead_letters=dict(by_reason),
+        rollback=leading_rollback(readout),
+        stopped=[str(rollback.variation) for rollback in readout.rollbacks if rollback.status == "rolled_back"],
+        far_worse=[*dict.fromkeys(metric for metric, _ in far_worse(readout))],
+    )
+
+
+def by_urgency(rows: Iterable[FlagRow], signals: Iterable[Signal]) -> list[FlagRow]:
+    """Add each flag's signals to its row, and sort the rows with the most urgent first.
+
+    The signals are passed separately, because they may be newer than the readouts behind the rows.
+    """
+    links: dict[str, list[SignalLink]] = {}
+    for signal in signals:
+        links.setdefault(signal.flag_key, []).append(
+            SignalLink(signal.id, signal.rule, signal.summary, signal.variation)
+        )
+
+    def rank(row: FlagRow) -> tuple[bool, bool, bool, int, str]:
+        urgency = _URGENCY.index(row.proposal or row.status)
+        return not row.has_unstopped_harm, not row.signals, not row.needs_decision, urgency, row.flag_key
+
+    return sorted((replace(row, signals=links.get(row.flag_key, ())) for row in rows), key=rank)
+
+
+def overview_page(rows: Sequence[FlagRow], now: datetime, letters_without_flag: int | None = None) -> str:
+    """Return the page of the rows, with the number of dead letters that belong to none of them."""
+    return render("overview.html", "./", rows=rows, now=now, letters_without_flag=letters_without_flag)

@@ -1,0 +1,113 @@
+"""The readout as a page: one HTML file that needs no network and no script."""
+
+from collections.abc import Iterator
+from functools import cache, partial
+from importlib.resources import files
+from itertools import groupby
+from typing import Final
+
+from jinja2 import Environment, FunctionLoader, StrictUndefined
+from markupsafe import Markup
+
+from contracts.flags import ROUTE_DIMENSIONS
+from readout import format as figures
+from readout.decide import lineup
+from readout.observed import INCIDENTS
+from readout.result import BaseReadout, FullReadout, MetricRow
+from readout.show import gate_words, live_words, release_words, words
+from readout.show.web.axes import TimePlot, colors_of
+from readout.show.web.charts import MarginScale
+from readout.show.web.links import with_links
+from readout.show.web.plots import ReleasePlots
+from readout.show.web.right_now import right_now_section
+
+_TITLES: Final = dict(zip(ROUTE_DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
+
+
+def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = None) -> str:
+    """Return the page of a readout.
+
+    `home` is the address of the list of all flags, and `trace_url` the pattern for the address of a trace.
+    """
+    why, advice = words.advice(readout)
+    plots = ReleasePlots(readout) if readout.timeline.days else None
+    variables = {
+        "readout": readout,
+        "root": home,
+        "trace_url": trace_url,
+        "words": words,
+        "live_words": live_words,
+        "release_words": release_words,
+        "right_now": right_now_section(readout.right_now, readout.as_of, readout.units) if readout.right_now else "",
+        "linked": partial(with_links, flag_key=readout.flag_key, home=home),
+        "lineup": lineup.entries(readout),
+        "colors": colors_of([*readout.units, *(row.name for row in readout.variations)]),
+        "why": why,
+        "advice": advice,
+        "plots": plots,
+        "gate_words": gate_words,
+        "gates": [(result, MarginScale(result.scores, result.scores)) for result in readout.gates],
+    }
+    if not isinstance(readout, FullReadout):
+        return from_template("page.html", **variables)
+
+    settings = (name for route in readout.routes.variations.values() for name in route.settings)
+    titles = _TITLES | {f"settings.{name}": name for name in settings}
+    unequal = [words.CHECKS[check.name].lower() for check in readout.checks if not check.ok and check.name in INCIDENTS]
+    effects = [*_effects(readout, plots)] if plots and readout.compared_state != "internal" else []
+
+    return from_template(
+        "page.html",
+        **variables,
+        several=len(readout.proposals) > 1,
+        metrics=[[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
+        scale=MarginScale(readout.metrics, readout.metrics),
+        segment_scale=MarginScale(readout.metrics, readout.segments),
+        effects=effects,
+        unequal=unequal,
+        differing=next(_verdicts_changed_by_incidents(readout), None),
+        route_parts=titles,
+        differing_parts=[titles[part] for part in readout.routes.differing],
+    )
+
+
+def message(title: str, text: str) -> str:
+    """Return a page with a single message."""
+    return from_template("message.html", title=title, text=text)
+
+
+def from_template(template: str, **values: object) -> str:
+    """Render a template of this package with these values."""
+    style = Markup(_read_resource("page.css"))  # noqa: S704 - our own file
+    return _environment().get_template(template).render(style=style, figures=figures, **values)
+
+
+@cache
+def _environment() -> Environment:
+    return Environment(
+        loader=FunctionLoader(_read_resource),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+
+
+def _read_resource(name: str) -> str:
+    return files(__package__).joinpath(name).read_text("utf-8")
+
+
+def _verdicts_changed_by_incidents(readout: FullReadout) -> Iterator[tuple[MetricRow, MetricRow]]:
+    """Yield the first metric's row for all units and for the units without incidents, if their verdicts differ."""
+    rows = {(row.name, row.variation): row for row in readout.metrics}
+    for clean in readout.clean:
+        row = rows[clean.name, clean.variation]
+        if row.verdict != clean.verdict and clean.effect is not None:
+            yield row, clean
+
+
+def _effects(readout: FullReadout, plots: ReleasePlots) -> Iterator[TimePlot]:
+    rows = {(row.name, row.variation): row for row in readout.metrics}
+    for trend in readout.trend:
+        if plot := plots.effect(trend, rows[trend.name, trend.variation]):
+            yield plot

@@ -1,0 +1,88 @@
+"""The section "Right now" of a readout's page. The server refreshes it more often than the rest of the page."""
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import datetime, timedelta
+from functools import partial
+from operator import attrgetter
+from typing import Final
+
+from markupsafe import Markup
+
+from contracts.formatting import digits, share
+from readout.live_result import RecentActivity, RequestSummary
+from readout.show import live_words as words
+from readout.show.web.axes import TimeAxis, TimePlot, ValueAxis
+from readout.show.web.site import render
+from unit_metrics.unit_values.answers import ANSWER_FAULTS
+
+_SECTION: Final = re.compile(r'<section id="right-now".*?</section>', re.DOTALL)
+
+_SHARES: Final = {
+    "unanswered": "Unanswered requests",
+    **{fault: f"{fault.capitalize()} answers" for fault in ANSWER_FAULTS},
+    "fallbacks": "Fallbacks",
+}
+_MEASURES: Final[Mapping[str, tuple[str, Callable[[float], str]]]] = {
+    "latency_ms": ("Median latency", words.format_latency),
+    "cost": ("Mean cost per request", words.format_cost),
+}
+_MIN_COUNT_AXIS: Final = 2  # a shorter axis would have ticks at fractions
+_MIN_SHARE_AXIS: Final = 0.1  # so that a single failure looks small
+
+
+def right_now_section(activity: RecentActivity, now: datetime, variations: Iterable[str]) -> Markup:
+    """Return the section. `variations` has the order of the colours in the page's other charts."""
+    time = TimeAxis([step.at for step in activity.steps], activity.step, [*variations, *activity.variations])
+    plots = [*_request_plot(activity, time), *_share_plots(activity, time), *_measure_plots(activity, time)]
+    html = render("right_now.html", "", activity=activity, now=now, time=time, plots=plots, words=words)
+    return Markup(html)  # noqa: S704 - the template escapes
+
+
+def replace_right_now(page: str, section: str) -> str:
+    return _SECTION.sub(lambda _: section, page, count=1)
+
+
+def _request_plot(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot]:
+    """Yield the chart of requests. It leaves out the newest steps, whose partial counts would look like an outage.
+
+    The step before the newest request is partial too: partitions are saved at different times, and requests take time.
+    """
+    if activity.last_request is None:
+        return
+    complete_until = activity.last_request - timedelta(seconds=2 * activity.step)
+    counts = [
+        dict.fromkeys(activity.variations, 0.0) | requests if step.at <= complete_until else {}
+        for step, requests in zip(activity.steps, _by_step(activity, attrgetter("requests")), strict=True)
+    ]
+    highest = max((count for step in counts for count in step.values()), default=0)
+    axis = ValueAxis(0, max(highest, _MIN_COUNT_AXIS))
+    incomplete_from = next(time.x(step.at) for step in activity.steps if step.at > complete_until)
+    yield TimePlot("Requests", axis.ticks(digits), [*time.lines(counts, axis, digits)], incomplete_from=incomplete_from)
+
+
+def _share_plots(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot]:
+    """Yield the charts of shares of requests, in which a small canary compares with control."""
+    for field, title in _SHARES.items():
+        steps = _by_step(activity, partial(words.share_of_requests, count=field))
+        highest = max((part for step in steps for part in step.values()), default=0)
+        if highest or field == "unanswered":
+            axis = ValueAxis(0, max(highest, _MIN_SHARE_AXIS))
+            yield TimePlot(title, axis.ticks(share), [*time.lines(steps, axis, share)])
+
+
+def _measure_plots(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot]:
+    for field, (title, write) in _MEASURES.items():
+        steps = _by_step(activity, attrgetter(field))
+        if values := [value for step in steps for value in step.values()]:
+            axis = ValueAxis(min(0, *values), max(values))
+            yield TimePlot(title, axis.ticks(write), [*time.lines(steps, axis, write)])
+
+
+def _by_step(activity: RecentActivity, figure_of: Callable[[RequestSummary], float | None]) -> list[dict[str, float]]:
+    """Return a figure of each step by variation, where it is known."""
+    steps = []
+    for step in activity.steps:
+        figures = {name: figure_of(summary) for name, summary in step.variations.items()}
+        steps.append({name: figure for name, figure in figures.items() if figure is not None})
+    return steps

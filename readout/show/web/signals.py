@@ -1,0 +1,108 @@
+"""The pages of rollback signals: the list, and one signal with what to do about it."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from contracts.times import parse_time, to_datetime
+from readout.show import signal_words as words
+from readout.show.live_words import RESTART, rollback_headline
+from readout.show.web.site import render
+from signals.backtest import Json
+from signals.responses import RollbackRecord
+from signals.signal import Signal
+from signals.store import IssueReview
+
+_MAX_LISTED: Final = 100
+
+
+@dataclass(frozen=True, slots=True)
+class _Chart:
+    """What a rule measured around a signal. Coordinates are percentages from the top left corner."""
+
+    since: int
+    until: int
+    top: float
+
+    def x(self, time: int) -> float:
+        return round(100 * (time - self.since) / max(self.until - self.since, 1), 2)
+
+    def y(self, value: float) -> float:
+        return round(100 * (1 - max(value, 0) / self.top), 2)
+
+    def path(self, points: Sequence[Json]) -> str:
+        """Return the SVG path of a curve, with gaps where it has no value."""
+        commands = []
+        command = "M"
+        for point in points:
+            if point["value"] is None:
+                command = "M"
+                continue
+            commands.append(f"{command}{self.x(parse_time(point['at']))},{self.y(point['value'])}")
+            command = "L"
+        return "".join(commands)
+
+
+def signals_page(
+    urgent: Sequence[Signal], signals: Sequence[Signal], reviews: Mapping[str, IssueReview], now: int
+) -> str:
+    """Return the page that lists all urgent signals and the newest other signals. `signals` has the oldest first."""
+    urgent_ids = {signal.id for signal in urgent}
+    past = [signal for signal in reversed(signals) if signal.id not in urgent_ids]
+    return render(
+        "signals.html",
+        "../",
+        urgent=urgent,
+        past=past[:_MAX_LISTED],
+        omitted=len(past[_MAX_LISTED:]),
+        state=lambda signal: _state(signal, reviews.get(signal.id), now),
+        to_datetime=to_datetime,
+    )
+
+
+def signal_page(  # noqa: PLR0913 - the parts of the page
+    signal: Signal,
+    review: IssueReview | None,
+    now: int,
+    about: Json | str,
+    trace_url: str | None = None,
+    *,
+    rollback: RollbackRecord | None = None,
+) -> str:
+    """Return the page of a signal; `about` is its `explanation`, or a sentence that says why there is none."""
+    explanation = {} if isinstance(about, str) else about
+    return render(
+        "signal.html",
+        "../",
+        signal=signal,
+        review=review,
+        rollback=rollback,
+        headline=rollback_headline(rollback, to_datetime(now)) if rollback else signal.rule,
+        restart=f"{RESTART} With a release plan, run evidence release advance instead."
+        if rollback and rollback.status != "still_exposed"
+        else None,
+        is_open=signal.is_open(now),
+        state=_state(signal, review, now),
+        about=explanation,
+        note="" if explanation else about,
+        chart=_chart(explanation.get("rule"), signal),
+        trace_url=trace_url,
+        words=words,
+        to_datetime=to_datetime,
+    )
+
+
+def _state(signal: Signal, review: IssueReview | None, now: int) -> str:
+    state = words.describe_end(signal.model_dump(mode="json", include={"time", "ended"}), now)
+    if review is None:
+        return state
+    return f"{state}, {'acknowledged' if review.acknowledgement else 'awaits acknowledgement'}"
+
+
+def _chart(rule: Json | None, signal: Signal) -> _Chart | None:
+    if rule is None or rule["measure"] == "events" or not rule["curves"]:
+        return None
+    points = [point for curve in rule["curves"] for point in curve["points"]]
+    times = [signal.time, *(parse_time(point["at"]) for point in points)]
+    highest = max([1.5 * rule["limit"], *(point["value"] or 0 for point in points)])
+    return _Chart(min(times), max(times), highest if highest > 0 else 1)

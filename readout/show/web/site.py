@@ -1,0 +1,52 @@
+"""Renders the pages that only `evidence serve` has. All their links are relative, so any path prefix works."""
+
+import shlex
+from datetime import datetime
+from functools import cache
+from importlib.resources import files
+from typing import Final
+from urllib.parse import quote
+
+from jinja2 import Environment, PackageLoader, StrictUndefined
+from markupsafe import Markup
+
+from contracts.formatting import amount
+from readout import format as figures
+from readout.show.live_words import ago
+
+_AGE: Final = "<!-- age -->"
+"""Where `layout.html` shows the age of a page."""
+
+REFRESH_SCRIPT: Final = files(__package__).joinpath("refresh.js").read_text("utf-8")
+
+
+def render(template: str, root: str, **values: object) -> str:
+    """Return a page; `root` is the relative link from it to the overview."""
+    return _environment().get_template(template).render(root=root, **values)
+
+
+def with_age(page: str, computed_at: datetime, now: datetime, error: Exception | None) -> str:
+    """Return a cached page with a line that says how old it is, and why its last refresh has failed."""
+    return page.replace(_AGE, render("age.html", "", computed_at=computed_at, now=now, error=error), 1)
+
+
+def with_refresh(page: str, interval_s: float) -> str:
+    """Return a page that refreshes itself: in place, or by reloading if scripts are disabled."""
+    script = f'<script data-refresh="{interval_s:g}">{REFRESH_SCRIPT}</script>'
+    fallback = f'<noscript><meta http-equiv="refresh" content="{interval_s:g}"></noscript>'
+    return page.replace("</head>", f"{script}{fallback}</head>", 1)
+
+
+def path_segment(name: str) -> str:
+    """Return a name as one segment of a URL."""
+    return quote(name, safe="")
+
+
+@cache
+def _environment() -> Environment:
+    loader = PackageLoader(__package__, "")
+    environment = Environment(loader=loader, autoescape=True, undefined=StrictUndefined, auto_reload=False)
+    style = "".join(files(__package__).joinpath(name).read_text("utf-8") for name in ("page.css", "site.css"))
+    environment.globals.update(style=Markup(style), figures=figures)  # noqa: S704 - our own files
+    environment.filters.update(amount=amount, segment=path_segment, ago=ago, shell=shlex.quote, thousands="{:,}".format)
+    return environment
