@@ -7,7 +7,7 @@ RUN python -m venv /opt/build \
     && /opt/build/bin/pip install --no-cache-dir --no-deps --require-hashes --requirement requirements-build.txt \
     && python -m venv /opt/evidence \
     && /opt/evidence/bin/pip install --no-cache-dir --no-deps --require-hashes --requirement requirements.txt
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY evidence_pipeline evidence_pipeline
 COPY cli cli
 COPY contracts contracts

@@ -16,7 +16,7 @@ from cli.startup import collect_rarely, import_command, trim_libraries
 
 
 class CommandEntry(NamedTuple):
-    """A command: the module and the name that it is imported from, and its line in `evidence --help`."""
+    """A command: its module, relative to `cli`, its name in that module, and its line in `evidence --help`."""
 
     module: str
     name: str
@@ -25,46 +25,40 @@ class CommandEntry(NamedTuple):
 
 _GROUPS: Final = {
     "Get started": {
-        "init": CommandEntry(
-            "cli.init", "init", "Write a first flag file, and print the code that publishes its events."
-        ),
-        "dev": CommandEntry("cli.dev", "dev", "Run the whole pipeline on this machine, with temporary data."),
-        "demo": CommandEntry("cli.demo", "demo", "Run a sample A/B test on an embedded broker."),
-        "import": CommandEntry("cli.importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
-        "traffic": CommandEntry("cli.demo", "traffic", "Publish synthetic events for all flags until stopped."),
+        "init": CommandEntry(".init", "init", "Write a first flag file, and print the code that publishes its events."),
+        "dev": CommandEntry(".dev", "dev", "Run the whole pipeline on this machine, with temporary data."),
+        "demo": CommandEntry(".demo", "demo", "Run a sample A/B test on an embedded broker."),
+        "import": CommandEntry(".importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
+        "traffic": CommandEntry(".demo", "traffic", "Publish synthetic events for all flags until stopped."),
     },
     "Decide on a release": {
-        "contracts": CommandEntry(
-            "cli.contracts", "contracts_app", "Check and compare flag files, print JSON Schemas."
-        ),
-        "gate": CommandEntry("cli.gate", "gate", "Judge an offline evaluation before any traffic."),
-        "plan": CommandEntry("cli.plan", "plan", "Estimate the sample size and duration of a test."),
-        "readout": CommandEntry("cli.readout", "readout", "Say whether to expand, continue, pause or roll back."),
-        "release": CommandEntry("cli.release", "release_app", "Take the steps of a release plan, or show them."),
-        "serve": CommandEntry("cli.serve", "serve", "Serve readouts, signals and runbooks as web pages."),
-        "backtest": CommandEntry("cli.signals.cli", "backtest", "Run a flag's rollback rules on past data."),
+        "contracts": CommandEntry(".contracts", "contracts_app", "Check and compare flag files, print JSON Schemas."),
+        "gate": CommandEntry(".gate", "gate", "Judge an offline evaluation before any traffic."),
+        "plan": CommandEntry(".plan", "plan", "Estimate the sample size and duration of a test."),
+        "readout": CommandEntry(".readout", "readout", "Say whether to expand, continue, pause or roll back."),
+        "release": CommandEntry(".release", "release_app", "Take the steps of a release plan, or show them."),
+        "serve": CommandEntry(".serve", "serve", "Serve readouts, signals and runbooks as web pages."),
+        "backtest": CommandEntry(".signals.cli", "backtest", "Run a flag's rollback rules on past data."),
     },
     "Analyse": {
-        "query": CommandEntry("cli.query.cli", "query", "Query the lake with SQL."),
-        "unit": CommandEntry("cli.unit", "unit", "Show one unit's records, and whether it counts."),
-        "export": CommandEntry("cli.export", "export", "Export results as Parquet, or a Delta log."),
+        "query": CommandEntry(".query.cli", "query", "Query the lake with SQL."),
+        "unit": CommandEntry(".unit", "unit", "Show one unit's records, and whether it counts."),
+        "export": CommandEntry(".export", "export", "Export results as Parquet, or a Delta log."),
     },
     "Run the pipeline": {
-        "topics": CommandEntry("cli.topics", "topics", "Create, check or adopt the Kafka topics."),
-        "worker": CommandEntry("cli.worker", "worker", "Read the topics and write facts to the lake."),
-        "relay": CommandEntry("cli.relay", "relay", "Publish the records of existing topics as events."),
-        "doctor": CommandEntry("cli.doctor", "doctor", "Diagnose problems in the producers."),
-        "verify": CommandEntry("cli.verify", "verify", "Audit the lake against the topics."),
-        "forget": CommandEntry("cli.forget", "forget", "Permanently delete units from the lake."),
+        "topics": CommandEntry(".topics", "topics", "Create, check or adopt the Kafka topics."),
+        "worker": CommandEntry(".worker", "worker", "Read the topics and write facts to the lake."),
+        "relay": CommandEntry(".relay", "relay", "Publish the records of existing topics as events."),
+        "doctor": CommandEntry(".doctor", "doctor", "Diagnose problems in the producers."),
+        "verify": CommandEntry(".verify", "verify", "Audit the lake against the topics."),
+        "forget": CommandEntry(".forget", "forget", "Permanently delete units from the lake."),
     },
     "On call": {
-        "status": CommandEntry("cli.status", "status", "Show consumer lag, blockers and open signals."),
-        "signals": CommandEntry("cli.signals.cli", "signals", "List rollback signals, or explain one."),
-        "signals ack": CommandEntry(
-            "cli.signals.cli", "acknowledge", "Acknowledge a severe issue that blocks a release."
-        ),
-        "respond": CommandEntry("cli.respond", "respond", "Follow rollback signals: roll back, verify and notify."),
-        "dlq": CommandEntry("cli.dlq.cli", "dlq_app", "List, show and replay dead letters."),
+        "status": CommandEntry(".status", "status", "Show consumer lag, blockers and open signals."),
+        "signals": CommandEntry(".signals.cli", "signals", "List rollback signals, or explain one."),
+        "signals ack": CommandEntry(".signals.cli", "acknowledge", "Acknowledge a severe issue that blocks a release."),
+        "respond": CommandEntry(".respond", "respond", "Follow rollback signals: roll back, verify and notify."),
+        "dlq": CommandEntry(".dlq.cli", "dlq_app", "List, show and replay dead letters."),
     },
 }
 COMMANDS: Final = {name: entry for group in _GROUPS.values() for name, entry in group.items()}

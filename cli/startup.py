@@ -26,7 +26,7 @@ def collect_rarely() -> None:
 def import_command(module: str) -> ModuleType:
     """Import a command's module, and exempt all objects that exist by then from garbage collection."""
     with gc_disabled():
-        imported = import_module(module)
+        imported = import_module(module, __package__)
         gc.freeze()
     atexit.register(_shorten_exit, is_duckdb_frozen="duckdb" in sys.modules)
     return imported

@@ -1,5 +1,6 @@
 """`python -m evidence_pipeline` is the command `evidence`."""
 
-from evidence_pipeline.launcher import command
+from evidence_pipeline import command
 
-command()
+if __name__ == "__main__":
+    command()

@@ -12,6 +12,7 @@ import pytest
 from obstore.store import from_url
 
 from contracts.flags import load_contract
+from hatch_build import PACKAGES
 from operations.demo.demo import EXAMPLE, contract_for, run_demo
 from operations.demo.ramp import RAMP, STAGES, TEST
 from operations.demo.traffic import RESOLVED
@@ -31,7 +32,7 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> tuple[Terminal, str]:
     It runs from a wheel, for a user whose service has packages named like ours and who has settings of another cluster.
     """
     directory = tmp_path_factory.mktemp("demo")
-    for package in ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks", "unit_metrics"):
+    for package in PACKAGES:
         (directory / "service" / package).mkdir(parents=True)
         (directory / "service" / package / "__init__.py").write_text(f"raise ImportError('not our {package}')")
     others = {"EVIDENCE_BOOTSTRAP_SERVERS": "localhost:1", "EVIDENCE_GROUP": "somebody", "PYTHONPATH": "service"}

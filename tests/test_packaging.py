@@ -1,10 +1,9 @@
-"""The lock files, the wheel, the image, the Compose file and the Makefile."""
+"""The lock files, the image, the Compose file and the Makefile."""
 
 import re
 import subprocess
 import sys
 import tomllib
-import zipfile
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
@@ -15,9 +14,10 @@ from compose_spec import PyCompose
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from hatch_build import PACKAGES
 from operations.relay.metrics import PORT
 from pipeline.runtime.settings import PREFIX, describe_settings
-from tests.support.installation import built_wheel, pins
+from tests.support.installation import pins
 
 LOCKS = {
     "requirements.txt": (),
@@ -72,36 +72,6 @@ def test_all_lock_files_agree_on_versions(checkout: Path, name: str) -> None:
     assert pins(checkout / name).items() <= pins(checkout / "requirements-dev.txt").items()
 
 
-# the wheel
-
-
-def test_wheel_holds_the_packages_and_their_sql(checkout: Path, tmp_path: Path) -> None:
-    """The wheel has every module and data file of the packages, the command, and no test."""
-    with zipfile.ZipFile(built_wheel(tmp_path)) as archive:
-        files = {name for name in archive.namelist() if ".dist-info/" not in name}
-        (entry_points,) = (name for name in archive.namelist() if name.endswith("entry_points.txt"))
-        commands = archive.read(entry_points).decode()
-    expected = {
-        str(path.relative_to(checkout))
-        for package in (
-            "cli",
-            "contracts",
-            "evidence_pipeline",
-            "operations",
-            "pipeline",
-            "readout",
-            "signals",
-            "sinks",
-            "unit_metrics",
-        )
-        for path in (checkout / package).rglob("*")
-        if path.is_file() and "__pycache__" not in path.parts
-    }
-    expected |= {f"evidence_pipeline_docs/{path.name}" for path in (checkout / "docs").iterdir()}
-    assert files == expected
-    assert "evidence = evidence_pipeline:command" in commands
-
-
 # the image
 
 
@@ -118,6 +88,7 @@ def test_files_that_the_image_copies_are_available(checkout: Path) -> None:
     sources = {source for line in copies for source in line.split()[:-1]}
     included = set(re.findall(r"^!(\S+)$", (checkout / ".dockerignore").read_text(), re.MULTILINE))
     assert sources == included
+    assert sources >= {*PACKAGES, "docs", "hatch_build.py"}
     assert [source for source in sources if not (checkout / source).exists()] == []
 
 

@@ -17,7 +17,7 @@ from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.manifest import Manifest
 from sinks.formats.tables import TABLES, UNIT_EVENTS
 
-VIEWS: Final = (files("operations.audit") / "offsets.sql").read_text(encoding="utf-8")
+VIEWS: Final = (files(__package__) / "offsets.sql").read_text(encoding="utf-8")
 """The views that the checks read, in SQL."""
 
 _TEXT: Final = pa.string()

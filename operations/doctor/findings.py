@@ -28,7 +28,7 @@ class FindingExplanation(NamedTuple):
     fix: str
 
 
-_TEXTS: Final = (files("operations.doctor") / "findings.toml").read_text(encoding="utf-8")
+_TEXTS: Final = (files(__package__) / "findings.toml").read_text(encoding="utf-8")
 EXPLANATIONS: Final = {name: FindingExplanation(**texts) for name, texts in tomllib.loads(_TEXTS).items()}
 """The explanation of each finding, by its ID."""
 

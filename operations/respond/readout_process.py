@@ -41,7 +41,7 @@ class ReadoutProcess:
     def _compute(self, flag_key: str) -> ComputedReadout:
         if self._is_stopped:
             return ComputedReadout(None, 0)
-        command = [sys.executable, "-m", "evidence_pipeline", "readout", "--json", "--", flag_key]
+        command = [sys.executable, "-P", "-m", "evidence_pipeline", "readout", "--json", "--", flag_key]
         before = _cpu_of_children()
         with subprocess.Popen(command, stdout=PIPE, stderr=PIPE, env=sharing_environment()) as process:  # noqa: S603
             self._running = process

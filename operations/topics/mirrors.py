@@ -34,7 +34,7 @@ from sinks.storage import Storage
 MirroredOffsets = dict[tuple[str, int], list[Range]]
 """Sorted offsets by topic and partition."""
 
-_RULES: Final = (files("operations.topics") / "mirrors.sql").read_text(encoding="utf-8")
+_RULES: Final = (files(__package__) / "mirrors.sql").read_text(encoding="utf-8")
 
 
 def _event_fields(*names: str) -> list[pa.Field]:

@@ -17,8 +17,11 @@ from pydantic import SecretStr
 
 from pipeline.runtime.settings import Settings
 
+_PREFIX: Final = __name__.rpartition("pipeline.")[0]
+"""What precedes the names of our modules: `evidence_pipeline.` in the wheel, and nothing in the repository."""
+
 # At level INFO, these libraries log routine details, so they are limited to warnings.
-VERBOSE_LOGGERS: Final = ("faust", "mode", "aiokafka", "asyncio", "pipeline.read.consumer")
+VERBOSE_LOGGERS: Final = ("faust", "mode", "aiokafka", "asyncio", f"{_PREFIX}pipeline.read.consumer")
 
 LIBRARIES: Final = ("faust", "mode", "aiokafka", "asyncio")
 OWN_PACKAGES: Final = ("contracts", "sinks", "unit_metrics", "signals", "pipeline")
@@ -97,7 +100,8 @@ class _Formatter(logging.Formatter):
         message = self._secret_pattern.sub("***", record.getMessage())
         error = self._secret_pattern.sub("***", self._format_error(record))
         if self._as_json:
-            body = {"time": created, "level": record.levelname.lower(), "logger": record.name, "message": message}
+            logger = record.name.removeprefix(_PREFIX)
+            body = {"time": created, "level": record.levelname.lower(), "logger": logger, "message": message}
             return json.dumps(body | ({"exception": error} if error else {}))
         line = f"{created} {record.levelname:<7} {message}"
         separator = "\n" if "\n" in error else ": "
@@ -122,5 +126,5 @@ def _is_lost_connection(record: logging.LogRecord, error: BaseException) -> bool
         return False
     if isinstance(error, OSError | TimeoutError) or type(error).__module__.split(".")[0] == "aiokafka":
         return True
-    frames = traceback.walk_tb(error.__traceback__)
-    return not any(frame.f_globals.get("__name__", "").split(".")[0] in OWN_PACKAGES for frame, _ in frames)
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
+    return not any(module.removeprefix(_PREFIX).split(".")[0] in OWN_PACKAGES for module in modules)

@@ -15,7 +15,7 @@ from tests.support import ROOT
 def built_wheel(directory: Path) -> Path:
     """Build the wheel of this checkout in the directory."""
     build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(directory)]
-    subprocess.run(build, cwd=ROOT, check=True, capture_output=True)
+    subprocess.run(build, cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
     [wheel] = directory.glob("*.whl")
     return wheel
 

@@ -14,8 +14,7 @@ from readout.show.web.site import render
 @cache
 def manual_pages() -> dict[str, Path]:
     """Return the Markdown file of each page, by name."""
-    in_wheel = Path(__file__).parents[3] / "evidence_pipeline_docs"
-    directory = in_wheel if in_wheel.is_dir() else in_wheel.with_name("docs")
+    directory = Path(__file__).parents[3] / "docs"
     return {file.stem: file for file in directory.glob("*.md")}
 
 

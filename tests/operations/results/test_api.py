@@ -1,15 +1,12 @@
-"""`evidence_pipeline.open_lake` gives a readout's figures as Arrow tables, also beside packages named like ours."""
+"""`evidence_pipeline.open_lake` gives a readout's figures as Arrow tables."""
 
 import html
-import subprocess
-import sys
 
 import numpy as np
 import pytest
 
 import evidence_pipeline
 from evidence_pipeline import EvidenceError, open_lake
-from evidence_pipeline.launcher import PACKAGES
 from tests.support.readout.lakes import FLAG, Unit, written
 
 
@@ -68,20 +65,3 @@ def test_errors_say_what_is_wrong(lake, ask, said):
 def test_unknown_names_raise_attribute_error():
     assert "open_lake" in dir(evidence_pipeline)
     assert not hasattr(evidence_pipeline, "connect")
-
-
-@pytest.mark.slow
-def test_the_api_works_beside_user_packages_of_the_same_names(lake, tmp_path):
-    """One of the user's packages is imported before the API, and the others after it."""
-    for package in PACKAGES:
-        (tmp_path / package).mkdir()
-        (tmp_path / package / "__init__.py").write_text("OWNER = 'user'")
-    script = f"""
-import contracts, evidence_pipeline
-lake = evidence_pipeline.open_lake({str(lake)!r})
-assert lake.readout("answers")._repr_html_()
-owners = {{__import__(name).OWNER for name in {PACKAGES}}}
-print(*owners, len(lake.units("answers")) == len(lake.sql("FROM comparison_answers")))
-"""
-    done = subprocess.run([sys.executable, "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert (done.stdout, done.stderr) == ("user True\n", "")
