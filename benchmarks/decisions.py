@@ -11,13 +11,12 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.flags import Metric
 from contracts.margins import Margin
 from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare, looks_worse
 from readout.observed import MetricSample
 from readout.statistics import ATTRITION_LEVEL, ConfidenceLevel, ErrorBudget
-from unit_metrics.population.cohort import ControlAndCandidate
 
 Floats = npt.NDArray[np.float64]
 
@@ -147,12 +146,17 @@ def _has_worse_segment(metric: Metric, values: Floats) -> bool:
     """`values` is indexed by variation, segment and unit."""
     criteria = ComparisonCriteria(_BUDGET.segment_difference(metric.role, _SEGMENTS))
 
-    def compare_arms(arms: Floats) -> MetricComparison:
-        samples = (MetricSample(ArmStats(arm.size, arm.mean(), arm.var(ddof=1)), arm.size, arm.size, 1) for arm in arms)
+    def compare_variations(variations: Floats) -> MetricComparison:
+        samples = (
+            MetricSample(
+                SummaryStats(variation.size, variation.mean(), variation.var(ddof=1)), variation.size, variation.size, 1
+            )
+            for variation in variations
+        )
         return compare(ControlAndCandidate(*samples), metric, criteria)
 
-    overall = compare_arms(values)
-    return any(looks_worse(compare_arms(values[:, segment]), metric, overall) for segment in range(_SEGMENTS))
+    overall = compare_variations(values)
+    return any(looks_worse(compare_variations(values[:, segment]), metric, overall) for segment in range(_SEGMENTS))
 
 
 def _budget_table(experiments: int) -> Iterator[str]:

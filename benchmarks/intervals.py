@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.flags import Metric
 from contracts.margins import Margin
 from readout.decide.comparison import ComparisonCriteria, compare
@@ -25,7 +25,6 @@ from readout.observe.samples import sample_of
 from readout.observed import MetricSample
 from readout.result import GOOD_VERDICTS, Verdict
 from readout.statistics import ErrorBudget
-from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.values import GroupValues
 
 SPLITS: Final = {"50 : 50": 0.5, "95 : 5": 0.05}
@@ -115,9 +114,9 @@ def _verdicts(
     everyone = np.ones(len(totals), bool)
     values = GroupValues(everyone, everyone, totals)
     for count in np.linspace(0, len(totals), looks + 1)[1:].astype(int):
-        arms = (~is_candidate, is_candidate)
+        variations = (~is_candidate, is_candidate)
         pair = ControlAndCandidate(
-            *(sample_of(values, arm.astype(float), metric.quantile, slice(count)) for arm in arms)
+            *(sample_of(values, variation.astype(float), metric.quantile, slice(count)) for variation in variations)
         )
         yield compare(pair, metric, sequence).finding
     yield compare(pair, metric, final).finding
@@ -202,7 +201,7 @@ def units_for_power(rate: float, gain: float, *, experiments: int, has_final: bo
 
 def _proportion(yes: int, count: int) -> MetricSample:
     rate = float(yes / count)
-    return MetricSample(ArmStats(count, rate, rate * (1 - rate) * count / (count - 1)), count, count, 1.0)
+    return MetricSample(SummaryStats(count, rate, rate * (1 - rate) * count / (count - 1)), count, count, 1.0)
 
 
 def _kinds_from(source: str) -> dict[str, Kind]:

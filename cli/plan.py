@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from cli.console import JsonOption, print_result, print_table
-from contracts.comparison import ArmStats
+from contracts.comparison import SummaryStats
 from contracts.errors import LakeError, SettingsError, UnknownFlag
 from contracts.flags import Contract, load_contract
 from contracts.formatting import amount, in_unit
@@ -57,8 +57,10 @@ def plan(
         raise SettingsError(f"{flag} has no metrics, or no variations to compare; see: evidence contracts check")
     control_units = figures.units.get(contract.control, 0)
     baselines = dict(_parse_baseline(text, contract, control_units) for text in baseline or ())
-    figures = replace(figures, arms={**figures.arms, **baselines}, units_a_day=units_a_day or figures.units_a_day)
-    if not figures.arms:
+    figures = replace(
+        figures, summaries={**figures.summaries, **baselines}, units_a_day=units_a_day or figures.units_a_day
+    )
+    if not figures.summaries:
         raise SettingsError(f"the lake has no figures of {flag} yet; give control's value, such as --baseline 64%")
     result = compute_plan(contract, figures, change)
     if as_json:
@@ -100,7 +102,7 @@ def _parse_change(text: str) -> Margin:
         ) from None
 
 
-def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, ArmStats]:
+def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, SummaryStats]:
     """Parse --baseline into a metric's name and statistics. Assumes that all `units` have a value."""
     name, _, value = text.rpartition("=")
     if name:
@@ -117,9 +119,9 @@ def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, Arm
     mean = _MEAN.fullmatch(value.strip())
     if metric.kind == "proportion" and share and float(share[1]) <= 100:  # noqa: PLR2004 - per cent
         rate = float(share[1]) / 100
-        return metric.name, ArmStats(units, rate, rate * (1 - rate))
+        return metric.name, SummaryStats(units, rate, rate * (1 - rate))
     if metric.kind in {"mean", "ratio"} and mean:
-        return metric.name, ArmStats(units, float(mean[1]), float(mean[2]) ** 2)
+        return metric.name, SummaryStats(units, float(mean[1]), float(mean[2]) ** 2)
     needs = {"proportion": "a share such as 64%", "quantile": "the figures of a lake"}
     need = needs.get(metric.kind, "its standard deviation, such as 0.02+-0.01")
     raise SettingsError(f"--baseline {text[:64]}: {metric.name} is a {metric.kind}; it needs {need}")

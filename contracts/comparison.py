@@ -2,7 +2,7 @@
 
 import math
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
     from contracts.flags import Contract
@@ -10,9 +10,18 @@ if TYPE_CHECKING:
 _MIN_UNITS: Final = {"proportion": 20, "mean": 30, "ratio": 30, "quantile": 100}
 _DEFAULT_TUNED_TO: Final = 5_000  # units, where the flag file has no minimumUnits
 
+_T = TypeVar("_T")
+
+
+class ControlAndCandidate(NamedTuple, Generic[_T]):
+    """A pair of values: one for control and one for the candidate."""
+
+    control: _T
+    candidate: _T
+
 
 @dataclass(frozen=True, slots=True)
-class ArmStats:
+class SummaryStats:
     """The statistics of one metric in one variation."""
 
     count: int
@@ -23,41 +32,41 @@ class ArmStats:
     """The variance of one unit; `variance / count` is the square of the standard error."""
 
 
-def half_width(control: ArmStats, treatment: ArmStats, tuned_to: int, alpha: float, rare: float = 0.0) -> float:
+def half_width(control: SummaryStats, candidate: SummaryStats, tuned_to: int, alpha: float, rare: float = 0.0) -> float:
     """Return the half-width of the confidence sequence of a difference; `squared_error_margins` explains `rare`."""
-    errors = sequential_boundary(control.count + treatment.count, tuned_to, alpha)
-    return math.sqrt(sum(squared_error_margins(control, treatment, errors, rare)))
+    errors = sequential_boundary(control.count + candidate.count, tuned_to, alpha)
+    return math.sqrt(sum(squared_error_margins(control, candidate, errors, rare)))
 
 
 def squared_error_margins(
-    control: ArmStats, treatment: ArmStats, errors: float, rare: float = 0.0
+    control: SummaryStats, candidate: SummaryStats, errors: float, rare: float = 0.0
 ) -> tuple[float, float]:
-    """Return each arm's squared margin of error, at `errors` standard errors. Each arm needs at least two units.
+    """Return each variation's squared margin of error, at `errors` standard errors. Each needs at least two units.
 
-    The larger of the unpooled (Welch) and the pooled standard error is used. With 5% of the units in one arm, the
+    The larger of the unpooled (Welch) and the pooled standard error is used. With 5% of the units in one variation, the
     unpooled error alone raises false alarms in up to 58% of healthy experiments.
 
     `rare` is the size of an event that most units do not have: 1 for a proportion, a typical refund for refunds. The
-    observed variance ignores events that have not occurred yet, so the interval is widened as if the smaller arm had
-    `errors`² / 3 more events. That is 1.3 events in an ordinary 95% interval, where Agresti and Caffo add one event to
-    each arm: "Simple and effective confidence intervals for proportions and differences of proportions result from
-    adding two successes and two failures", The American Statistician 54 (2000).
+    observed variance ignores events that have not occurred yet, so the interval is widened as if the smaller variation
+    had `errors`² / 3 more events. That is 1.3 events in an ordinary 95% interval, where Agresti and Caffo add one event
+    to each variation: "Simple and effective confidence intervals for proportions and differences of proportions result
+    from adding two successes and two failures", The American Statistician 54 (2000).
     """
-    count = control.count + treatment.count
-    squares = (control.count - 1) * control.variance + (treatment.count - 1) * treatment.variance
+    count = control.count + candidate.count
+    squares = (control.count - 1) * control.variance + (candidate.count - 1) * candidate.variance
     pooled_variance = squares / (count - 2)
 
-    unpooled = (control.variance / control.count, treatment.variance / treatment.count)
-    pooled = (pooled_variance / control.count, pooled_variance / treatment.count)
-    control_variance, treatment_variance = max(unpooled, pooled, key=sum)
+    unpooled = (control.variance / control.count, candidate.variance / candidate.count)
+    pooled = (pooled_variance / control.count, pooled_variance / candidate.count)
+    control_variance, candidate_variance = max(unpooled, pooled, key=sum)
 
     z_squared = errors**2
-    unseen = z_squared / 3 * (rare / min(control.count, treatment.count)) ** 2
-    return z_squared * (control_variance + unseen / 2), z_squared * (treatment_variance + unseen / 2)
+    unseen = z_squared / 3 * (rare / min(control.count, candidate.count)) ** 2
+    return z_squared * (control_variance + unseen / 2), z_squared * (candidate_variance + unseen / 2)
 
 
 def units_needed(kind: str) -> int:
-    """Return how many units with a value each arm needs for `half_width` to be valid.
+    """Return how many units with a value each variation needs for `half_width` to be valid.
 
     The interval of a proportion always holds, but with fewer than 20 units it could not distinguish 0% from 100%.
     `python -m benchmarks.intervals --small` measures the other kinds.

@@ -1,6 +1,7 @@
 """The input of a readout: summary statistics of a release, without rows of individual units.
 
-`evidence readout --save` stores these classes as JSON, so their field names must not change.
+`evidence readout --save` stores these classes as JSON. To rename a field, list its stored name in
+`readout.observe.stored_names`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -8,7 +9,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final, Literal, get_args
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.exclusions import Exclusion
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity
@@ -16,7 +17,6 @@ from readout.release_result import ObservedPlan
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
 from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings
-from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.history import Phase
 
 RECENT_SEGMENTS: Final = "last 3 days"
@@ -42,48 +42,48 @@ UNUSABLE_RATE: Final = "the share of unusable answers"
 class MetricSample:
     """A metric in one variation."""
 
-    arm: ArmStats | None
+    summary: SummaryStats | None
     """Statistics of the units with a value; None if no unit has a value."""
     units: int
     """Units that could have a value."""
-    read: int
+    units_with_rows: int
     """How many units have an event or a table row for the metric.
 
     The other units have no value, or the metric's `missing` value.
     """
-    known: float
+    value_share: float
     """The weighted share of the units that have a value."""
-    ladder: Sequence[float] = ()
+    quantile_limits: Sequence[float] = ()
     """For a quantile: its confidence limit at each number of standard errors in `statistics.RUNGS`."""
     may_be_negative: bool = False
-    undiluted: Sequence[float] = ()
-    """Like `ladder`, but for the worst-case quantile of only the calls that ran the variation's own route.
+    undiluted_limits: Sequence[float] = ()
+    """Like `quantile_limits`, but for the worst-case quantile of only the calls that ran the variation's own route.
 
     Empty if no calls ran other routes.
     """
-    cleared: int = 0
+    units_with_zero: int = 0
     """The number of units whose rows give the value 0, as when a check found no harm."""
-    failed: float = 0.0
+    failed_share: float = 0.0
     """The weighted share of the units that have no row, and had a call that failed or was cancelled."""
-    unserved: float = 0.0
-    """The part of `failed` whose units had no answered call."""
-    lacking: float = 0.0
+    unserved_share: float = 0.0
+    """The part of `failed_share` whose units had no answered call."""
+    missing_field_share: float = 0.0
     """The share of a unit's events that lack the metric's field, on average."""
-    lacking_failed: float = 0.0
-    """The part of `lacking` that the unit's failed and cancelled calls may explain."""
-    further: float = 0.0
+    excused_field_share: float = 0.0
+    """The part of `missing_field_share` that the unit's failed and cancelled calls may explain."""
+    later_call_share: float = 0.0
     """The share of a unit's answered calls that came after its first call, on average over the units with any row."""
-    unreported: float = 0.0
-    surplus: float = 0.0
-    """How far a unit's event count is below (`unreported`) or above (`surplus`) its answered calls, on average.
+    missing_event_share: float = 0.0
+    extra_event_share: float = 0.0
+    """How far a unit's event count is below (missing) or above (extra) its answered calls, on average.
 
-    For example, a unit with 3 events for 4 answered calls contributes 0.25 to `unreported`.
+    For example, a unit with 3 events for 4 answered calls contributes 0.25 to `missing_event_share`.
     """
     identified: tuple[int, int] = (0, 0)
     """For a metric per customer: the number of assigned units that name a customer, and of all assigned units."""
     parts: Sequence["MetricSample"] = ()
     """The numerator and the denominator of a ratio, per unit."""
-    independent: float = 0.0
+    effective_calls: float = 0.0
     """For a quantile of calls: the effective sample size, given that a unit's calls are correlated."""
 
 
@@ -145,7 +145,7 @@ class SourceCoverage:
     gaps: Sequence[tuple[datetime, datetime]] = ()
     """The ranges of entry times for which the source delivered no rows that match a unit."""
     uncovered_units: int = 0
-    has_tail: bool = False
+    has_open_gap: bool = False
     """Whether the last gap reaches to the newest unit."""
     lacks_field: bool = False
     """Whether the source's events still come, but without the metric's field."""
@@ -187,11 +187,11 @@ class MetricStats:
     """The number of days of traffic that the metric's values cover."""
     unread_days: float = 0.0
     """The additional days of the test that may count once workers have read all their events."""
-    entered: int = 0
-    arrivals: float | None = None
+    customers: int = 0
+    new_customers_per_unit: float | None = None
     """For a metric per customer: how many new customers have recently entered per new assigned unit.
 
-    `entered` is the number of customers so far.
+    `customers` is the number of customers so far.
     """
     trend: Sequence[CumulativeSamples] = ()
     segments: Sequence[SegmentSamples] = ()
@@ -199,7 +199,7 @@ class MetricStats:
     """The samples of recent traffic, by the name of the time span, such as `last 3 days`."""
     recent_segments: Sequence[SegmentSamples] = ()
     """The segments in the scope `RECENT_SEGMENTS`."""
-    dominants: Sequence[InfluentialUnit] = ()
+    dominant_units: Sequence[InfluentialUnit] = ()
     alongside: Mapping[str, SamplePair] = field(default_factory=dict)
     """For each other candidate: the samples of the units that entered while both candidates were being tested."""
     usage: UnitUsage = UnitUsage()
@@ -240,11 +240,11 @@ class RequestStats:
     """The share of a unit's requests that failed or were cancelled. Each unit has the same weight."""
     rates: Mapping[str, MetricSample] = field(default_factory=dict)
     """The candidate's rates for which rollback rules can set a threshold: `fallback`, `failure` and `unanswered`."""
-    own_route: float = 1.0
-    control_route: float = 0.0
+    own_route_share: float = 1.0
+    control_route_share: float = 0.0
     """The shares of the candidate's calls that ran its own route, and that ran control's route."""
-    own_route_lately: float = 1.0
-    """Like `own_route`, for the last day."""
+    recent_own_route_share: float = 1.0
+    """Like `own_route_share`, for the last day."""
     latest_unanswered: SamplePair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE)  # noqa: RUF009 - immutable
     latest_fallbacks: MetricSample = EMPTY_SAMPLE
     """The `latest_…` shares cover the candidate's last day of traffic, even if control had no calls on that day."""
@@ -252,7 +252,7 @@ class RequestStats:
     """Whether each variation still gets traffic."""
     quiet_days: ControlAndCandidate[int] = ControlAndCandidate(0, 0)  # noqa: RUF009 - immutable
     """For how many whole days no call has run each variation's route, as far as workers have read."""
-    unreported: float = 0.0
+    unknown_route_share: float = 0.0
     """The share of the candidate's calls that do not say what ran."""
     retried: ControlAndCandidate[float] = ControlAndCandidate(0.0, 0.0)  # noqa: RUF009 - immutable
     """The share of attempts that failed and were retried."""
@@ -357,10 +357,10 @@ class ObservedRelease:
     """How many units entered the phase, by variation; control is first."""
     per_day: Mapping[str, float] = field(default_factory=dict)
     """How many units have recently entered per day, by variation."""
-    first: datetime | None = None
-    last: datetime | None = None
+    first_entry: datetime | None = None
+    last_entry: datetime | None = None
     """When the first and the last unit entered."""
-    trials: Mapping[str, CandidateStats] = field(default_factory=dict)
+    candidates: Mapping[str, CandidateStats] = field(default_factory=dict)
     """By candidate."""
     marks: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     """Units with an outcome, and with each incident, by variation."""
@@ -391,7 +391,7 @@ class ObservedRelease:
     right_now: RecentActivity | None = None
     rollbacks: Sequence[RollbackRecord] = ()
     protection: ProtectionStatus | None = None
-    shares: Sequence[str] = ()
+    share_metrics: Sequence[str] = ()
     """The metrics of the kind `mean` whose values are shares."""
     plan: ObservedPlan | None = None
     has_equal_budget: bool = False

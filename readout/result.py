@@ -289,6 +289,11 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     remedy: str | None = None
     """For an open metric of an A/B test: suggestions for reducing the number of units that it needs."""
 
+    @property
+    def counts_later_visits(self) -> bool:
+        """Whether the metric has a `minimumWindow`, after which a unit's value may still change."""
+        return bool(self.max_window)
+
 
 class SegmentRow(EffectRow, frozen=True, kw_only=True):
     """The readout's first metric in one segment. `attribute` and `value` identify the segment."""

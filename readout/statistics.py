@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from statistics import NormalDist
 from typing import Final, NamedTuple
 
-from contracts.comparison import ArmStats, sequential_boundary, squared_error_margins
+from contracts.comparison import SummaryStats, sequential_boundary, squared_error_margins
 from contracts.flags import Role
 
 SPLIT_LEVEL: Final = 0.01
@@ -162,7 +162,7 @@ class ConfidenceInterval:
 
 
 @dataclass(frozen=True, slots=True)
-class TreatmentEffect:
+class CandidateEffect:
     """The difference between a candidate and control, with its confidence intervals."""
 
     absolute: ConfidenceInterval
@@ -171,7 +171,7 @@ class TreatmentEffect:
 
 
 def mean_bounds(
-    control: ArmStats, candidate: ArmStats, errors: float, rare: float = 0.0
+    control: SummaryStats, candidate: SummaryStats, errors: float, rare: float = 0.0
 ) -> tuple[ErrorBounds, ErrorBounds]:
     """Return how far two means may be off; `squared_error_margins` explains the arguments."""
     control_error, candidate_error = map(math.sqrt, squared_error_margins(control, candidate, errors, rare))
@@ -190,8 +190,8 @@ def quantile_bounds(ladder: Sequence[float], errors: float) -> ErrorBounds:
     return ErrorBounds(ladder[middle], ladder[middle] - ladder[middle - steps], ladder[middle + steps] - ladder[middle])
 
 
-def effect_of(control: ErrorBounds, candidate: ErrorBounds) -> TreatmentEffect:
-    """Combine the limits of two arms, which may be asymmetric.
+def effect_of(control: ErrorBounds, candidate: ErrorBounds) -> CandidateEffect:
+    """Combine the limits of two variations, which may be asymmetric.
 
     The method of variance estimates recovery: Zou and Donner, "Construction of confidence limits about effect
     measures", Statistics in Medicine 27 (2008). With symmetric limits, the relative interval is Fieller's. It excludes
@@ -202,11 +202,11 @@ def effect_of(control: ErrorBounds, candidate: ErrorBounds) -> TreatmentEffect:
     high = difference + math.hypot(control.down, candidate.up)
     absolute = ConfidenceInterval(difference, low, high)
     if abs(control.value) <= max(control.down, control.up):
-        return TreatmentEffect(absolute, None)
+        return CandidateEffect(absolute, None)
 
     relative_low, _ = _fieller(control.value, control.up, candidate.value, candidate.down)
     _, relative_high = _fieller(control.value, control.down, candidate.value, candidate.up)
-    return TreatmentEffect(absolute, ConfidenceInterval(difference / abs(control.value), relative_low, relative_high))
+    return CandidateEffect(absolute, ConfidenceInterval(difference / abs(control.value), relative_low, relative_high))
 
 
 def split_p_value(counts: Sequence[int], shares: Sequence[float], concentration: float = 1_000) -> float:

@@ -83,10 +83,10 @@ class SyntheticMessage:
 class EventFactory:
     """Builds the JSON bodies of one flag's events, with plausible values for its metrics."""
 
-    def __init__(self, rng: random.Random, contract: Contract, treatment: AnswerQuality = GOOD) -> None:
-        """Use the names and routes of the contract; `treatment` is the quality of all variations but control."""
+    def __init__(self, rng: random.Random, contract: Contract, candidate_quality: AnswerQuality = GOOD) -> None:
+        """Use the names and routes of the contract; `candidate_quality` applies to all variations but control."""
         self._rng = rng
-        self._treatment = treatment
+        self._candidate_quality = candidate_quality
         self.contract = contract
         self.unit_name = (contract.assignment_unit or "unit").removesuffix("_id")
         self._metrics: dict[str, list[Metric]] = {}
@@ -167,7 +167,7 @@ class EventFactory:
         }
 
     def _quality(self, variation: str) -> AnswerQuality:
-        return GOOD if variation == self.contract.control else self._treatment
+        return GOOD if variation == self.contract.control else self._candidate_quality
 
     def _value(self, metric: Metric, unit: str, variation: str) -> bool | float:
         rng = self._rng

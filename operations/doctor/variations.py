@@ -11,6 +11,7 @@ from typing import Final
 
 import numpy as np
 
+from contracts.comparison import ControlAndCandidate
 from contracts.durations import HOUR
 from contracts.formatting import percent
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
@@ -20,7 +21,6 @@ from operations.doctor.units import match_id_variants, shared_id
 from readout.decide.proofs.traffic_split import find_ratio_mismatch
 from readout.observe.splits import period_rows
 from readout.statistics import proportions_differ
-from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.history import DeclaredSplit
 from unit_metrics.population.periods import find_periods
 from unit_metrics.population.traffic import ALL_TIME

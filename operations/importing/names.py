@@ -87,6 +87,11 @@ def leaf_name(title: str) -> str:
     return snake_case(title.rpartition(".")[2] if re.fullmatch(r"\w+(\.[^\W\d]\w+)+", title) else title)
 
 
+def looks_like_metric(title: str) -> bool:
+    """Return whether a column's title is a usual name of a metric, such as `cost` or `latency`."""
+    return any(metric_defaults(title))
+
+
 def metric_defaults(title: str) -> MetricDefaults:
     """Return what a name implies. With any unknown word, as in `cost_savings` or `not_solved`, it implies nothing."""
     for words, defaults in _DEFAULTS_BY_NAME.items():

@@ -65,7 +65,7 @@ class TableShape:
         def may_be_label(column: SheetColumn) -> bool:
             if column not in numbers:
                 return True
-            return not any(names.metric_defaults(column.title)) and self._is_whole(numbers[column].reading.value)
+            return not names.looks_like_metric(column.title) and self._is_whole(numbers[column].reading.value)
 
         return [column for column in self.layout.other_columns if column not in metrics and may_be_label(column)]
 

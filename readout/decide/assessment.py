@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from functools import cached_property
 from typing import Final
 
-from contracts.comparison import tuned_to
+from contracts.comparison import ControlAndCandidate, tuned_to
 from contracts.errors import EvidenceError
 from contracts.flag_files import State
 from contracts.flags import Contract, Metric, RatioMetric
@@ -17,13 +17,12 @@ from readout.decide.forecast import SampleSizeForecast
 from readout.decide.objections import ReleaseObjection
 from readout.decide.remedies import suggest_remedy
 from readout.decide.rows import metric_row, segment_row
-from readout.decide.verdicts import MetricJudgement, VerdictContext, judge
+from readout.decide.verdicts import MetricVerdict, VerdictContext, judge
 from readout.format import round_significant, to_second
 from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, metrics_by_role
 from readout.result import EffectTrend, MetricRow, SegmentRow, TrendPoint, UnitDeficit, Verdict
 from readout.statistics import ConfidenceLevel, ErrorBudget
 from readout.thresholds import DAY_TOLERANCE, MAX_SOURCE_DELAY, MAX_UNRELAYED_SHARE
-from unit_metrics.population.cohort import ControlAndCandidate
 
 _MAX_MAGNITUDE: Final = 1e60
 
@@ -37,14 +36,14 @@ class CandidateAssessment:
     names: ControlAndCandidate[str]
 
     @property
-    def trial(self) -> CandidateStats:
-        return self.observed.trials[self.names.candidate]
+    def stats(self) -> CandidateStats:
+        return self.observed.candidates[self.names.candidate]
 
     @cached_property
     def budget(self) -> ErrorBudget:
         observed = self.observed
         return ErrorBudget(
-            candidates=len(observed.trials),
+            candidates=len(observed.candidates),
             metrics=len(self.contract.all_metrics),
             tuned_to=tuned_to(self.contract),
             has_planned_end=observed.planned_end is not None,
@@ -57,14 +56,14 @@ class CandidateAssessment:
         return [metric for metric in metrics_by_role(self.contract) if metric.role != "other"]
 
     @cached_property
-    def judgements(self) -> dict[str, MetricJudgement]:
+    def verdicts(self) -> dict[str, MetricVerdict]:
         return {
-            metric.name: self._judge(metric, self.trial.metrics[metric.name])
+            metric.name: self._judge(metric, self.stats.metrics[metric.name])
             for metric in metrics_by_role(self.contract)
         }
 
     def verdict(self, metric: Metric | RatioMetric) -> Verdict:
-        return self.judgements[metric.name].ruling.verdict
+        return self.verdicts[metric.name].name
 
     @property
     def primary(self) -> Metric | RatioMetric | None:
@@ -73,7 +72,7 @@ class CandidateAssessment:
     @property
     def is_concurrent(self) -> bool:
         """Whether control and the candidate ever got units at the same time."""
-        return any(period.weight for period in self.trial.periods)
+        return any(period.weight for period in self.stats.periods)
 
     @property
     def is_comparable(self) -> bool:
@@ -115,12 +114,12 @@ class CandidateAssessment:
 
     @property
     def gains_units(self) -> bool:
-        return not self.is_decided and all(self.trial.calls.is_running) and self.observed.imported is None
+        return not self.is_decided and all(self.stats.calls.is_running) and self.observed.imported is None
 
     @property
     def has_final_analysis(self) -> bool:
         """Whether the final analysis has taken place, with enough units."""
-        final = self.trial.metrics[self.primary.name].final if self.primary else None
+        final = self.stats.metrics[self.primary.name].final if self.primary else None
         if self.primary is None or final is None:
             return False
         has_values = all(has_enough_values(sample, self.primary) for sample in final)
@@ -130,10 +129,10 @@ class CandidateAssessment:
     def unit_deficit(self) -> UnitDeficit | None:
         """The variation that is furthest below `minimumUnits`; None if both variations have enough units."""
         minimum = self._minimum_units
-        count = min(self.trial.units)
+        count = min(self.stats.units)
         if count >= minimum:
             return None
-        variation = self.names[self.trial.units.index(count)]
+        variation = self.names[self.stats.units.index(count)]
         return UnitDeficit(variation, count, minimum, self._forecast.time_to_gain(variation, minimum - count))
 
     @cached_property
@@ -141,12 +140,12 @@ class CandidateAssessment:
         """When the primary metric's values will cover `minimumDays` of traffic; None if they already do."""
         if self.primary is None:
             return None
-        days = self.trial.metrics[self.primary.name].days
+        days = self.stats.metrics[self.primary.name].days
         if self.has_minimum_days(days):
             return None
 
         as_of = self.observed.as_of
-        first_value = (self.observed.first or as_of) + timedelta(microseconds=self.primary.window.minimum)
+        first_value = (self.observed.first_entry or as_of) + timedelta(microseconds=self.primary.window.minimum)
         return to_second(max(as_of, first_value) + timedelta(days=self._minimum_days - days))
 
     def has_minimum_days(self, days: float) -> bool:
@@ -158,9 +157,9 @@ class CandidateAssessment:
         """Return an objection whose figures include the names of the two variations."""
         return ReleaseObjection(cause, self.names._asdict() | figures, metrics, breaks)
 
-    def judge_subgroup(self, metric: Metric | RatioMetric, pair: SamplePair, level: ConfidenceLevel) -> MetricJudgement:
+    def judge_subgroup(self, metric: Metric | RatioMetric, pair: SamplePair, level: ConfidenceLevel) -> MetricVerdict:
         """Judge a metric for a subgroup of the units, such as a segment, with the metric's usual margin."""
-        standard = ComparisonCriteria(level, contrast=self.trial.metrics[metric.name].contrast)
+        standard = ComparisonCriteria(level, contrast=self.stats.metrics[metric.name].contrast)
         return judge(metric, MetricStats(pair), standard, self.subgroup_context)
 
     @cached_property
@@ -174,30 +173,30 @@ class CandidateAssessment:
         )
 
     def row(self, metric: Metric | RatioMetric) -> MetricRow:
-        return self._row(metric, self.judgements[metric.name])
+        return self._row(metric, self.verdicts[metric.name])
 
     def clean_row(self, metric: Metric | RatioMetric) -> MetricRow:
         """Return the row of the readout's first metric, computed only from the units that had no incident."""
         stats = replace(
-            self.trial.metrics[metric.name], overall=self.trial.clean, declared=None, final=None, dominants=()
+            self.stats.metrics[metric.name], overall=self.stats.clean, declared=None, final=None, dominant_units=()
         )
         return self._row(metric, self._judge(metric, stats))
 
     def segment_rows(self, metric: Metric | RatioMetric) -> Iterator[SegmentRow]:
         level = self.budget.segments(self.segment_count)
-        for segment in self.trial.metrics[metric.name].segments:
+        for segment in self.stats.metrics[metric.name].segments:
             yield segment_row(metric, self.names.candidate, self.judge_subgroup(metric, segment.pair, level), segment)
 
     @property
     def segment_count(self) -> int:
         """The number of segment comparisons over all metrics, for the multiple-testing correction."""
-        return sum(len(stats.segments) for stats in self.trial.metrics.values())
+        return sum(len(stats.segments) for stats in self.stats.metrics.values())
 
     def trends(self) -> Iterator[EffectTrend]:
         """Yield for each metric how its effect has developed."""
         for metric in metrics_by_role(self.contract):
             points = []
-            for point in self.trial.metrics[metric.name].trend:
+            for point in self.stats.metrics[metric.name].trend:
                 if effect := compare(point.pair, metric, self.criteria(metric)).effect:
                     figures = map(
                         round_significant, (effect.absolute.estimate, effect.absolute.low, effect.absolute.high)
@@ -208,7 +207,7 @@ class CandidateAssessment:
     def count_relay_losses(self, metric: Metric | RatioMetric) -> int:
         """Return how many of a metric's records the relay lost; 0 if they are too few to matter."""
         lost = max(self.observed.losses.unrelayed_readings.get(part.name, 0) for part in metric.parts)
-        read = sum(sample.read for sample in self.trial.metrics[metric.name].overall)
+        read = sum(sample.units_with_rows for sample in self.stats.metrics[metric.name].overall)
         return lost if lost > MAX_UNRELAYED_SHARE * read else 0
 
     def criteria(self, metric: Metric | RatioMetric) -> ComparisonCriteria:
@@ -216,13 +215,13 @@ class CandidateAssessment:
         return ComparisonCriteria(
             level=self.budget.metric(metric.role),
             limit=self.budget.guardrail_limit if metric.role == "guardrail" else None,
-            contrast=self.trial.metrics[metric.name].contrast,
+            contrast=self.stats.metrics[metric.name].contrast,
             exposed=self._exposed_shares,
         )
 
-    def _judge(self, metric: Metric | RatioMetric, stats: MetricStats) -> MetricJudgement:
-        first = self.observed.first
-        last = self.observed.last
+    def _judge(self, metric: Metric | RatioMetric, stats: MetricStats) -> MetricVerdict:
+        first = self.observed.first_entry
+        last = self.observed.last_entry
         circumstances = replace(
             self.subgroup_context,
             has_unequal_refusals=self.has_unequal_refusals or self.count_relay_losses(metric) > 0,
@@ -235,11 +234,11 @@ class CandidateAssessment:
             final = replace(standard, level=self.budget.final)
         return judge(metric, stats, standard, circumstances, final if self.has_final_analysis else None)
 
-    def _row(self, metric: Metric | RatioMetric, judgement: MetricJudgement) -> MetricRow:
-        stats = self.trial.metrics[metric.name]
-        comparison = judgement.comparison
-        is_open = judgement.ruling.verdict in {"open", "too_few"}
-        needs_remedy = judgement.is_inconclusive and self.observed.phase == "ab"
+    def _row(self, metric: Metric | RatioMetric, verdict: MetricVerdict) -> MetricRow:
+        stats = self.stats.metrics[metric.name]
+        comparison = verdict.comparison
+        is_open = verdict.name in {"open", "too_few"}
+        needs_remedy = verdict.is_inconclusive and self.observed.phase == "ab"
         needs_sample_size = is_open and self.observed.imported is not None
         ready_at = self._forecast.ready_at(metric, stats, comparison) if is_open else None
         units_needed = self._forecast.units_needed(metric, stats, comparison) if needs_sample_size else None
@@ -247,7 +246,7 @@ class CandidateAssessment:
         return metric_row(
             metric,
             self.names.candidate,
-            judgement,
+            verdict,
             stats,
             chosen_later=metric.name in self.observed.chosen_later,
             is_provisional=self.observed.phase != "ab",
@@ -282,15 +281,15 @@ def state_of(contract: Contract, observed: ObservedRelease) -> State | None:
 def assess(contract: Contract, observed: ObservedRelease, control: str) -> list[CandidateAssessment]:
     """Return the assessment of each candidate."""
     _check_magnitudes(observed)
-    return [CandidateAssessment(contract, observed, ControlAndCandidate(control, name)) for name in observed.trials]
+    return [CandidateAssessment(contract, observed, ControlAndCandidate(control, name)) for name in observed.candidates]
 
 
 def _check_magnitudes(observed: ObservedRelease) -> None:
     """Raise EvidenceError for values whose squares would overflow."""
-    for trial in observed.trials.values():
-        for name, stats in trial.metrics.items():
-            arms = [sample.arm for sample in stats.overall if sample.arm]
-            if any(max(abs(arm.value), arm.variance**0.5) > _MAX_MAGNITUDE for arm in arms):
+    for candidate_stats in observed.candidates.values():
+        for name, stats in candidate_stats.metrics.items():
+            summaries = [sample.summary for sample in stats.overall if sample.summary]
+            if any(max(abs(summary.value), summary.variance**0.5) > _MAX_MAGNITUDE for summary in summaries):
                 raise EvidenceError(
                     f"the values of {name} are too large to compare; find the service that publishes them, and take "
                     "the metric out of the flag file until that is fixed"

@@ -10,22 +10,21 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from contracts.comparison import ArmStats, units_needed
+from contracts.comparison import ControlAndCandidate, SummaryStats, units_needed
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.margins import DEFAULT_MARGIN, Margin
 from readout.decide.missing_data import MissingData, find_missing_data
 from readout.decide.optional_values import among_respondents
 from readout.observed import MetricSample, SamplePair
 from readout.statistics import (
+    CandidateEffect,
     ConfidenceInterval,
     ConfidenceLevel,
-    TreatmentEffect,
     effect_of,
     mean_bounds,
     quantile_bounds,
 )
 from readout.thresholds import MIN_CONTRAST, MIN_VALUES_IN_TAIL
-from unit_metrics.population.cohort import ControlAndCandidate
 
 IntervalFinding = Literal["worse", "open", "as_good", "better"]
 """What an interval shows, from worst to best. `readout.decide.verdicts` decides whether the finding is reliable."""
@@ -63,7 +62,7 @@ class MetricComparison:
     margin: Margin
     """The non-inferiority margin. It is absolute if control is too close to 0 for a relative margin."""
     missing_data: Sequence[MissingData]
-    effect: TreatmentEffect | None = None
+    effect: CandidateEffect | None = None
     """None if either variation has fewer than two values."""
     loss: float | None = None
     """How much worse the candidate could still be, in the unit of `margin`; negative if it is surely better."""
@@ -79,7 +78,7 @@ class MetricComparison:
     @property
     def absolute_margin(self) -> float:
         """The margin in the metric's own unit."""
-        return self.margin.in_unit_of(_arm(self.pair.control).value)
+        return self.margin.in_unit_of(_summary(self.pair.control).value)
 
 
 def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: ComparisonCriteria) -> MetricComparison:
@@ -89,7 +88,7 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
     pair = among_respondents(pair, metric)
     missing_data = find_missing_data(pair, metric, criteria.level.alpha, criteria.exposed)
     margin = metric.margin or DEFAULT_MARGIN
-    control, candidate = map(_arm, pair)
+    control, candidate = map(_summary, pair)
     min_count = min(control.count, candidate.count)
     if min_count < 2:  # noqa: PLR2004 - no variance
         return MetricComparison(pair, margin, missing_data)
@@ -152,7 +151,7 @@ def falls_behind(subgroup: MetricComparison, metric: Metric | RatioMetric, overa
     """
     if subgroup.effect is None:
         return False
-    scale = abs(_arm(subgroup.pair.control).value)
+    scale = abs(_summary(subgroup.pair.control).value)
     if overall is None or overall.effect is None or (overall.margin.is_relative and not scale):
         return subgroup.effect.absolute.towards(metric.goal).high < 0
 
@@ -168,29 +167,29 @@ def has_margin(metric: Metric | RatioMetric) -> bool:
 
 def has_enough_values(sample: MetricSample, metric: Metric | RatioMetric) -> bool:
     """Return whether a variation has enough values for a verdict. A quantile also needs values in its tail."""
-    units = _arm(sample).count
+    units = _summary(sample).count
     if not metric.quantile:
         return units >= units_needed(metric.kind)
     if metric.per_call and units >= units_needed("quantile"):
         return True
 
     needed_for_tail = round(MIN_VALUES_IN_TAIL / min(metric.quantile, 1 - metric.quantile))
-    return units >= units_needed("mean") and max(units, sample.independent) >= needed_for_tail
+    return units >= units_needed("mean") and max(units, sample.effective_calls) >= needed_for_tail
 
 
-def _estimate(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceLevel) -> TreatmentEffect:
+def _estimate(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceLevel) -> CandidateEffect:
     """Return the effect with its confidence limits; each side needs two values."""
-    control, candidate = map(_arm, pair)
+    control, candidate = map(_summary, pair)
     errors = level.critical_value(control.count + candidate.count)
-    if pair.control.ladder and pair.candidate.ladder:
-        return effect_of(*(quantile_bounds(sample.ladder, errors) for sample in pair))
+    if pair.control.quantile_limits and pair.candidate.quantile_limits:
+        return effect_of(*(quantile_bounds(sample.quantile_limits, errors) for sample in pair))
 
     rare = max(_typical_reading(sample, metric) for sample in pair)
     return effect_of(*mean_bounds(control, candidate, errors, rare))
 
 
 def _improvement(
-    effect: TreatmentEffect, metric: Metric | RatioMetric, margin: Margin, scale: float = 1
+    effect: CandidateEffect, metric: Metric | RatioMetric, margin: Margin, scale: float = 1
 ) -> ConfidenceInterval:
     """Return an effect as an improvement: relative to control if the margin is relative, and otherwise absolute.
 
@@ -209,28 +208,30 @@ def _undiluted_pair(pair: SamplePair) -> SamplePair | None:
 
     Returns None if no variation ran a mix of routes.
     """
-    if not any(sample.undiluted for sample in pair):
+    if not any(sample.undiluted_limits for sample in pair):
         return None
-    return ControlAndCandidate(*(replace(sample, ladder=sample.undiluted or sample.ladder) for sample in pair))
+    return ControlAndCandidate(
+        *(replace(sample, quantile_limits=sample.undiluted_limits or sample.quantile_limits) for sample in pair)
+    )
 
 
-def _arm(sample: MetricSample) -> ArmStats:
-    return sample.arm or ArmStats(0, 0.0, 0.0)
+def _summary(sample: MetricSample) -> SummaryStats:
+    return sample.summary or SummaryStats(0, 0.0, 0.0)
 
 
-def _with_bad_end_of(lenient: TreatmentEffect, strict: TreatmentEffect, goal: str) -> TreatmentEffect:
+def _with_bad_end_of(lenient: CandidateEffect, strict: CandidateEffect, goal: str) -> CandidateEffect:
     def combine(bad: ConfidenceInterval, good: ConfidenceInterval) -> ConfidenceInterval:
         if goal == "increase":
             return ConfidenceInterval(good.estimate, bad.low, good.high)
         return ConfidenceInterval(good.estimate, good.low, bad.high)
 
     relative = combine(lenient.relative, strict.relative) if lenient.relative and strict.relative else None
-    return TreatmentEffect(combine(lenient.absolute, strict.absolute), relative)
+    return CandidateEffect(combine(lenient.absolute, strict.absolute), relative)
 
 
-def _clip_to_possible_range(effect: TreatmentEffect, pair: SamplePair, metric: Metric | RatioMetric) -> TreatmentEffect:
+def _clip_to_possible_range(effect: CandidateEffect, pair: SamplePair, metric: Metric | RatioMetric) -> CandidateEffect:
     """Cut the limits where the candidate's value would be below 0, or a proportion above 1."""
-    control = _arm(pair.control).value
+    control = _summary(pair.control).value
     is_proportion = metric.kind == "proportion"
     is_non_negative = is_proportion or not any(sample.may_be_negative for sample in pair)
     lowest = -control if is_non_negative else -math.inf
@@ -241,7 +242,7 @@ def _clip_to_possible_range(effect: TreatmentEffect, pair: SamplePair, metric: M
             interval.estimate, max(interval.low, lowest / scale), min(interval.high, highest / scale)
         )
 
-    return TreatmentEffect(cut(effect.absolute, 1), cut(effect.relative, abs(control)) if effect.relative else None)
+    return CandidateEffect(cut(effect.absolute, 1), cut(effect.relative, abs(control)) if effect.relative else None)
 
 
 def _typical_reading(sample: MetricSample, metric: Metric | RatioMetric) -> float:
@@ -249,12 +250,14 @@ def _typical_reading(sample: MetricSample, metric: Metric | RatioMetric) -> floa
 
     For a rare event such as a refund, this estimates how much one more occurrence would add to the total.
     """
-    arm = _arm(sample)
+    summary = _summary(sample)
     if metric.kind == "proportion":
         # A unit's value is normally 0 or 1, so one more occurrence adds 1. If later visits count, a unit's value is a
         # share of its visits instead, and the typical size of that share is E[x²] / E[x].
-        share = min(arm.value, 1 - arm.value)
-        return min(share + arm.variance / share, 1) if metric.window.grows and share > 0 else 1
-    if not sample.read:
+        share = min(summary.value, 1 - summary.value)
+        return min(share + summary.variance / share, 1) if metric.window.grows and share > 0 else 1
+    if not sample.units_with_rows:
         return 0.0
-    return math.sqrt(arm.variance * sample.units * sample.known / sample.read) or abs(arm.value)
+    return math.sqrt(summary.variance * sample.units * sample.value_share / sample.units_with_rows) or abs(
+        summary.value
+    )

@@ -75,7 +75,7 @@ def advise(assessment: CandidateAssessment, proofs: Sequence[Proof]) -> Candidat
 
     adviser = _Adviser(assessment, proofs, STATE_POLICIES[assessment.state])
     harm = adviser.on_harm()
-    is_in_use = assessment.trial.calls.is_running.candidate and not assessment.observed.is_superseded
+    is_in_use = assessment.stats.calls.is_running.candidate and not assessment.observed.is_superseded
     if harm and (is_in_use or not assessment.is_decided):
         return harm
 
@@ -129,7 +129,7 @@ class _Adviser:
         reasons = [*self._verdict_reasons(worse), *reasons_of(assessment, broken)]
         if not reasons:
             return None
-        if not assessment.trial.calls.is_running.candidate:
+        if not assessment.stats.calls.is_running.candidate:
             reasons += self._reasons_for("stopped")
 
         is_sound = not any(objection.rule in _DATA_INTEGRITY_RULES for objection in broken)
@@ -143,7 +143,7 @@ class _Adviser:
         if self.stage.good is None:
             return CandidateAdvice(None, [])
         halt = find_halt(assessment)
-        if halt and (assessment.is_decided or not assessment.trial.calls.is_running.candidate):
+        if halt and (assessment.is_decided or not assessment.stats.calls.is_running.candidate):
             return self._after_halt(halt)
 
         is_internal = assessment.state == "internal"
@@ -166,7 +166,7 @@ class _Adviser:
         if self.stage.good is None or any(reason.rule == "import" for reason in blockers):
             return CandidateAdvice(None, reasons)
         if not blockers:
-            is_rolled_out = not assessment.trial.calls.is_running.control
+            is_rolled_out = not assessment.stats.calls.is_running.control
             return CandidateAdvice("make_default" if is_rolled_out else self.stage.good, reasons)
         if assessment.has_final_analysis and not self._has_gain:
             return self._after_halt(EnrolmentHalt(assessment.objection("final_analysis")), reasons)
@@ -180,24 +180,24 @@ class _Adviser:
 
     def _offer_choice(self, blockers: Sequence[ReasonRow]) -> list[ReasonRow]:
         """Return reasons that leave the choice to the owner, if only inconclusive guardrails prevent a win."""
-        judgements = self.assessment.judgements
+        verdicts = self.assessment.verdicts
         if not self._has_gain or any(blocker.rule not in {"open", "dominant"} for blocker in blockers):
             return []
         names = [blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric]
-        if not all(judgements[name].is_inconclusive for name in names):
+        if not all(verdicts[name].is_inconclusive for name in names):
             return []
         return [*self._gains(), *reasons_of(self.assessment, [self.assessment.objection("open_guardrail", names)])]
 
     def is_cleaned_up(self, *, is_harmful: bool) -> bool:
         """Return whether the losing variation is out of use."""
-        quiet_days = self.assessment.trial.calls.quiet_days
+        quiet_days = self.assessment.stats.calls.quiet_days
         if quiet_days.control:
             return True
         return bool(quiet_days.candidate and (is_harmful or self._blockers()))
 
     def after_cleanup(self) -> CandidateAdvice:
         assessment = self.assessment
-        quiet_days = assessment.trial.calls.quiet_days
+        quiet_days = assessment.stats.calls.quiet_days
         unused = assessment.names.candidate if quiet_days.candidate > quiet_days.control else assessment.names.control
         results = [
             metric for metric in assessment.deciding_metrics if assessment.verdict(metric) in {"better", "worse"}
@@ -254,7 +254,7 @@ class _Adviser:
         if assessment.runs_until:
             cause = "too_young" if assessment.gains_units else "too_short"
             yield from self._reasons_for(
-                cause, days=assessment.trial.metrics[primary.name].days, date=assessment.runs_until
+                cause, days=assessment.stats.metrics[primary.name].days, date=assessment.runs_until
             )
 
     def _canary_blockers(self) -> Iterator[ReasonRow]:
@@ -263,8 +263,8 @@ class _Adviser:
         if not assessment.is_concurrent:
             yield from self._objections_to(["assignment"])
 
-        first = assessment.observed.first
-        last = assessment.observed.last
+        first = assessment.observed.first_entry
+        last = assessment.observed.last_entry
         planned = assessment.observed.plan.canary_time if assessment.observed.plan else None
         if first and last and last - first < (planned or MIN_CANARY_TIME):
             length = duration(planned / timedelta(microseconds=1)) if planned else "a whole day"
@@ -274,7 +274,7 @@ class _Adviser:
             f"{plain(metric.name)} ({change(assessment.row(metric))})"
             for metric in assessment.deciding_metrics
             if looks_worse(
-                compare(assessment.trial.metrics[metric.name].overall, metric, ComparisonCriteria(CANARY_HARM_LEVEL)),
+                compare(assessment.stats.metrics[metric.name].overall, metric, ComparisonCriteria(CANARY_HARM_LEVEL)),
                 metric,
             )
         ]

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
+from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
 from readout.decide.comparison import MetricComparison
 from readout.decide.plan import IntervalDesign, units_to_show
@@ -10,7 +11,6 @@ from readout.format import to_second
 from readout.observed import MetricStats, ObservedRelease
 from readout.statistics import ConfidenceLevel, ErrorBudget
 from readout.thresholds import MAX_FORECAST_DAYS, MAX_HOLIDAY, MIN_CONTRAST
-from unit_metrics.population.cohort import ControlAndCandidate
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class SampleSizeForecast:
             return None
 
         needed = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))
-        values = sum(sample.arm.count for sample in stats.overall if sample.arm)
+        values = sum(sample.summary.count for sample in stats.overall if sample.summary)
         waits_for_units = not comparison.has_enough or (needed or 0) > values
         last_entry = self._last_entry(stats, needed) if waits_for_units else None
 
@@ -48,16 +48,20 @@ class SampleSizeForecast:
     ) -> int | None:
         """Return the total units of both variations that are needed to show that a metric is within its margin."""
         values = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))
-        arms = [sample.arm for sample in stats.overall if sample.arm]
-        return round(values / sum(arm.count for arm in arms) * sum(self._units)) if values else None
+        summaries = [sample.summary for sample in stats.overall if sample.summary]
+        return round(values / sum(summary.count for summary in summaries) * sum(self._units)) if values else None
 
     def time_to_gain(self, variation: str, missing: float) -> datetime | None:
         """Return when a variation will have gained the `missing` units."""
-        trial = self.observed.trials[self.names.candidate]
-        if not self.gains_units or not trial.periods or max(trial.calls.quiet_days) >= MAX_HOLIDAY.days:
+        candidate_stats = self.observed.candidates[self.names.candidate]
+        if (
+            not self.gains_units
+            or not candidate_stats.periods
+            or max(candidate_stats.calls.quiet_days) >= MAX_HOLIDAY.days
+        ):
             return None
 
-        latest = trial.periods[-1]  # assume that its split continues
+        latest = candidate_stats.periods[-1]  # assume that its split continues
         variation_units = latest.units if variation == self.names.candidate else latest.control_units
         share = variation_units / max(latest.units + latest.control_units, 1)
         per_day = share * sum(self.observed.per_day.get(name, 0) for name in self.names)
@@ -67,17 +71,18 @@ class SampleSizeForecast:
 
     @property
     def _units(self) -> ControlAndCandidate[int]:
-        return self.observed.trials[self.names.candidate].units
+        return self.observed.candidates[self.names.candidate].units
 
     def _last_entry(self, stats: MetricStats, needed: int | None) -> datetime | None:
         """Return when enough units will have entered to give a metric the `needed` number of values."""
-        known = stats.overall.control.known
-        values_per_unit = known * (1 if stats.arrivals is None else stats.arrivals)
+        known = stats.overall.control.value_share
+        values_per_unit = known * (1 if stats.new_customers_per_unit is None else stats.new_customers_per_unit)
         if needed is None or not values_per_unit:
             return None
 
         expected_values = (
-            sum(sample.arm.count for sample in stats.overall if sample.arm) + stats.coverage.pending_units * known
+            sum(sample.summary.count for sample in stats.overall if sample.summary)
+            + stats.coverage.pending_units * known
         )
         share = self._units.candidate / sum(self._units)
         return self.time_to_gain(self.names.candidate, max(needed - expected_values, 0) / values_per_unit * share)
@@ -89,8 +94,8 @@ class SampleSizeForecast:
 
         This assumes no true difference. If the metric is still open at that size, it assumes the observed effect.
         """
-        control = stats.overall.control.arm
-        candidate = stats.overall.candidate.arm
+        control = stats.overall.control.summary
+        candidate = stats.overall.candidate.summary
         if control is None or candidate is None or not all(self._units):
             return None
         if stats.contrast < MIN_CONTRAST or stats.coverage.problem:

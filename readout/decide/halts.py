@@ -18,7 +18,7 @@ class EnrolmentHalt(NamedTuple):
 
 def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
     """Return why a comparison gets no new units; None if it still gets new units."""
-    calls = assessment.trial.calls
+    calls = assessment.stats.calls
     if assessment.is_decided:
         return EnrolmentHalt(
             assessment.objection("test_ended" if assessment.observed.phase == "ab" else "never_tested")
@@ -29,7 +29,9 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
         return EnrolmentHalt(assessment.objection("idle_flag", days=days))
 
     # A candidate that stops while other candidates are still tested was dropped.
-    was_dropped = any(all(trial.calls.is_running) for trial in assessment.observed.trials.values())
+    was_dropped = any(
+        all(candidate_stats.calls.is_running) for candidate_stats in assessment.observed.candidates.values()
+    )
     for name, is_running, days in zip(assessment.names, calls.is_running, calls.quiet_days, strict=True):
         if is_running:
             continue
@@ -44,18 +46,18 @@ def awaits_values(assessment: CandidateAssessment) -> bool:
 
     It waits if metric values are outstanding, or if events that workers have yet to read may satisfy `minimumDays`.
     """
-    last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
+    last = max((period.until for period in assessment.stats.periods if period.weight), default=None)
     if last is None or assessment.observed.imported is not None:
         return False
 
     for metric in assessment.deciding_metrics:
-        stats = assessment.trial.metrics[metric.name]
+        stats = assessment.stats.metrics[metric.name]
         coverage = stats.coverage
         overdue = assessment.observed.as_of - last - timedelta(microseconds=metric.window.minimum)
         may_reach_minimum_days = assessment.runs_until is not None and assessment.has_minimum_days(
             stats.days + stats.unread_days
         )
-        is_behind = coverage.has_tail or may_reach_minimum_days
+        is_behind = coverage.has_open_gap or may_reach_minimum_days
         if (coverage.pending_units and overdue < MAX_SOURCE_DELAY) or (is_behind and overdue < REPAIR_TIME):
             return True
     return False

@@ -19,7 +19,9 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal, NamedTuple
 
 from contracts.aggregates import aggregate_traits
+from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
+from contracts.metric_traits import is_expected_per_request, is_expense
 from readout.decide.optional_values import is_optional
 from readout.observed import MetricSample, SamplePair
 from readout.statistics import proportions_differ, rates_differ
@@ -31,9 +33,6 @@ from readout.thresholds import (
     NEARLY_ALL_SHARE,
     WORST_CASE_DEVIATIONS,
 )
-from unit_metrics.population.cohort import ControlAndCandidate
-from unit_metrics.population.values import is_expense
-from unit_metrics.query.metrics import is_expected_per_request
 
 _ROUNDING_ERROR: Final = 1e-9
 
@@ -176,7 +175,7 @@ class _CompletenessCheck:
         reference_values, reference_units = _count_values_and_units(self.reference)
         unit_counts = [units, reference_units]
 
-        shares = DataShares(self.sample.known, self.reference.known)
+        shares = DataShares(self.sample.value_share, self.reference.value_share)
         excused = 0 if self.is_candidate else self._extra_failures
         gap = shares.gap - excused - self._shared_loss
         if gap > _ROUNDING_ERROR and proportions_differ([values, reference_values], unit_counts, self.alpha):
@@ -185,9 +184,9 @@ class _CompletenessCheck:
             return
 
         # If control lacks values only after failed calls, a candidate that never fails should have all its values.
-        if self.is_candidate and self.reference.known + self.reference.unserved >= COMPLETE_SHARE:
-            avoided_failures = max(self.reference.unserved - self.sample.failed, 0)
-            shares = DataShares(self.sample.known, self.reference.known + avoided_failures)
+        if self.is_candidate and self.reference.value_share + self.reference.unserved_share >= COMPLETE_SHARE:
+            avoided_failures = max(self.reference.unserved_share - self.sample.failed_share, 0)
+            shares = DataShares(self.sample.value_share, self.reference.value_share + avoided_failures)
             expected_values = round(shares.expected * reference_units)
             gap = shares.gap - self._shared_loss
             if gap > _ROUNDING_ERROR and proportions_differ([values, expected_values], unit_counts, self.alpha):
@@ -198,11 +197,13 @@ class _CompletenessCheck:
 
         Every unit has a value for such a metric, so this compares the shares of units that have an event.
         """
-        with_events = [self.sample.read, self.reference.read]
+        with_events = [self.sample.units_with_rows, self.reference.units_with_rows]
         units = [self.sample.units, self.reference.units]
-        shares = DataShares(self.sample.read / self.sample.units, self.reference.read / self.reference.units)
+        shares = DataShares(
+            self.sample.units_with_rows / self.sample.units, self.reference.units_with_rows / self.reference.units
+        )
 
-        if not self.sample.read:
+        if not self.sample.units_with_rows:
             # If the events report harm, a variation without any events may simply have caused no harm.
             is_result = self._reads_guardrail or (self.metric.goal == "decrease" and not self.is_candidate)
             expects_events = self._should_report_every_unit or not is_result
@@ -221,11 +222,13 @@ class _CompletenessCheck:
 
     def _check_fields(self) -> Iterator[MissingData]:
         """Look for events without the metric's field. A sum with missing terms looks like a small sum."""
-        excused = 0 if self.is_candidate else max(self.sample.lacking_failed - self.reference.lacking_failed, 0)
-        shares = DataShares(1 - self.sample.lacking + excused, 1 - self.reference.lacking)
+        excused = (
+            0 if self.is_candidate else max(self.sample.excused_field_share - self.reference.excused_field_share, 0)
+        )
+        shares = DataShares(1 - self.sample.missing_field_share + excused, 1 - self.reference.missing_field_share)
         expects_field = not self._has_default_value or shares.expected >= EXPECTED_SHARE
 
-        with_events = [self.sample.read, self.reference.read]
+        with_events = [self.sample.units_with_rows, self.reference.units_with_rows]
         without_field = [round((1 - share) * count) for share, count in zip(shares, with_events, strict=True)]
         if not (expects_field and shares.gap > 0 and proportions_differ(without_field, with_events, self.alpha)):
             return
@@ -243,27 +246,32 @@ class _CompletenessCheck:
         """
         is_per_request = all(map(is_expected_per_request, self.metric.parts))
         expects_events = self._should_report_every_unit or not self._has_default_value
-        if not (is_per_request and expects_events and self.sample.further and _has_event_per_call(self.reference)):
+        if not (
+            is_per_request and expects_events and self.sample.later_call_share and _has_event_per_call(self.reference)
+        ):
             return
 
         samples = (self.sample, self.reference)
-        shares = DataShares(*(1 - sample.unreported / sample.further for sample in samples))
-        unreported = [round(sample.unreported * sample.read) for sample in samples]
-        later_calls = [round(sample.further * sample.read) for sample in samples]
+        shares = DataShares(*(1 - sample.missing_event_share / sample.later_call_share for sample in samples))
+        unreported = [round(sample.missing_event_share * sample.units_with_rows) for sample in samples]
+        later_calls = [round(sample.later_call_share * sample.units_with_rows) for sample in samples]
 
         # A small gap is tolerated: if outcomes are slower, the end of the window cuts off a few more of them.
         if shares.actual < EXPECTED_SHARE * shares.expected and proportions_differ(unreported, later_calls, self.alpha):
-            yield self._report("calls", shares, self._bound_missing_readings(self.sample.further * shares.gap))
+            yield self._report("calls", shares, self._bound_missing_readings(self.sample.later_call_share * shares.gap))
 
     def _check_amounts(self) -> Iterator[MissingData]:
         """Look for a cost or a time that is always 0. Gateways report 0 for a model that they have no price for."""
         is_amount = isinstance(self.metric, Metric) and self.metric.kind != "proportion" and not self.metric.where
         zero_looks_good = self.is_candidate and self.metric.goal == "decrease" and not self._has_default_value
-        if not (is_amount and zero_looks_good) or min(self.sample.read, self.reference.read) < MIN_UNITS_FOR_ABSENCE:
+        if (
+            not (is_amount and zero_looks_good)
+            or min(self.sample.units_with_rows, self.reference.units_with_rows) < MIN_UNITS_FOR_ABSENCE
+        ):
             return
 
-        is_always_zero = self.sample.cleared == self.sample.read
-        reference_has_amounts = 1 - self.reference.cleared / self.reference.read >= COMPLETE_SHARE
+        is_always_zero = self.sample.units_with_zero == self.sample.units_with_rows
+        reference_has_amounts = 1 - self.reference.units_with_zero / self.reference.units_with_rows >= COMPLETE_SHARE
         if is_always_zero and reference_has_amounts:
             yield self._report("amounts", DataShares(0, 1), _UNBOUNDED)
 
@@ -302,14 +310,14 @@ class _CompletenessCheck:
 
     def _bound_missing_units(self, missing_share: float) -> _Bounds:
         """Return how far the variation's value moves if this share of its units have extreme values."""
-        if self.sample.arm is None or self.reference.arm is None:
+        if self.sample.summary is None or self.reference.summary is None:
             return _UNBOUNDED
 
-        value = self.sample.arm.value
+        value = self.sample.summary.value
         if self.metric.kind == "proportion":
             return _Bounds(up=missing_share * (1 - value), down=missing_share * value)
 
-        deviation = math.sqrt(max(self.sample.arm.variance, self.reference.arm.variance))
+        deviation = math.sqrt(max(self.sample.summary.variance, self.reference.summary.variance))
         if quantile := self.metric.quantile:
             # The rank moves by the missing share. With 5% missing, a p95 may be above every observed value.
             root_odds = math.sqrt(quantile / (1 - quantile))
@@ -317,7 +325,7 @@ class _CompletenessCheck:
             down = missing_share * deviation / root_odds if missing_share < quantile else math.inf
             return _Bounds(up, down)
 
-        max_rise = max(WORST_CASE_DEVIATIONS * deviation, abs(value), abs(self.reference.arm.value))
+        max_rise = max(WORST_CASE_DEVIATIONS * deviation, abs(value), abs(self.reference.summary.value))
         max_fall = max_rise if self.sample.may_be_negative else value
         return _Bounds(missing_share * max_rise, missing_share * max_fall)
 
@@ -330,7 +338,7 @@ class _CompletenessCheck:
 
     def _bound_ratio(self, missing: MissingData, *, is_numerator: bool) -> _Bounds:
         """Return how far a ratio moves, given the missing data of its numerator or its denominator."""
-        numerator, denominator = (abs(part.arm.value) if part.arm else 0.0 for part in self.sample.parts)
+        numerator, denominator = (abs(part.summary.value) if part.summary else 0.0 for part in self.sample.parts)
         if not denominator or math.isinf(missing.up):
             return _UNBOUNDED
         if is_numerator:
@@ -344,7 +352,7 @@ class _CompletenessCheck:
     @property
     def _extra_failures(self) -> float:
         """The share of units with a failed call and no data for the metric, in excess of the other variation's."""
-        return max(self.sample.failed - self.reference.failed, 0)
+        return max(self.sample.failed_share - self.reference.failed_share, 0)
 
     @property
     def _shared_loss(self) -> float:
@@ -356,9 +364,9 @@ class _CompletenessCheck:
         if not _has_event_per_call(self.reference):
             return 0.0
 
-        loss = min(self.sample.unreported, self.sample.surplus)
-        reference_loss = min(self.reference.unreported, self.reference.surplus)
-        single_request_share = 1 - self.sample.further / self.reference.further
+        loss = min(self.sample.missing_event_share, self.sample.extra_event_share)
+        reference_loss = min(self.reference.missing_event_share, self.reference.extra_event_share)
+        single_request_share = 1 - self.sample.later_call_share / self.reference.later_call_share
         return max(min(reference_loss - loss, reference_loss * single_request_share), 0)
 
     @property
@@ -367,11 +375,11 @@ class _CompletenessCheck:
 
         A unit without a report was then not checked, and cannot be assumed to be unharmed.
         """
-        mostly_reports_zero = 2 * self.reference.cleared > self.reference.read
+        mostly_reports_zero = 2 * self.reference.units_with_zero > self.reference.units_with_rows
         if not isinstance(self.metric, Metric) or not mostly_reports_zero:
             return False
 
-        reported_share = self.reference.read / self.reference.units
+        reported_share = self.reference.units_with_rows / self.reference.units
         if self.metric.goal == "decrease" and reported_share >= EXPECTED_SHARE:
             return True
 
@@ -383,8 +391,8 @@ class _CompletenessCheck:
     @property
     def _worst_case_total(self) -> float:
         """A unit's total if all its readings were extreme, assuming a standard deviation equal to their mean."""
-        arms = [sample.arm for sample in (self.sample, self.reference) if sample.arm]
-        return (1 + WORST_CASE_DEVIATIONS) * max((abs(arm.value) for arm in arms), default=0)
+        summaries = [sample.summary for sample in (self.sample, self.reference) if sample.summary]
+        return (1 + WORST_CASE_DEVIATIONS) * max((abs(summary.value) for summary in summaries), default=0)
 
     @property
     def _sums_expenses(self) -> bool:
@@ -402,11 +410,14 @@ class _CompletenessCheck:
 
 def _count_values_and_units(sample: MetricSample) -> tuple[int, int]:
     """Return the effective number of units with a value, and of all units."""
-    if sample.arm is None or not sample.arm.count:
+    if sample.summary is None or not sample.summary.count:
         return 0, sample.units
-    return sample.arm.count, round(sample.arm.count / sample.known)
+    return sample.summary.count, round(sample.summary.count / sample.value_share)
 
 
 def _has_event_per_call(sample: MetricSample) -> bool:
     """Return whether units with several calls have about one event for each call."""
-    return sample.further > 0 and 1 - (sample.unreported + sample.surplus) / sample.further >= EXPECTED_SHARE
+    return (
+        sample.later_call_share > 0
+        and 1 - (sample.missing_event_share + sample.extra_event_share) / sample.later_call_share >= EXPECTED_SHARE
+    )

@@ -2,12 +2,11 @@
 
 from dataclasses import replace
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.flags import Metric, RatioMetric
+from contracts.metric_traits import is_expense
 from readout.observed import MetricSample, SamplePair
 from readout.thresholds import EXPECTED_SHARE, NEARLY_ALL_SHARE
-from unit_metrics.population.cohort import ControlAndCandidate
-from unit_metrics.population.values import is_expense
 
 
 def is_optional(metric: Metric | RatioMetric, rates: ControlAndCandidate[float]) -> bool:
@@ -23,7 +22,7 @@ def is_optional(metric: Metric | RatioMetric, rates: ControlAndCandidate[float])
 
 def response_rates(pair: SamplePair) -> ControlAndCandidate[float]:
     """Return the share of each variation's units that have a value from an event."""
-    return ControlAndCandidate(*(sample.known * _responding_share(sample) for sample in pair))
+    return ControlAndCandidate(*(sample.value_share * _responding_share(sample) for sample in pair))
 
 
 def among_respondents(pair: SamplePair, metric: Metric | RatioMetric) -> SamplePair:
@@ -35,14 +34,19 @@ def among_respondents(pair: SamplePair, metric: Metric | RatioMetric) -> SampleP
 
 def _responding_share(sample: MetricSample) -> float:
     """Return the share of the units with a value that have an event for any part of a ratio; 1 for other metrics."""
-    if not sample.parts or not sample.read:
+    if not sample.parts or not sample.units_with_rows:
         return 1.0
-    return min(max(part.read for part in sample.parts) / sample.read, 1.0)
+    return min(max(part.units_with_rows for part in sample.parts) / sample.units_with_rows, 1.0)
 
 
 def _without_silent_units(sample: MetricSample) -> MetricSample:
     share = _responding_share(sample)
-    if sample.arm is None or share == 1:
+    if sample.summary is None or share == 1:
         return sample
-    arm = ArmStats(round(sample.arm.count * share), sample.arm.value, sample.arm.variance * share)
-    return replace(sample, arm=arm, read=round(sample.read * share), known=sample.known * share)
+    summary = SummaryStats(round(sample.summary.count * share), sample.summary.value, sample.summary.variance * share)
+    return replace(
+        sample,
+        summary=summary,
+        units_with_rows=round(sample.units_with_rows * share),
+        value_share=sample.value_share * share,
+    )

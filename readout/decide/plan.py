@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from contracts.comparison import ArmStats, squared_error_margins, tuned_to, units_needed
+from contracts.comparison import SummaryStats, squared_error_margins, tuned_to, units_needed
 from contracts.durations import DAY
 from contracts.flags import Contract, Metric, RatioMetric, Role
 from contracts.margins import DEFAULT_MARGIN, Margin
@@ -46,7 +46,7 @@ class ValuesPerUnit:
 class PlanningInputs:
     """The inputs of a plan, from the lake or from the user."""
 
-    arms: Mapping[str, ArmStats]
+    summaries: Mapping[str, SummaryStats]
     """The statistics of control, for each metric that has values."""
     units: Mapping[str, int]
     """Units so far, by variation."""
@@ -106,28 +106,31 @@ class SampleSizePlan:
 
 def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
     """Return control's statistics and the rate of new units, from a running test."""
-    arms = {}
+    summaries = {}
     yields = {}
     values = {}
     usage = {}
-    for trial in [*observed.trials.values()][:1]:
-        for name, stats in trial.metrics.items():
+    for candidate_stats in [*observed.candidates.values()][:1]:
+        for name, stats in candidate_stats.metrics.items():
             control, candidate = stats.overall
-            if control.arm is None:
+            if control.summary is None:
                 continue
-            arms[name] = control.arm
+            summaries[name] = control.summary
             usage[name] = stats.usage
-            values[name] = control.arm.count, candidate.arm.count if candidate.arm else 0
-            yields[name] = ValuesPerUnit(control.known, control.known)
-            if stats.arrivals is not None:
+            values[name] = control.summary.count, candidate.summary.count if candidate.summary else 0
+            yields[name] = ValuesPerUnit(control.value_share, control.value_share)
+            if stats.new_customers_per_unit is not None:
                 yields[name] = ValuesPerUnit(
-                    control.known * stats.entered / max(sum(trial.units), 1), control.known * stats.arrivals
+                    control.value_share * stats.customers / max(sum(candidate_stats.units), 1),
+                    control.value_share * stats.new_customers_per_unit,
                 )
     units_a_day = sum(observed.per_day.values()) or None
-    return PlanningInputs(arms, observed.units, units_a_day, yields, values, observed.planned_end is not None, usage)
+    return PlanningInputs(
+        summaries, observed.units, units_a_day, yields, values, observed.planned_end is not None, usage
+    )
 
 
-def units_to_show(control: ArmStats, change: float, design: IntervalDesign) -> int | None:
+def units_to_show(control: SummaryStats, change: float, design: IntervalDesign) -> int | None:
     """Return how many units with a value control and a candidate need together to show a change.
 
     That is the size at which the `minimum_detectable_effect` falls below the change; None if no test gets so large.
@@ -142,19 +145,19 @@ def units_to_show(control: ArmStats, change: float, design: IntervalDesign) -> i
     return min_units + bisect_left(range(min_units, _MAX_UNITS), x=True, key=is_shown)
 
 
-def minimum_detectable_effect(control: ArmStats, units: int, design: IntervalDesign) -> float:
+def minimum_detectable_effect(control: SummaryStats, units: int, design: IntervalDesign) -> float:
     """Return the half-width of the interval at this many units with a value, assuming no true difference.
 
     This is the minimum detectable effect at a statistical power of about 50%.
     """
     counts = round(units * (1 - design.share)), round(units * design.share)
-    control_arm = ArmStats(max(counts[0], 2), control.value, control.variance)
-    candidate_arm = ArmStats(
+    control_summary = SummaryStats(max(counts[0], 2), control.value, control.variance)
+    candidate_summary = SummaryStats(
         max(counts[1], 2), control.value, control.variance if design.variance is None else design.variance
     )
-    errors = design.level.critical_value(control_arm.count + candidate_arm.count)
+    errors = design.level.critical_value(control_summary.count + candidate_summary.count)
     return math.sqrt(
-        sum(squared_error_margins(control_arm, candidate_arm, errors, rare=float(design.kind == "proportion")))
+        sum(squared_error_margins(control_summary, candidate_summary, errors, rare=float(design.kind == "proportion")))
     )
 
 
@@ -207,17 +210,17 @@ def _plan_metric(
     target = metric.margin or DEFAULT_MARGIN
     if change and (change.is_relative or metric.kind == "proportion"):
         target = change
-    arm = figures.arms.get(metric.name)
+    summary = figures.summaries.get(metric.name)
     control = contract.control or ""
-    if arm is None:
+    if summary is None:
         return PlannedMetric(metric.name, metric.kind, metric.quantile, target)
     smallest_share = min(share for name, share in shares.items() if name != control)  # the slowest candidate
     pair_share = shares[control] + smallest_share
     budget = ErrorBudget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract), figures.has_planned_end)
     design = IntervalDesign(metric.kind, budget.deciding(metric.role), smallest_share / pair_share)
-    scale = abs(arm.value) if target.is_relative else 1.0
+    scale = abs(summary.value) if target.is_relative else 1.0
 
-    values = units_to_show(arm, target.amount * scale, design)
+    values = units_to_show(summary, target.amount * scale, design)
     values_per_unit = figures.yields.get(metric.name, ValuesPerUnit(1, 1))
     units = _units_for(values / pair_share, values_per_unit, sum(figures.units.values())) if values else None
     days = (
@@ -227,8 +230,8 @@ def _plan_metric(
     today = None
     counts = figures.values.get(metric.name, (0, 0))
     if min(counts) >= units_needed(metric.kind) and scale:
-        today = minimum_detectable_effect(arm, sum(counts), replace(design, share=counts[1] / sum(counts))) / scale
-    return PlannedMetric(metric.name, metric.kind, metric.quantile, target, arm.value, units, days, today)
+        today = minimum_detectable_effect(summary, sum(counts), replace(design, share=counts[1] / sum(counts))) / scale
+    return PlannedMetric(metric.name, metric.kind, metric.quantile, target, summary.value, units, days, today)
 
 
 def _units_for(values: float, values_per_unit: ValuesPerUnit, units_so_far: int) -> int | None:

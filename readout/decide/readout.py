@@ -51,7 +51,9 @@ def readout(observed: ObservedRelease) -> BaseReadout:
 def _readout(observed: ObservedRelease) -> BaseReadout:
     contract = load_contract(observed.contract, f"{observed.flag_key}.yaml")
     metrics = (
-        replace(metric, has_share_values=metric.name in observed.shares) if isinstance(metric, Metric) else metric
+        replace(metric, has_share_values=metric.name in observed.share_metrics)
+        if isinstance(metric, Metric)
+        else metric
         for metric in contract.all_metrics
     )
     contract = replace(contract, variations=observed.routes or contract.variations, all_metrics=tuple(metrics))
@@ -148,7 +150,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     advice = choose_winner(assessments, advice)
 
     # A dropped candidate keeps its result, but the headline is about the candidates that still run.
-    running = [assessment for assessment in assessments if assessment.trial.calls.is_running.candidate] or assessments
+    running = [assessment for assessment in assessments if assessment.stats.calls.is_running.candidate] or assessments
     next_steps = {name: advice[name].step for name in advice}
     next_step = most_urgent(next_steps[assessment.names.candidate] for assessment in running)
     deficits = [assessment.unit_deficit for assessment in running if assessment.unit_deficit]
@@ -171,8 +173,8 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     return FullReadout(
         **msgspec.structs.asdict(outline),
         reasons=[reason for name in advice for reason in advice[name].reasons],
-        from_=to_second(observed.first or observed.as_of),
-        until=to_second(observed.last or observed.as_of),
+        from_=to_second(observed.first_entry or observed.as_of),
+        until=to_second(observed.last_entry or observed.as_of),
         control=assessments[0].names.control,
         grade=grade_evidence([check.name for check in checks if not check.ok]),
         needed=min(deficits, key=lambda deficit: deficit.units, default=None),
@@ -195,7 +197,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         ],
         harms=harms,
         exclude=_advise_exclusion(contract, harms, next_steps),
-        periods=[period for assessment in assessments for period in assessment.trial.periods],
+        periods=[period for assessment in assessments for period in assessment.stats.periods],
         traces=observed.traces,
     )
 
@@ -222,9 +224,9 @@ def _why_no_comparison(contract: Contract, observed: ObservedRelease, state: Sta
         return "The flag file has no metrics; add an experiment with metrics."
     if contract.control is None:
         return "Name the variation that the others are compared with: set experiment.control in the flag file."
-    if observed.first is None:
+    if observed.first_entry is None:
         return _why_no_units(contract, observed, state)
-    if not observed.trials:
+    if not observed.candidates:
         return f"All units are in {contract.control}; see evidence doctor."
     return None
 

@@ -4,8 +4,8 @@ from typing import Final
 
 from contracts.durations import DAY, format_duration
 from contracts.flags import Metric, RatioMetric
+from contracts.metric_traits import is_expense
 from readout.observed import UnitUsage
-from unit_metrics.population.values import is_expense
 
 _MAX_COUNTED_SHARE: Final = 0.5
 """Later visits are suggested if they would at least double the requests that count."""

@@ -1,24 +1,24 @@
-"""Turns judgements into the rows of a readout. Numbers are rounded here, and nothing is decided from them."""
+"""Turns verdicts into the rows of a readout. Numbers are rounded here, and nothing is decided from them."""
 
 from typing import Any
 
 from contracts.flags import Metric, RatioMetric
-from readout.decide.verdicts import MetricJudgement
+from readout.decide.verdicts import MetricVerdict
 from readout.format import finite_or_none, round_significant, to_second
 from readout.observed import MetricSample, MetricStats, SegmentSamples
 from readout.result import EffectRow, MetricRow, SegmentRow
 from readout.statistics import ConfidenceInterval
 
 
-def effect_row(metric: Metric | RatioMetric, variation: str, judgement: MetricJudgement) -> EffectRow:
-    return EffectRow(**_effect_fields(metric, variation, judgement))
+def effect_row(metric: Metric | RatioMetric, variation: str, verdict: MetricVerdict) -> EffectRow:
+    return EffectRow(**_effect_fields(metric, variation, verdict))
 
 
 def segment_row(
-    metric: Metric | RatioMetric, variation: str, judgement: MetricJudgement, segment: SegmentSamples
+    metric: Metric | RatioMetric, variation: str, verdict: MetricVerdict, segment: SegmentSamples
 ) -> SegmentRow:
     return SegmentRow(
-        **_effect_fields(metric, variation, judgement),
+        **_effect_fields(metric, variation, verdict),
         attribute=segment.attribute,
         value=segment.value,
         treatment_value=_value(segment.pair.candidate),
@@ -28,26 +28,26 @@ def segment_row(
 def metric_row(
     metric: Metric | RatioMetric,
     variation: str,
-    judgement: MetricJudgement,
+    verdict: MetricVerdict,
     stats: MetricStats,
     **outlook: Any,  # noqa: ANN401 - fields of the row
 ) -> MetricRow:
     """Return the row of a metric; `outlook` has the fields that depend on the test as a whole."""
-    comparison = judgement.comparison
+    comparison = verdict.comparison
     coverage = stats.coverage
     control, candidate = comparison.pair
-    has_lost_field = coverage.has_tail and coverage.lacks_field
+    has_lost_field = coverage.has_open_gap and coverage.lacks_field
     return MetricRow(
-        **_effect_fields(metric, variation, judgement),
+        **_effect_fields(metric, variation, verdict),
         **outlook,
         value=_value(candidate),
         margin=str(metric.margin or comparison.margin),
         margin_is_default=metric.margin is None,
-        could_lose=finite_or_none(judgement.possible_loss),
+        could_lose=finite_or_none(verdict.possible_loss),
         control_units=control.units,
         units=candidate.units,
-        control_known=round_significant(control.known),
-        known=round_significant(candidate.known),
+        control_known=round_significant(control.value_share),
+        known=round_significant(candidate.value_share),
         window=metric.window.minimum / 1_000_000,
         max_window=metric.window_us / 1_000_000 if metric.window.grows else None,
         unit=metric.unit,
@@ -55,24 +55,24 @@ def metric_row(
         problem=coverage.problem,
         contrast=stats.contrast,
         uncovered_units=coverage.uncovered_units,
-        is_final=judgement.is_final,
-        cause=judgement.ruling.cause,
+        is_final=verdict.is_final,
+        cause=verdict.cause,
     )
 
 
-def _effect_fields(metric: Metric | RatioMetric, variation: str, judgement: MetricJudgement) -> dict[str, Any]:
+def _effect_fields(metric: Metric | RatioMetric, variation: str, verdict: MetricVerdict) -> dict[str, Any]:
     """Return the fields of `EffectRow`."""
-    effect = judgement.comparison.effect
+    effect = verdict.comparison.effect
     absolute = _figures(effect.absolute if effect else None)
     relative = _figures(effect.relative if effect else None)
     return {
         **{name: getattr(metric, name) for name in ("name", "role", "kind", "quantile", "goal", "measured_in")},
         "variation": variation,
         "is_share": isinstance(metric, Metric) and metric.has_share_values,
-        "control_value": _value(judgement.comparison.pair.control),
+        "control_value": _value(verdict.comparison.pair.control),
         **dict(zip(("effect", "low", "high"), absolute, strict=True)),
         **dict(zip(("relative", "relative_low", "relative_high"), relative, strict=True)),
-        "verdict": judgement.ruling.verdict,
+        "verdict": verdict.name,
     }
 
 
@@ -81,4 +81,4 @@ def _figures(interval: ConfidenceInterval | None) -> list[float | None]:
 
 
 def _value(sample: MetricSample) -> float | None:
-    return finite_or_none(sample.arm.value) if sample.arm else None
+    return finite_or_none(sample.summary.value) if sample.summary else None

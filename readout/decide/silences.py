@@ -5,9 +5,10 @@ The affected units count as 0, which makes the candidate look better, and the ov
 
 from collections.abc import Iterator
 
+from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
+from contracts.metric_traits import silence_counts_as_gap
 from readout.observed import MetricStats, SamplePair, SegmentSamples
-from unit_metrics.population.cohort import ControlAndCandidate, silence_counts_as_gap
 from unit_metrics.population.silences import has_stopped
 
 SilentSubgroup = SegmentSamples | str
@@ -32,7 +33,7 @@ def _parts(pair: SamplePair) -> Iterator[SamplePair]:
 
 def _would_gain(metric: Metric, overall: SamplePair) -> bool:
     """Return whether lost events of the candidate would make this metric look better than it is."""
-    has_cleared = any(sample.cleared for sample in overall)
+    has_cleared = any(sample.units_with_zero for sample in overall)
     return metric.missing is not None and silence_counts_as_gap(metric, has_cleared=has_cleared).candidate
 
 
@@ -43,8 +44,8 @@ def _is_silent(overall: SamplePair, subgroup: SamplePair) -> bool:
     control's. Then 1,000 of the candidate's units in the subgroup should have 50 events.
     """
     control_rate, candidate_rate, subgroup_rate = (
-        sample.read / max(sample.units, 1) for sample in (*overall, subgroup.control)
+        sample.units_with_rows / max(sample.units, 1) for sample in (*overall, subgroup.control)
     )
-    if subgroup.candidate.read or not control_rate:
+    if subgroup.candidate.units_with_rows or not control_rate:
         return False
     return bool(has_stopped(subgroup.candidate.units * subgroup_rate * min(candidate_rate / control_rate, 1)))

@@ -1,13 +1,14 @@
 """Judges one metric of a candidate.
 
-A sequence of checks, called guards, looks for problems such as missing values. The first guard that applies gives the
-final verdict and its cause.
+A sequence of checks looks for problems such as missing values. The first check that applies gives the final verdict and
+its cause.
 """
 
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Literal, NamedTuple, get_args
 
+from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric, margin_problem
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare
 from readout.decide.missing_data import MissingData
@@ -21,7 +22,6 @@ from readout.thresholds import (
     MIN_CONTRAST,
     MIN_UNITS_FOR_ABSENCE,
 )
-from unit_metrics.population.cohort import ControlAndCandidate
 
 VerdictCause = Literal[
     "guessed",
@@ -43,7 +43,7 @@ VerdictCause = Literal[
 ]
 """The cause of a verdict."""
 
-_FINDINGS: Final = get_args(IntervalFinding)
+_FINDINGS_WORST_FIRST: Final = get_args(IntervalFinding)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,25 +60,22 @@ class VerdictContext:
     """Whether an import has guessed which variation is control, or what a metric means."""
 
 
-class ExplainedVerdict(NamedTuple):
-    """A verdict, its cause, and the details of that cause."""
+class MetricVerdict(NamedTuple):
+    """A metric's verdict, its cause, and the comparison on which the verdict is based."""
 
-    verdict: Verdict
+    name: Verdict
     cause: VerdictCause
-    missing_data: MissingData | None = None
-    dominant: InfluentialUnit | None = None
-    silence: SilentSubgroup | None = None
-
-
-class MetricJudgement(NamedTuple):
-    """A metric's verdict with its cause (`ruling`), and the comparison on which the verdict is based."""
-
-    ruling: ExplainedVerdict
     comparison: MetricComparison
     is_final: bool = False
     """Whether the comparison is the final analysis."""
+    missing_data: MissingData | None = None
+    """For the cause `shortfall`: the data that one variation lacks."""
+    silence: SilentSubgroup | None = None
+    """For the cause `stopped_source`: the segment or recent time in which the candidate has no events."""
+    dominant: InfluentialUnit | None = None
+    """The unit or customer without which the verdict would be different."""
     without_dominant: MetricComparison | None = None
-    """The comparison after leaving out a dominant unit. Set only if that comparison caused the verdict."""
+    """For the cause `dominant`: the comparison without that unit."""
 
     @property
     def possible_loss(self) -> float | None:
@@ -88,166 +85,188 @@ class MetricJudgement(NamedTuple):
     @property
     def is_inconclusive(self) -> bool:
         """Whether the verdict is open only because an interval is too wide."""
-        return self.ruling.cause in {"interval", "dominant"} and self._deciding_comparison.finding == "open"
+        return self.cause in {"interval", "dominant"} and self._deciding_comparison.finding == "open"
 
     @property
     def _deciding_comparison(self) -> MetricComparison:
-        others = self.without_dominant
-        return others if others and others.margin == self.comparison.margin else self.comparison
+        """The comparison without the dominant unit, if that caused the verdict; otherwise that of all units."""
+        # A margin becomes absolute if control is near 0. Losses in different units cannot replace each other.
+        if self.without_dominant and self.without_dominant.margin == self.comparison.margin:
+            return self.without_dominant
+        return self.comparison
 
 
 def judge(
     metric: Metric | RatioMetric,
     stats: MetricStats,
     criteria: ComparisonCriteria,
-    circumstances: VerdictContext = VerdictContext(),
-    final: ComparisonCriteria | None = None,
-) -> MetricJudgement:
+    context: VerdictContext = VerdictContext(),
+    final_criteria: ComparisonCriteria | None = None,
+) -> MetricVerdict:
     """Judge a metric by the sequential test, or by the final analysis if that is due and is more conclusive."""
     # Show no values for an unusable source: its few matching rows, and the default zeros, would mislead.
     pair = ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE) if stats.coverage.problem else stats.overall
-    sequential = _Analysis(metric, stats, pair, criteria, circumstances).judge()
-    verdict = sequential.ruling.verdict
-    if final is None or stats.final is None or stats.coverage.problem or verdict in {"better", "worse"}:
+    sequential = _Analysis(metric, stats, pair, criteria, context).judge()
+    if final_criteria is None or stats.final is None:
+        return sequential
+    if stats.coverage.problem or sequential.name in {"better", "worse"}:
         return sequential
 
-    at_end = _Analysis(metric, replace(stats, declared=None), stats.final, final, circumstances).judge()
-    decides = verdict == "open" or at_end.ruling.verdict in {"better", "worse"}
-    return at_end._replace(is_final=True) if decides else sequential
+    final = _Analysis(metric, replace(stats, declared=None), stats.final, final_criteria, context).judge()
+    is_more_conclusive = sequential.name == "open" or final.name in {"better", "worse"}
+    return final._replace(is_final=True) if is_more_conclusive else sequential
 
 
 @dataclass(frozen=True)
 class _Analysis:
-    """One analysis of a metric. Each guard returns a verdict, or None to leave the decision to the next guard."""
+    """One analysis of a metric. Each `_check_…` method returns a verdict, or None to leave it to the next check."""
 
     metric: Metric | RatioMetric
     stats: MetricStats
     pair: SamplePair
     criteria: ComparisonCriteria
-    circumstances: VerdictContext
+    context: VerdictContext
 
-    def judge(self) -> MetricJudgement:
-        guards = (
-            self._unusable,
-            self._harm,
-            self._unusable_margin,
-            self._no_values,
-            self._not_comparable,
-            self._missing_data,
-            self._stopped_source,
-            self._too_few,
-            self._inconclusive,
-            self._refusals,
-            self._not_robust,
+    def judge(self) -> MetricVerdict:
+        """Return the verdict of the first check that applies, or else the finding of the confidence interval."""
+        checks = (
+            self._check_usable,
+            self._check_harm,
+            self._check_margin,
+            self._check_values,
+            self._check_comparable,
+            self._check_missing_data,
+            self._check_stopped_source,
+            self._check_sample_size,
+            self._check_inconclusive,
+            self._check_refusals,
+            self._check_robustness,
         )
-        ruling = next(
-            filter(None, (guard() for guard in guards)), ExplainedVerdict(self._comparison.finding, "interval")
-        )
-        if ruling.cause == "dominant":
-            others = next(others for dominant, others in self._without_dominants if dominant is ruling.dominant)
-            return MetricJudgement(ruling, self._comparison, without_dominant=others)
-        return MetricJudgement(ruling, self._comparison)
+        for check in checks:
+            if verdict := check():
+                return verdict
+        return self._verdict(self._comparison.finding, "interval")
 
-    def _unusable(self) -> ExplainedVerdict | None:
-        if self.circumstances.is_guessed:
-            return ExplainedVerdict("open", "guessed")
-        return ExplainedVerdict("open", "unusable_source") if self.stats.coverage.problem else None
+    def _check_usable(self) -> MetricVerdict | None:
+        """Leave the metric open if an import guessed its meaning, or if its source gives no usable value."""
+        if self.context.is_guessed:
+            return self._verdict("open", "guessed")
+        return self._verdict("open", "unusable_source") if self.stats.coverage.problem else None
 
-    def _harm(self) -> ExplainedVerdict | None:
-        if self._comparison.finding != "worse" or not self.circumstances.is_comparable:
+    def _check_harm(self) -> MetricVerdict | None:
+        """Return `worse` if the interval shows harm.
+
+        If one variation's units leave sooner (attrition), the mean per unit must show the harm too.
+        """
+        if self._comparison.finding != "worse" or not self.context.is_comparable:
             return None
         if self._per_unit_finding not in {None, "worse"}:
-            return ExplainedVerdict("open", "attrition")
-        return self._with_dominant("worse")
+            return self._verdict("open", "attrition")
+        return self._interval_verdict()
 
-    def _unusable_margin(self) -> ExplainedVerdict | None:
-        return ExplainedVerdict("unfit", "unusable_margin") if margin_problem(self.metric) else None
+    def _check_margin(self) -> MetricVerdict | None:
+        """Return `unfit` if the flag file's margin is so wide that any candidate would pass."""
+        return self._verdict("unfit", "unusable_margin") if margin_problem(self.metric) else None
 
-    def _no_values(self) -> ExplainedVerdict | None:
-        """Check for values that all variations lack."""
-        valued = [(sample.arm, sample.known) for sample in self.pair if sample.arm]
-        if self.stats.coverage.lacks_field and self.stats.coverage.has_tail:
-            return ExplainedVerdict("unfit", "lost_field")
+    def _check_values(self) -> MetricVerdict | None:
+        """Return `unfit` if all variations lack values: the field was lost, never arrived, or is only ever yes."""
+        coverage = self.stats.coverage
+        if coverage.lacks_field:
+            return self._verdict("unfit", "lost_field" if coverage.has_open_gap else "no_values")
 
-        is_overdue = (
-            self.circumstances.has_waited and sum(sample.units for sample in self.pair) >= MIN_UNITS_FOR_ABSENCE
-        )
-        if self.stats.coverage.lacks_field or (not valued and is_overdue):
-            return ExplainedVerdict("unfit", "no_values")
+        summaries = [sample.summary for sample in self.pair if sample.summary]
+        units = sum(sample.units for sample in self.pair)
+        if not summaries and self.context.has_waited and units >= MIN_UNITS_FOR_ABSENCE:
+            return self._verdict("unfit", "no_values")
 
-        is_always_yes = self.metric.kind == "proportion" and all(arm.value == 1 for arm, _ in valued)
-        is_incomplete = any(known < COMPLETE_SHARE for _, known in valued)
-        if is_always_yes and is_incomplete and sum(arm.count for arm, _ in valued) >= MIN_UNITS_FOR_ABSENCE:
-            return ExplainedVerdict("unfit", "only_yes")  # as if a service left out `false`
+        # A service that leaves out `false` gives 100% yes, and no value for the other units.
+        is_always_yes = self.metric.kind == "proportion" and all(summary.value == 1 for summary in summaries)
+        is_incomplete = any(sample.value_share < COMPLETE_SHARE for sample in self.pair if sample.summary)
+        value_count = sum(summary.count for summary in summaries)
+        if is_always_yes and is_incomplete and value_count >= MIN_UNITS_FOR_ABSENCE:
+            return self._verdict("unfit", "only_yes")
         return None
 
-    def _not_comparable(self) -> ExplainedVerdict | None:
-        return None if self.circumstances.is_comparable else ExplainedVerdict("too_few", "not_comparable")
+    def _check_comparable(self) -> MetricVerdict | None:
+        """Return `too_few` until both variations have had randomly assigned units at the same time."""
+        return None if self.context.is_comparable else self._verdict("too_few", "not_comparable")
 
-    def _missing_data(self) -> ExplainedVerdict | None:
-        """Check for values that one variation lacks.
+    def _check_missing_data(self) -> MetricVerdict | None:
+        """Return `unfit` if one variation lacks so many values that more units would not settle the metric.
 
         `better` and `as_good` are not overruled, because the comparison already assumed the worst case for these
         values.
         """
         comparison = self._comparison
-        goal = self.metric.goal
         if comparison.finding in GOOD_VERDICTS:
             return None
+
+        tolerated_bias = MAX_HIDDEN_MARGIN_SHARE * comparison.absolute_margin
         for missing in sorted(comparison.missing_data, key=lambda missing: -missing.gap):
-            hides_margin = missing.max_favourable_bias(goal) > MAX_HIDDEN_MARGIN_SHARE * comparison.absolute_margin
-            hides_harm = missing.max_adverse_bias(goal) > MAX_HIDDEN_MARGIN_SHARE * comparison.absolute_margin
-            if hides_margin or (missing.gap > MAX_VALUE_GAP and (missing.is_of_candidate or hides_harm)):
-                return ExplainedVerdict("unfit", "shortfall", missing)
+            may_flatter_candidate = missing.max_favourable_bias(self.metric.goal) > tolerated_bias
+            may_wrong_candidate = missing.max_adverse_bias(self.metric.goal) > tolerated_bias
+            is_large_gap = missing.gap > MAX_VALUE_GAP and (missing.is_of_candidate or may_wrong_candidate)
+            if may_flatter_candidate or is_large_gap:
+                return MetricVerdict("unfit", "shortfall", comparison, missing_data=missing)
         return None
 
-    def _stopped_source(self) -> ExplainedVerdict | None:
+    def _check_stopped_source(self) -> MetricVerdict | None:
+        """Return `unfit` if the metric's events have stopped for one variation: for all its units, or in a subgroup."""
         if self.stats.coverage.stop:
-            return ExplainedVerdict("unfit", "stopped_source")
-        silence = find_silence(self.metric, self.stats)
-        return ExplainedVerdict("unfit", "stopped_source", silence=silence) if silence else None
+            return self._verdict("unfit", "stopped_source")
+        if silence := find_silence(self.metric, self.stats):
+            return MetricVerdict("unfit", "stopped_source", self._comparison, silence=silence)
+        return None
 
-    def _too_few(self) -> ExplainedVerdict | None:
-        has_enough = self._comparison.has_enough and self.circumstances.has_minimum_units
-        return None if has_enough else ExplainedVerdict("too_few", "too_few")
+    def _check_sample_size(self) -> MetricVerdict | None:
+        """Return `too_few` if there are too few values for an interval, or fewer units than `minimumUnits`."""
+        has_enough = self._comparison.has_enough and self.context.has_minimum_units
+        return None if has_enough else self._verdict("too_few", "too_few")
 
-    def _inconclusive(self) -> ExplainedVerdict | None:
-        if self._comparison.finding != "open":
+    def _check_inconclusive(self) -> MetricVerdict | None:
+        """Return `open` if the interval is inconclusive. The cause is `diluted` if too many calls ran other routes."""
+        comparison = self._comparison
+        if comparison.finding != "open":
             return None
-        is_diluted = (
-            self.criteria.contrast < MIN_CONTRAST or self._comparison.hidden_loss > self._comparison.absolute_margin
-        )
-        return ExplainedVerdict("open", "diluted") if is_diluted else self._with_dominant("open")
+        is_diluted = self.criteria.contrast < MIN_CONTRAST or comparison.hidden_loss > comparison.absolute_margin
+        return self._verdict("open", "diluted") if is_diluted else self._interval_verdict()
 
-    def _refusals(self) -> ExplainedVerdict | None:
-        """Check for unequal refusals: the remaining records may be biased in the candidate's favour."""
-        return ExplainedVerdict("open", "refusals") if self.circumstances.has_unequal_refusals else None
+    def _check_refusals(self) -> MetricVerdict | None:
+        """Leave the metric open if one variation had more records refused, which may favour the candidate."""
+        return self._verdict("open", "refusals") if self.context.has_unequal_refusals else None
 
-    def _not_robust(self) -> ExplainedVerdict | None:
-        """Downgrade a good finding that depends on an undeclared split, on one unit or customer, or on attrition."""
-        rulings = [
-            ExplainedVerdict(others.finding, "dominant", dominant=dominant)
+    def _check_robustness(self) -> MetricVerdict | None:
+        """Downgrade a good finding that depends on one unit or customer, on an undeclared split, or on attrition.
+
+        The comparison is repeated without each of these, and the weakest finding counts. For example, `better` becomes
+        `as_good` if it is only that without the largest customer. Any weaker finding gives `open`, never `worse`.
+        """
+        alternatives = [
+            MetricVerdict(others.finding, "dominant", self._comparison, dominant=dominant, without_dominant=others)
             for dominant, others in self._without_dominants
         ]
         if self.stats.declared is not None:
-            rulings.append(
-                ExplainedVerdict(compare(self.stats.declared, self.metric, self.criteria).finding, "undeclared_split")
-            )
+            in_declared_periods = compare(self.stats.declared, self.metric, self.criteria)
+            alternatives.append(self._verdict(in_declared_periods.finding, "undeclared_split"))
         if self._per_unit_finding:
-            rulings.append(ExplainedVerdict(self._per_unit_finding, "attrition"))
+            alternatives.append(self._verdict(self._per_unit_finding, "attrition"))
 
-        weakest = min(rulings, key=lambda ruling: _FINDINGS.index(ruling.verdict), default=None)
-        if weakest is None or _FINDINGS.index(weakest.verdict) >= _FINDINGS.index(self._comparison.finding):
+        rank = _FINDINGS_WORST_FIRST.index
+        weakest = min(alternatives, key=lambda verdict: rank(verdict.name), default=None)
+        if weakest is None or rank(weakest.name) >= rank(self._comparison.finding):
             return None
-        return weakest if weakest.verdict == "as_good" else weakest._replace(verdict="open")
+        return weakest if weakest.name == "as_good" else weakest._replace(name="open")
 
-    def _with_dominant(self, finding: IntervalFinding) -> ExplainedVerdict:
-        """Use the interval's result as the verdict.
+    def _interval_verdict(self) -> MetricVerdict:
+        """Use the interval's finding as the verdict.
 
         If leaving out one dominant unit or customer would give a good verdict, the result names that unit or customer.
         """
         decisive = (dominant for dominant, others in self._without_dominants if others.finding in GOOD_VERDICTS)
-        return ExplainedVerdict(finding, "interval", dominant=next(decisive, None))
+        return MetricVerdict(self._comparison.finding, "interval", self._comparison, dominant=next(decisive, None))
+
+    def _verdict(self, name: Verdict, cause: VerdictCause) -> MetricVerdict:
+        return MetricVerdict(name, cause, self._comparison)
 
     @cached_property
     def _comparison(self) -> MetricComparison:
@@ -255,12 +274,13 @@ class _Analysis:
 
     @cached_property
     def _per_unit_finding(self) -> IntervalFinding | None:
+        """The finding for the mean per unit; None unless attrition may bias a metric of single events."""
         return compare(self.stats.per_unit, self.metric, self.criteria).finding if self.stats.per_unit else None
 
     @cached_property
     def _without_dominants(self) -> list[tuple[InfluentialUnit, MetricComparison]]:
         """The comparison without each influential unit or customer, where enough units remain for a finding."""
         comparisons = (
-            (dominant, compare(dominant.others, self.metric, self.criteria)) for dominant in self.stats.dominants
+            (dominant, compare(dominant.others, self.metric, self.criteria)) for dominant in self.stats.dominant_units
         )
         return [(dominant, comparison) for dominant, comparison in comparisons if comparison.has_enough]

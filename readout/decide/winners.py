@@ -40,7 +40,7 @@ def choose_winner(
     ranking = sorted(winners, key=lambda winner: _count_defeats(winner, winners, metric))
 
     # A winner that was taken out of use is not brought back.
-    running = [winner for winner in ranking if winner.trial.calls.is_running.candidate]
+    running = [winner for winner in ranking if winner.stats.calls.is_running.candidate]
     best = (running or ranking)[0]
     best_name = best.names.candidate
     ranking.remove(best)
@@ -107,7 +107,7 @@ def _improvement(
     candidate: CandidateAssessment, metric: Metric | RatioMetric, alongside: CandidateAssessment | None = None
 ) -> ConfidenceInterval | None:
     """Return a candidate's improvement over control: overall, or while it ran alongside another candidate."""
-    stats = candidate.trial.metrics[metric.name]
+    stats = candidate.stats.metrics[metric.name]
     pair = stats.alongside.get(alongside.names.candidate, stats.overall) if alongside else stats.overall
     effect = compare(pair, metric, candidate.criteria(metric)).effect
     return effect.absolute.towards(metric.goal) if effect else None

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
+from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY
 from readout.observe.differences import read_difference
 from readout.observe.influential_units import InfluenceFinder
@@ -11,7 +12,7 @@ from readout.observe.samples import MetricSampler, sample_of
 from readout.observed import MetricSample, MetricStats, RequestStats, SamplePair
 from readout.thresholds import MIN_UNITS_FOR_ROUTE
 from sinks.formats.arrays import Booleans
-from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.entries import Percentages, UnitGroup
 from unit_metrics.population.population import LATEST_SCOPE, ExperimentPopulation
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
@@ -38,7 +39,7 @@ def read_calls(
 
     last_day = next(iter(recent.values()))
     ran_lately = _ran_own_route(last_day)[last_day.groups.candidate["calls"] > 0]
-    own_route_lately = (
+    recent_own_route_share = (
         mean_share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= MIN_UNITS_FOR_ROUTE else 1.0
     )
     latest = population.cohort(cohort.names.candidate, LATEST_SCOPE).groups
@@ -49,18 +50,20 @@ def read_calls(
     )
 
     return RequestStats(
-        unanswered=MetricStats(unanswered.pair(), recent=unanswered_lately, dominants=dominance.of_units(unanswered)),
+        unanswered=MetricStats(
+            unanswered.pair(), recent=unanswered_lately, dominant_units=dominance.of_units(unanswered)
+        ),
         rates=rates,
-        own_route=mean_share(_ran_own_route(cohort), weights),
-        control_route=mean_share(
+        own_route_share=mean_share(_ran_own_route(cohort), weights),
+        control_route_share=mean_share(
             group.route_percentages(cohort.names.control, cohort.history.contract.window), weights
         ),
-        own_route_lately=own_route_lately,
+        recent_own_route_share=recent_own_route_share,
         latest_unanswered=ControlAndCandidate(*(_share_of_calls(group, "unanswered") for group in latest)),
         latest_fallbacks=_share_of_calls(latest.candidate, "fallbacks"),
         is_running=is_running,
         quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),
-        unreported=_share_without_route(population, cohort.names.candidate),
+        unknown_route_share=_share_without_route(population, cohort.names.candidate),
         retried=retried,
         difference=read_difference(population, cohort.names.candidate),
         unusable=MetricStats(_sample_unusable(cohort), recent=unusable_lately),

@@ -7,6 +7,7 @@ from typing import Final
 
 import numpy as np
 
+from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY
 from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime, to_microseconds
@@ -33,7 +34,7 @@ from readout.observed import (
     metrics_by_role,
 )
 from readout.result import PeriodRow
-from unit_metrics.population.cohort import Cohort, ControlAndCandidate, is_conversion_rate
+from unit_metrics.population.cohort import Cohort, is_conversion_rate
 from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.population import PHASE_SCOPE, RECENT_SCOPES, ExperimentPopulation
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
@@ -49,7 +50,7 @@ _LARGE_TEST_UNITS: Final = 2_000_000
 
 
 @dataclass(frozen=True)
-class TrialReader:
+class CandidateReader:
     """Reads one candidate against control."""
 
     population: ExperimentPopulation
@@ -101,13 +102,15 @@ class TrialReader:
             contrast=contrast_of(sampler, metric),
             coverage=coverage_of(self.population, cohort, metric, measured),
             trend=[*_trend(replace(sampler, undiluted=None), overall)],
-            dominants=self._dominance(metric.unit).of_metric(sampler, metric),
+            dominant_units=self._dominance(metric.unit).of_metric(sampler, metric),
             usage=usage_of(cohort, metric),
             per_unit=sample_after_attrition(sampler, metric),
             alongside={rival: sampler.without(spans).pair() for rival, spans in self._spans_without_rival.items()},
         )
         if metric.unit:
-            stats = replace(stats, entered=sum(map(len, cohort.groups)), arrivals=_arrivals(cohort, self._cohort))
+            stats = replace(
+                stats, customers=sum(map(len, cohort.groups)), new_customers_per_unit=_arrivals(cohort, self._cohort)
+            )
         if metric.role == "primary":
             phase, known = self._entry_time(metric)
             unread = 0 if phase.until == ALL_TIME.until else phase.length - known.length
@@ -195,7 +198,7 @@ class TrialReader:
         last_value_at = self.final_at + (metric.window.minimum if coverage.pending_units else 0)
         if min(horizon.complete_until(part) for part in metric.parts) < last_value_at:
             return None
-        if coverage.has_tail and to_microseconds(coverage.gaps[-1][0]) < self.final_at:
+        if coverage.has_open_gap and to_microseconds(coverage.gaps[-1][0]) < self.final_at:
             return None
         return sampler.without([*self._undeclared_spans, TimeSpan(self.final_at, ALL_TIME.until)]).pair()
 

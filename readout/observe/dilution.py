@@ -4,10 +4,10 @@ from typing import Final
 
 import numpy as np
 
+from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
 from readout.observe.calls import mean_share
 from readout.observe.samples import MetricSampler, sample_of, share_below
-from unit_metrics.population.cohort import ControlAndCandidate
 
 _QUANTILE_EPSILON: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
@@ -46,7 +46,7 @@ def undiluted_quantiles(sampler: MetricSampler, metric: Metric | RatioMetric) ->
     if foreign.control and foreign.candidate < 1:
         best = sample_of(
             sampler.values.control, weights.control, _quantile_in_mixture(quantile, foreign.control, below)
-        ).arm
+        ).summary
         observed = share_below(sampler.values.candidate, weights.candidate, best.value) if best else None
         if observed is not None:
             below = min(max((observed - foreign.candidate * best_below) / (1 - foreign.candidate), 0), 1)

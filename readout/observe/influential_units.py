@@ -14,12 +14,13 @@ from typing import Final, Literal, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
 from readout.observe.samples import MetricSampler
 from readout.observed import InfluentialUnit, SamplePair
 from readout.thresholds import DOMINANT_SHARE, MIN_UNITS_FOR_ABSENCE
 from sinks.formats.arrays import Booleans
-from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.population import ExperimentPopulation
 from unit_metrics.population.values import Floats, GroupValues
 
@@ -227,7 +228,11 @@ def _total(amounts: Floats) -> float:
 
 
 def _effect(pair: SamplePair) -> float:
-    return pair.candidate.arm.value - pair.control.arm.value if pair.control.arm and pair.candidate.arm else 0.0
+    return (
+        pair.candidate.summary.value - pair.control.summary.value
+        if pair.control.summary and pair.candidate.summary
+        else 0.0
+    )
 
 
 def _measure_without(sampler: MetricSampler, contributors: Sequence[_Contributor]) -> list[InfluentialUnit]:

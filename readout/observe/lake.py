@@ -18,7 +18,7 @@ from readout.decide.gate.results import current_results
 from readout.format import join_names, round_significant, to_second
 from readout.observe import records, timeline
 from readout.observe.analyst_query import analyst_query
-from readout.observe.candidates import TrialReader, entry_span, units_per_day
+from readout.observe.candidates import CandidateReader, entry_span, units_per_day
 from readout.observe.early_traffic import find_early_traffic
 from readout.observe.exclusions import describe_exclusions
 from readout.observe.live.activity import ActivityReader
@@ -118,7 +118,7 @@ def observe_on(  # noqa: PLR0913 - the options of `observe`
         return observed
 
     rollbacks = RollbackReader(storage).read() if observed.signals else {}
-    has_control = all(trial.calls.is_running.control for trial in observed.trials.values())
+    has_control = all(candidate_stats.calls.is_running.control for candidate_stats in observed.candidates.values())
     presences = [*read_presences(storage)]
     if context.releases and (planned := planned_flag(storage, context.releases[-1])):
         responders = running_responders(presences, now)
@@ -213,7 +213,7 @@ def _observe(
     enrolment = TimeSpan(entered.since, max(entered.until, last_call))
 
     per_day = {name: units_per_day(group, enrolment) for name, group in groups.items()}
-    trials = {name: TrialReader(population, name, final_at).read() for name in population.candidates}
+    candidates = {name: CandidateReader(population, name, final_at).read() for name in population.candidates}
     marks = {
         mark: {name: int(np.count_nonzero(group[mark])) for name, group in groups.items()}
         for mark in ("answered", *INCIDENTS.values())
@@ -221,11 +221,11 @@ def _observe(
     observed = replace(
         observed,
         per_day=per_day,
-        first=to_datetime(entered.since),
-        last=to_datetime(entered.until - 1),
-        trials=trials,
+        first_entry=to_datetime(entered.since),
+        last_entry=to_datetime(entered.until - 1),
+        candidates=candidates,
         marks=marks,
-        shares=[metric.name for metric in contract.all_metrics if has_share_values(population, metric)],
+        share_metrics=[metric.name for metric in contract.all_metrics if has_share_values(population, metric)],
         chosen_later=find_chosen_later(history, entered.since),
         planned_end=to_datetime(planned_end) if planned_end else None,
         sql=analyst_query(history, final_at),

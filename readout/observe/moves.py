@@ -2,10 +2,11 @@
 
 import numpy as np
 
+from contracts.comparison import ControlAndCandidate
 from contracts.times import to_datetime
 from readout.observed import CurrentSplit
 from sinks.formats.arrays import Booleans
-from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.periods import find_periods
 

@@ -9,12 +9,12 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.quantiles import WeightedDistribution
 from readout.observed import MetricSample, SamplePair
 from readout.statistics import RUNGS, quantile_bounds
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.traffic import TimeSpan
 from unit_metrics.population.values import Floats, GroupValues
 
@@ -43,7 +43,10 @@ class MetricSampler:
             return pair
         bounds = self.cohort.map(sample_of, self.values, self.cohort.weights, self.undiluted, rows)
         return ControlAndCandidate(
-            *(replace(sample, undiluted=bound.ladder) for sample, bound in zip(pair, bounds, strict=True))
+            *(
+                replace(sample, undiluted_limits=bound.quantile_limits)
+                for sample, bound in zip(pair, bounds, strict=True)
+            )
         )
 
     def without(self, spans: Sequence[TimeSpan]) -> "MetricSampler":
@@ -75,11 +78,11 @@ def sample_of(
     is_complete = bool(np.count_nonzero(has_value) == units)
     due_weight = _dot(weights, is_due) if read < units or not is_complete else 1.0
     sample = MetricSample(
-        arm=None,
+        summary=None,
         units=units,
-        read=read,
-        known=1.0 if is_complete else _dot(weights, has_value) / due_weight,
-        cleared=int(np.count_nonzero(is_read & (total == 0))),
+        units_with_rows=read,
+        value_share=1.0 if is_complete else _dot(weights, has_value) / due_weight,
+        units_with_zero=int(np.count_nonzero(is_read & (total == 0))),
         identified=values.identified,
         parts=parts,
     )
@@ -87,7 +90,9 @@ def sample_of(
         has_failed = is_due & ~is_read & (values.failures.unanswered[rows] > 0)
         is_unserved = has_failed & (values.failures.unanswered[rows] == values.failures.calls[rows])
         sample = replace(
-            sample, failed=_dot(weights, has_failed) / due_weight, unserved=_dot(weights, is_unserved) / due_weight
+            sample,
+            failed_share=_dot(weights, has_failed) / due_weight,
+            unserved_share=_dot(weights, is_unserved) / due_weight,
         )
     sample = _with_lacking(sample, values, rows, has_value, is_read)
     sample = _with_unreported(sample, values, rows, is_read)
@@ -97,16 +102,16 @@ def sample_of(
     may_be_negative = bool(total.min() < 0)
     if quantile is None:
         size = None if values.size is None else _filter(values.size[rows], has_value)
-        return replace(sample, arm=_mean(total, size, weights), may_be_negative=may_be_negative)
+        return replace(sample, summary=_mean(total, size, weights), may_be_negative=may_be_negative)
 
     if values.calls is None:
         ladder = _ladder(WeightedDistribution(total, weights), quantile, _effective_size(weights))
     else:
         distribution, independent = _distribution_of_calls(*_calls_of(values.calls, rows, has_value), weights, quantile)
         ladder = _ladder(distribution, quantile, independent)
-        sample = replace(sample, independent=round(independent, 1))
-    arm = _quantile_arm(ladder, weights)
-    return replace(sample, arm=arm, ladder=ladder, may_be_negative=may_be_negative or ladder[0] < 0)
+        sample = replace(sample, effective_calls=round(independent, 1))
+    summary = _quantile_summary(ladder, weights)
+    return replace(sample, summary=summary, quantile_limits=ladder, may_be_negative=may_be_negative or ladder[0] < 0)
 
 
 def share_of(is_yes: Booleans, weights: Floats) -> MetricSample:
@@ -149,7 +154,9 @@ def _with_lacking(
     unanswered, calls = (column[rows][is_lacking] for column in values.failures)
     units = int(np.count_nonzero(is_lacking | is_read))
     of_failures = np.minimum(shares, unanswered / np.maximum(calls, 1))
-    return replace(sample, lacking=_average(shares, units), lacking_failed=_average(of_failures, units))
+    return replace(
+        sample, missing_field_share=_average(shares, units), excused_field_share=_average(of_failures, units)
+    )
 
 
 def _with_unreported(sample: MetricSample, values: GroupValues, rows: Rows, is_read: Booleans) -> MetricSample:
@@ -164,9 +171,9 @@ def _with_unreported(sample: MetricSample, values: GroupValues, rows: Rows, is_r
     excess = events / answers - 1
     return replace(
         sample,
-        further=_average(1 - 1 / answers, sample.read),
-        unreported=_average(np.maximum(-excess, 0), sample.read),
-        surplus=_average(np.maximum(excess, 0), sample.read),
+        later_call_share=_average(1 - 1 / answers, sample.units_with_rows),
+        missing_event_share=_average(np.maximum(-excess, 0), sample.units_with_rows),
+        extra_event_share=_average(np.maximum(excess, 0), sample.units_with_rows),
     )
 
 
@@ -180,7 +187,7 @@ def _effective_size(weights: Floats) -> float:
     return float(weights.sum() ** 2 / _dot(weights, weights))
 
 
-def _mean(total: Floats, size: Floats | None, weights: Floats) -> ArmStats | None:
+def _mean(total: Floats, size: Floats | None, weights: Floats) -> SummaryStats | None:
     """Return a weighted mean, or a ratio of two sums; None for a denominator of 0.
 
     The variance is that of the delta method: Deng, Knoblich and Lu, "Applying the delta method in metric analytics",
@@ -200,7 +207,7 @@ def _mean(total: Floats, size: Floats | None, weights: Floats) -> ArmStats | Non
         squares += _dot(residuals, residuals)
     squared_error = squares / denominator**2 * len(total) / max(len(total) - 1, 1)
     count = max(round(_effective_size(weights)), 1)
-    return ArmStats(count, *np.nan_to_num([value, squared_error * count]).tolist())
+    return SummaryStats(count, *np.nan_to_num([value, squared_error * count]).tolist())
 
 
 def _ladder(distribution: WeightedDistribution, quantile: float, effective_size: float) -> list[float]:
@@ -238,11 +245,11 @@ def _distribution_of_calls(
     return distribution, effective_size
 
 
-def _quantile_arm(ladder: list[float], weights: Floats) -> ArmStats:
+def _quantile_summary(ladder: list[float], weights: Floats) -> SummaryStats:
     """Return a quantile with an approximate variance, so that its sample size can be planned like that of a mean."""
     bounds = quantile_bounds(ladder, 2)
     count = max(round(_effective_size(weights)), 1)
-    return ArmStats(count, bounds.value, float(np.nan_to_num(count * np.square(max(bounds.down, bounds.up) / 2))))
+    return SummaryStats(count, bounds.value, float(np.nan_to_num(count * np.square(max(bounds.down, bounds.up) / 2))))
 
 
 def _dot(left: Floats, right: Floats | Booleans) -> float:

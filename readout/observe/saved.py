@@ -11,9 +11,10 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
+from readout.observe.stored_names import from_stored_names, to_stored_names
 from readout.observed import (
     EMPTY_SAMPLE,
     CandidateStats,
@@ -30,7 +31,6 @@ from readout.observed import (
 )
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
-from unit_metrics.population.cohort import ControlAndCandidate
 
 _FORMAT: Final = 3
 """Incremented whenever earlier versions could not read the file."""
@@ -60,7 +60,8 @@ class _File(Generic[_T]):
 
 def text_to_save(observed: ObservedRelease) -> str:
     """Return the text that `read_saved` reads."""
-    return msgspec.json.format(msgspec.json.encode(_File(_FORMAT, observed))).decode() + "\n"
+    stored = to_stored_names(msgspec.json.decode(msgspec.json.encode(observed)))
+    return msgspec.json.format(msgspec.json.encode(_File(_FORMAT, stored))).decode() + "\n"
 
 
 def read_saved(file: Path, flag_key: str) -> ObservedRelease | SavedCheckpoints:
@@ -84,12 +85,13 @@ def _decode(file: Path) -> ObservedRelease | SavedCheckpoints:
         case int(number) if number > _FORMAT:
             raise SettingsError(f"--from {file} was written by a later version, in format {number}; upgrade to read it")
         case _:
-            return msgspec.json.decode(text, type=_File[ObservedRelease]).observed
+            stored = msgspec.json.decode(text, type=_File[object]).observed
+            return msgspec.convert(from_stored_names(stored), ObservedRelease)
 
 
 @dataclass(frozen=True, slots=True)
 class _Sample2:
-    arm: ArmStats | None
+    arm: SummaryStats | None
     units: int
     read: int
 
@@ -156,9 +158,11 @@ class _Format2:
             contract=self.contract,
             units=units,
             per_day=per_day,
-            first=self.first,
-            last=self.last,
-            trials={name: self._trial(contract, ControlAndCandidate(control, name)) for name in candidates if control},
+            first_entry=self.first,
+            last_entry=self.last,
+            candidates={
+                name: self._candidate(contract, ControlAndCandidate(control, name)) for name in candidates if control
+            },
             marks=self.marks,
             losses=RecordLosses(self.refused, unaccounted=self.unaccounted),
             signals=[replace(signal, holds=self._holds(signal)) for signal in self.signals],
@@ -175,7 +179,7 @@ class _Format2:
     def _holds(self, signal: ObservedSignal) -> bool:
         return signal.ended is None or (signal.is_severe_issue and self.as_of - signal.time < timedelta(days=1))
 
-    def _trial(self, contract: Contract, names: ControlAndCandidate[str]) -> CandidateStats:
+    def _candidate(self, contract: Contract, names: ControlAndCandidate[str]) -> CandidateStats:
         units = ControlAndCandidate(*(self.units.get(name, 0) for name in names))
         shares = [contract.allocation.get(name, 0) for name in names]
         is_declared = None
@@ -203,7 +207,7 @@ class _Format2:
     def _metric(self, name: str, names: ControlAndCandidate[str]) -> MetricStats:
         coverage = SourceCoverage(problem=self.unread.get(name))
         if since := self.stopped.get(name):
-            coverage = replace(coverage, gaps=[(since, self.last or since)], has_tail=True, lacks_field=True)
+            coverage = replace(coverage, gaps=[(since, self.last or since)], has_open_gap=True, lacks_field=True)
         return MetricStats(
             _pair(self.metrics[name], names),
             coverage=coverage,

@@ -53,7 +53,7 @@ def coverage_of(
     """Return which units a metric's source covers, and the cause of any gaps."""
     first_due, last_due = _due_entries(cohort, measured)
     due_units = sum(np.count_nonzero(values.is_due) for values in measured.values)
-    has_tail = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
+    has_open_gap = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
     is_silent = due_units >= MIN_UNITS_FOR_ABSENCE and not any(
         (values.has_rows & values.is_due).any() for values in measured.values
     )
@@ -63,18 +63,20 @@ def coverage_of(
     lacks_field = False
     for part in metric.parts:
         problem = problem or population.horizon.table_errors.get(part.name) or _unit_problem(population, cohort, part)
-        if problem or part.reads == "guardrail" or not (has_tail or is_silent):
+        if problem or part.reads == "guardrail" or not (has_open_gap or is_silent):
             continue
-        since = measured.uncovered[-1].since if has_tail else first_due
-        until = max(last_due, measured.uncovered[-1].until if has_tail else 0) + part.window_us
+        since = measured.uncovered[-1].since if has_open_gap else first_due
+        until = max(last_due, measured.uncovered[-1].until if has_open_gap else 0) + part.window_us
         delivered = _read_delivered(population, part, since, until)
 
         # If the metric has a default value (`missing`), its field may simply be rare. The field then counts as no
         # longer sent only if the newest units lack it too.
         lacks_field |= (
-            delivered.after_last_field > MIN_EXPECTED_HITS and part.table is None and (has_tail or part.missing is None)
+            delivered.after_last_field > MIN_EXPECTED_HITS
+            and part.table is None
+            and (has_open_gap or part.missing is None)
         )
-        if has_tail and delivered.with_field > MIN_EXPECTED_HITS:
+        if has_open_gap and delivered.with_field > MIN_EXPECTED_HITS:
             stray_id = delivered.example
         if is_silent and isinstance(metric, Metric):
             problem = _join_problem(part, cohort, delivered)
@@ -82,7 +84,7 @@ def coverage_of(
     return SourceCoverage(
         gaps=[(to_datetime(span.since), to_datetime(span.until)) for span in measured.uncovered],
         uncovered_units=measured.uncovered_units,
-        has_tail=has_tail,
+        has_open_gap=has_open_gap,
         lacks_field=lacks_field,
         problem=problem,
         stray_id=stray_id,

@@ -6,13 +6,14 @@ from typing import Final
 
 import numpy as np
 
+from contracts.comparison import ControlAndCandidate
 from contracts.times import to_datetime
 from readout.observe.samples import share_of
 from readout.observed import CovariateImbalance
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
 from sinks.formats.arrays import Integers
-from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.history import DeclaredSplit
 from unit_metrics.population.periods import Period
 from unit_metrics.population.silences import find_silences

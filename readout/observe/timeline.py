@@ -8,7 +8,7 @@ from typing import Final
 import numpy as np
 from pydantic import BaseModel
 
-from contracts.comparison import ArmStats
+from contracts.comparison import SummaryStats
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Contract
 from contracts.formatting import share
@@ -125,11 +125,13 @@ def _days(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> Iterat
         days: list[_ByName], name: str, cohort: Cohort, values: Iterable[GroupValues], quantile: float | None
     ) -> None:
         """Store each variation's values in `days`, which stands for the last `len(days)` time steps of the timeline."""
-        arms = cohort.map(partial(_arms_by_day, spans[len(spans) - len(days) :], quantile), cohort.groups, values)
-        for variation, daily_arms in zip(cohort.names, arms, strict=True):
-            for arm, of_day in zip(daily_arms, days, strict=True):
-                if arm and arm.count >= _MIN_UNITS_PER_DAY:
-                    of_day.setdefault(name, {})[variation] = round_significant(arm.value)
+        summaries = cohort.map(
+            partial(_summaries_by_day, spans[len(spans) - len(days) :], quantile), cohort.groups, values
+        )
+        for variation, daily_summaries in zip(cohort.names, summaries, strict=True):
+            for summary, of_day in zip(daily_summaries, days, strict=True):
+                if summary and summary.count >= _MIN_UNITS_PER_DAY:
+                    of_day.setdefault(name, {})[variation] = round_significant(summary.value)
 
     units = {None, *(metric.unit for metric in history.contract.all_metrics)}
     for candidate in population.candidates:
@@ -172,11 +174,11 @@ def _count_calls(population: ExperimentPopulation, spans: Sequence[TimeSpan]) ->
     return [{name: calls.get((name, span.since), 0) for name in masks} for span in spans]
 
 
-def _arms_by_day(
+def _summaries_by_day(
     spans: Sequence[TimeSpan], quantile: float | None, group: UnitGroup, values: GroupValues
-) -> list[ArmStats | None]:
+) -> list[SummaryStats | None]:
     weights = np.ones(len(group))
-    return [sample_of(values, weights, quantile, group.rows_in(span)).arm for span in spans]
+    return [sample_of(values, weights, quantile, group.rows_in(span)).summary for span in spans]
 
 
 def _edits(history: ExperimentHistory, now: int) -> Iterator[TimelineMilestone]:

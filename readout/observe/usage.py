@@ -4,11 +4,12 @@ from dataclasses import replace
 
 import numpy as np
 
+from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
 from readout.observe.samples import MetricSampler
 from readout.observed import SamplePair, UnitUsage
 from readout.statistics import ATTRITION_LEVEL, effect_of, mean_bounds
-from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.values import GroupValues
 
 
@@ -38,7 +39,7 @@ def sample_after_attrition(sampler: MetricSampler, metric: Metric | RatioMetric)
         GroupValues(values.is_due, values.has_rows, group.metric_column(metric.name, "_last_age"))
         for group, values in zip(sampler.cohort.groups, sampler.values, strict=True)
     )
-    control, candidate = (sample.arm for sample in replace(sampler, values=ControlAndCandidate(*lifetimes)).pair())
+    control, candidate = (sample.summary for sample in replace(sampler, values=ControlAndCandidate(*lifetimes)).pair())
     if control is None or candidate is None or min(control.count, candidate.count) <= 1:
         return None
 

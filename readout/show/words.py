@@ -275,7 +275,7 @@ def _warn_of_decision_date(readout: FullReadout) -> list[str]:
         return []
     if date < readout.as_of.date():
         passed = f"The decision date, {day(date)}, has passed; the test goes on until its state is set to decision."
-        has_later_visits = any(row.max_window for row in readout.metrics)
+        has_later_visits = any(row.counts_later_visits for row in readout.metrics)
         return [passed, "Later visits count only up to that date."] if has_later_visits else [passed]
     if ready and ready.date() > date:
         return [f"The answer will not be complete on {day(date)}, the decision date."]
@@ -294,7 +294,7 @@ def _expected_decision_time(readout: FullReadout) -> datetime | None:
     if readout.compared_state != "ab" or any(proof.blocks for proof in readout.proofs):
         return None
     rows = [*_undecided_rows(readout, _OPEN)]
-    if any(row.max_window for row in rows):
+    if any(row.counts_later_visits for row in rows):
         return None
     times = [row.ready_at or _NEVER for row in rows]
     times += [readout.needed.ready_at or _NEVER] if readout.needed else []
@@ -346,7 +346,7 @@ def _when_known(readout: FullReadout, row: MetricRow) -> str:
         return f"after {day(readout.from_ + timedelta(seconds=row.window))}"
     if row.contrast < MIN_CONTRAST:
         return "never: too diluted"
-    if row.max_window and row.allowed.amount:
+    if row.counts_later_visits and row.allowed.amount:
         return "as more visits count"
     return "not within a year" if row.allowed.amount else "never: name a margin"
 

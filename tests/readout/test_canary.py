@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.times import to_microseconds
 from operations.respond.next_steps import ComputedReadout, NextStepWatcher
 from operations.respond.notifications import Notifier
@@ -16,16 +16,15 @@ from readout.show import words
 from readout.show.web.overview import summarize
 from readout.show.web.page import page
 from tests.support.readout.lakes import BEGIN
-from tests.support.readout.observations import EQUAL, in_state, with_metric, with_trial
+from tests.support.readout.observations import EQUAL, in_state, with_candidate, with_metric
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, said, split, status
-from unit_metrics.population.cohort import ControlAndCandidate
 
 FINE = {"refused": False, "filtered": False, "truncated": False, "empty": False}
 
 
 def shares(control, candidate, units=100_000):
-    arms = (ArmStats(units, yes, yes * (1 - yes)) for yes in (control, candidate))
-    return ControlAndCandidate(*(MetricSample(arm, units, units, 1.0) for arm in arms))
+    summaries = (SummaryStats(units, yes, yes * (1 - yes)) for yes in (control, candidate))
+    return ControlAndCandidate(*(MetricSample(summary, units, units, 1.0) for summary in summaries))
 
 
 def answer(play, until, count, fault, rates):
@@ -154,7 +153,7 @@ def test_safety_is_not_known_until_it_has_compared_something(tmp_path):
 
 
 def test_a_check_without_anything_to_compare_is_not_known_but_holds_no_winner_back():
-    result = readout(in_state("ab", {"solved": 0.7}, calls=RequestStats(unreported=1)))
+    result = readout(in_state("ab", {"solved": 0.7}, calls=RequestStats(unknown_route_share=1)))
     assert (status(result, "assignment"), status(result, "execution")) == ("not_shown", "not_shown")
     assert result.next_step == "expand"
 
@@ -172,7 +171,7 @@ def test_a_check_without_anything_to_compare_is_not_known_but_holds_no_winner_ba
 def test_a_canary_may_be_small_but_not_far_above_its_declared_share(units, step):
     observed = in_state("canary", EQUAL)
     observed = replace(observed, contract=observed.contract + "  allocation: {control: 0.95, candidate: 0.05}\n")
-    observed = with_trial(observed, current_split=CurrentSplit(BEGIN, ControlAndCandidate(*units)))
+    observed = with_candidate(observed, current_split=CurrentSplit(BEGIN, ControlAndCandidate(*units)))
     assert readout(observed).next_step == step
 
 

@@ -5,14 +5,14 @@ from datetime import timedelta
 
 import pytest
 
+from contracts.comparison import ControlAndCandidate
 from readout.decide.checks import grade_evidence, refused_unequally
 from readout.decide.readout import readout
 from readout.observed import EMPTY_SAMPLE, ObservedSignal, RecordLosses, RequestStats, SegmentSamples, SourceCoverage
 from readout.show import words
 from tests.support.readout.lakes import BEGIN
-from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_metric, with_trial
+from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_candidate, with_metric
 from tests.support.readout.releases import row
-from unit_metrics.population.cohort import ControlAndCandidate
 
 SIGNAL = ObservedSignal("abcdef0123", BEGIN, "candidate", "severe", "Fallbacks", holds=True)
 
@@ -86,7 +86,7 @@ def test_a_test_that_has_ended_waits_only_for_open_windows():
 @pytest.mark.parametrize(("days", "step"), [(3, "continue"), (9, "keep_control")])
 def test_a_test_that_has_ended_waits_a_week_for_a_source_that_has_stopped(days, step):
     observed = in_state("decision", BETTER)
-    stopped = SourceCoverage(gaps=[(BEGIN + timedelta(days=7), observed.last)], has_tail=True)
+    stopped = SourceCoverage(gaps=[(BEGIN + timedelta(days=7), observed.last_entry)], has_open_gap=True)
     later = replace(observed, as_of=observed.as_of + timedelta(days=days))
     assert readout(with_metric(later, "solved", coverage=stopped)).next_step == step
 
@@ -141,14 +141,14 @@ def test_the_final_analysis_decides_when_the_sequential_test_cannot():
     for solved, step in (0.62, "expand"), (0.61, "keep_control"):
         observed = in_state("ab", {"solved": solved}, units=10_000, margins={"reopened": 0.05, "refunds": 0.05})
         assert readout(observed).next_step == "continue"
-        final = observed.trials["candidate"].metrics["solved"].overall
+        final = observed.candidates["candidate"].metrics["solved"].overall
         assert readout(with_metric(observed, "solved", final=final)).next_step == step
 
 
 def test_the_final_analysis_also_decides_the_guardrails():
     observed = in_state("decision", BETTER, units=10_000, margins={"reopened": 0.011, "refunds": 0.05})
     assert readout(observed).next_step == "keep_control"
-    for name, seen in observed.trials["candidate"].metrics.items():
+    for name, seen in observed.candidates["candidate"].metrics.items():
         observed = with_metric(observed, name, final=seen.overall)
     assert readout(observed).next_step == "make_default"
 
@@ -164,20 +164,23 @@ def test_the_forecast_uses_the_final_analysis_if_it_will_have_enough_units(days_
 
 def test_the_final_analysis_ends_the_test_if_the_candidate_is_only_as_good_as_control():
     observed = in_state("ab", EQUAL, margins={"solved": 0.05})
-    final = observed.trials["candidate"].metrics["solved"].overall
+    final = observed.candidates["candidate"].metrics["solved"].overall
     assert steps(with_metric(observed, "solved", final=final)) == ("keep_control", None)
 
 
 def test_a_rollback_after_the_final_analysis_is_not_an_interruption():
     observed = in_state("ab", EQUAL, calls=ROLLED_BACK)
-    final = observed.trials["candidate"].metrics["solved"].overall
+    final = observed.candidates["candidate"].metrics["solved"].overall
     assert steps(with_metric(observed, "solved", final=final)) == ("keep_control", None)
 
 
 def test_a_candidate_that_stops_while_another_runs_counts_as_dropped():
-    observed = with_trial(observation({"fast": EQUAL, "large": EQUAL}), "fast", calls=ROLLED_BACK)
+    observed = with_candidate(observation({"fast": EQUAL, "large": EQUAL}), "fast", calls=ROLLED_BACK)
     assert readout(observed).next_steps == {"fast": "keep_control", "large": "continue"}
-    assert readout(with_trial(observed, "large", calls=ROLLED_BACK)).next_steps == {"fast": "resume", "large": "resume"}
+    assert readout(with_candidate(observed, "large", calls=ROLLED_BACK)).next_steps == {
+        "fast": "resume",
+        "large": "resume",
+    }
 
 
 @pytest.mark.parametrize(
@@ -192,7 +195,7 @@ def test_a_candidate_that_stops_while_another_runs_counts_as_dropped():
 )
 @pytest.mark.parametrize("rule", ["segment", "recent"])
 def test_harm_to_a_subgroup_blocks_a_winner_unless_it_is_probably_within_the_margin(rule, solved, units, steps_by_rule):
-    part = observation({"candidate": {"solved": solved}}, units=units).trials["candidate"].metrics["solved"].overall
+    part = observation({"candidate": {"solved": solved}}, units=units).candidates["candidate"].metrics["solved"].overall
     changes = (
         {"segments": [SegmentSamples("plan", "team", part)]} if rule == "segment" else {"recent": {"last day": part}}
     )
@@ -222,7 +225,7 @@ def test_a_metric_whose_source_is_unusable_has_no_figures():
 
 def test_a_candidate_that_ran_at_other_times_shows_its_own_value_of_control():
     observed = observation({"candidate": EQUAL, "large": EQUAL})
-    better = observation({"candidate": BETTER}).trials["candidate"].metrics["solved"].overall
+    better = observation({"candidate": BETTER}).candidates["candidate"].metrics["solved"].overall
     result = readout(with_metric(observed, "solved", overall=ControlAndCandidate(better.candidate, better.control)))
     first, second = row(result), row(result, variation="large")
     assert (words.own_control(first, first), words.own_control(second, first)) == ("", "against 60.0%")
@@ -236,7 +239,7 @@ def test_route_drift_in_control_prevents_a_win():
 def test_a_dropped_candidate_keeps_its_result_but_is_left_out_of_the_headline():
     observed = observation({"fast": WORSE, "large": BETTER}, units=100_000)
     assert readout(observed).proposal == "roll_back"
-    result = readout(with_trial(observed, "fast", calls=ROLLED_BACK))
+    result = readout(with_candidate(observed, "fast", calls=ROLLED_BACK))
     assert (result.proposal, result.proposals) == ("expand", {"fast": "roll_back", "large": "expand"})
 
 

@@ -16,11 +16,11 @@ NARROW = {"reopened": 0.005, "refunds": 0.05}
 
 def reopened(control, candidate, units):
     shares = {"control": {"reopened": control}, "candidate": {"reopened": candidate}}
-    return observation(shares, units=units).trials["candidate"].metrics["reopened"].overall
+    return observation(shares, units=units).candidates["candidate"].metrics["reopened"].overall
 
 
 def with_final_analysis(observed):
-    for name, stats in observed.trials["candidate"].metrics.items():
+    for name, stats in observed.candidates["candidate"].metrics.items():
         observed = with_metric(observed, name, final=stats.overall)
     return observed
 
@@ -61,7 +61,7 @@ def test_an_open_guardrail_at_the_end_leaves_the_choice_to_the_owner(margin, los
 def test_a_guardrail_that_depends_on_one_customer_offers_a_choice_unless_other_units_are_harmed(others, is_choice):
     observed = in_state("decision", BETTER, units=10_000, margins=NARROW | {"reopened": 0.01})
     customer = InfluentialUnit("customer", "acme", 0.2, "units", reopened(0.1, others, 8_000))
-    result = readout(with_metric(with_final_analysis(observed), "reopened", dominants=[customer]))
+    result = readout(with_metric(with_final_analysis(observed), "reopened", dominant_units=[customer]))
 
     assert words.headline(result).startswith("Your choice") == is_choice
     assert row(result, "reopened").could_lose > max(others - 0.1, 0.01)

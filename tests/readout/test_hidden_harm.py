@@ -4,14 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.observed import MetricSample, SegmentSamples
 from readout.show import words
 from tests.support.readout.observations import observation
 from tests.support.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
-from unit_metrics.population.cohort import ControlAndCandidate
 
 FAILED = {"failed": True}
 FELL_BACK = {"fallbackUsed": True, "modelRoute": MODELS["control"]}
@@ -90,7 +89,7 @@ def test_named_segments_of_a_large_lake_are_found_in_a_sample_and_compared_in_fu
     with_plans(play, 0, 5, 3_500, enterprise=(0.1, 1), others=(0.8, 1), names="segments")
     play.work()
     observed = observe(tmp_path, "route", at(5))
-    segments = observed.trials["candidate"].metrics["solved"].segments
+    segments = observed.candidates["candidate"].metrics["solved"].segments
     assert [segment.value for segment in segments] == ["free", "enterprise"]
     solved = row(readout(observed))
     assert sum(sample.units for segment in segments for sample in segment.pair) == solved.control_units + solved.units
@@ -104,13 +103,13 @@ def test_named_segments_of_a_large_lake_are_found_in_a_sample_and_compared_in_fu
 )
 def test_likely_harm_to_a_segment_delays_the_release_and_significant_harm_stops_it(solved, step):
     observed = observation({"candidate": {"solved": 0.7}}, units=100_000)
-    trial = observed.trials["candidate"]
+    candidate_stats = observed.candidates["candidate"]
     pair = ControlAndCandidate(
-        *(MetricSample(ArmStats(150, yes, yes * (1 - yes)), 150, 150, 1.0) for yes in (0.6, solved))
+        *(MetricSample(SummaryStats(150, yes, yes * (1 - yes)), 150, 150, 1.0) for yes in (0.6, solved))
     )
-    seen = replace(trial.metrics["solved"], segments=[SegmentSamples("plan", "enterprise", pair)])
-    trial = replace(trial, metrics={**trial.metrics, "solved": seen})
-    assert readout(replace(observed, trials={"candidate": trial})).next_step == step
+    seen = replace(candidate_stats.metrics["solved"], segments=[SegmentSamples("plan", "enterprise", pair)])
+    candidate_stats = replace(candidate_stats, metrics={**candidate_stats.metrics, "solved": seen})
+    assert readout(replace(observed, candidates={"candidate": candidate_stats})).next_step == step
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ import msgspec
 import numpy as np
 import pytest
 
+from contracts.comparison import ControlAndCandidate
 from contracts.times import to_microseconds
 from readout.live_result import RequestSummary
 from readout.observe.live.activity import ActivityReader
@@ -20,7 +21,6 @@ from signals.responses import ResponderPresence, RollbackRecord
 from signals.store import SignalStore
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, split, status
 from tests.support.signals.example import SIGNAL
-from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.history import DeclaredSplit
 from unit_metrics.population.periods import find_periods
 from unit_metrics.population.traffic import ALL_TIME

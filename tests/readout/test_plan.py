@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from cli.main import main
-from contracts.comparison import ArmStats, half_width
+from contracts.comparison import SummaryStats, half_width
 from contracts.flags import load_contract
 from contracts.margins import Margin
 from readout.decide.plan import (
@@ -25,7 +25,7 @@ from tests.support.pipeline.records import CONTRACT, EXAMPLE
 from tests.support.readout.lakes import FLAG, experiment, written
 
 DESIGN = IntervalDesign("proportion", ConfidenceLevel(0.01, tuned_to=4_000))
-CORRECTED = ArmStats(0, 0.114, 0.101)
+CORRECTED = SummaryStats(0, 0.114, 0.101)
 
 
 @pytest.mark.parametrize("share", [0.5, 0.05])
@@ -45,31 +45,31 @@ def test_about_half_of_the_tests_show_a_change_at_the_planned_size() -> None:
     units, rng = units_to_show(CORRECTED, 0.02, DESIGN), np.random.default_rng(1)
     assert units is not None
     shares = rng.binomial(units // 2, [0.114, 0.134], (1_000, 2)) / (units // 2)
-    arms = [[ArmStats(units // 2, share, share * (1 - share)) for share in pair] for pair in shares.tolist()]
-    shown = [b.value - a.value > half_width(a, b, 4_000, 0.01, rare=1) for a, b in arms]
+    summaries = [[SummaryStats(units // 2, share, share * (1 - share)) for share in pair] for pair in shares.tolist()]
+    shown = [b.value - a.value > half_width(a, b, 4_000, 0.01, rare=1) for a, b in summaries]
     assert 0.4 < np.mean(shown) < 0.6
 
 
 def test_a_change_of_zero_has_no_sample_size() -> None:
-    assert units_to_show(ArmStats(0, 0.0, 0.0), 0.0, DESIGN) is None
+    assert units_to_show(SummaryStats(0, 0.0, 0.0), 0.0, DESIGN) is None
 
 
 def test_a_rare_event_needs_enough_units_for_its_absence_to_be_significant() -> None:
-    units = units_to_show(ArmStats(0, 0.0, 0.0), 0.001, DESIGN)
+    units = units_to_show(SummaryStats(0, 0.0, 0.0), 0.001, DESIGN)
     assert units is not None
     assert 10_000 < units < 20_000
 
 
 def test_the_plan_counts_units_without_a_value_and_the_metric_window() -> None:
-    arms = {"resolved": ArmStats(900, 0.64, 0.2304)}
+    summaries = {"resolved": SummaryStats(900, 0.64, 0.2304)}
     found = plan(
         CONTRACT,
-        PlanningInputs(arms, {"control": 1_000, "candidate": 1_000}, 1_000, {"resolved": ValuesPerUnit(0.9, 0.9)}),
+        PlanningInputs(summaries, {"control": 1_000, "candidate": 1_000}, 1_000, {"resolved": ValuesPerUnit(0.9, 0.9)}),
         Margin(0.02, is_relative=False),
     )
     resolved, corrected, latency, *_ = found.metrics
     complete = plan(
-        CONTRACT, PlanningInputs(arms, {"control": 900, "candidate": 900}, 1_000), Margin(0.02, is_relative=False)
+        CONTRACT, PlanningInputs(summaries, {"control": 900, "candidate": 900}, 1_000), Margin(0.02, is_relative=False)
     )
     assert complete.metrics[0].units is not None
     assert resolved.units == pytest.approx(complete.metrics[0].units / 0.9, abs=2)
@@ -81,8 +81,8 @@ def test_the_plan_counts_units_without_a_value_and_the_metric_window() -> None:
 
 def test_the_slowest_metric_accounts_for_the_metric_window() -> None:
     contract = load_contract(EXAMPLE.replace("aggregate: any, window: 24h", "aggregate: any, window: 30d"), "f.yaml")
-    arms = {"resolved": ArmStats(0, 0.6, 0.24), "human_correction": CORRECTED}
-    found = plan(contract, PlanningInputs(arms, {}, 10_000), Margin(0.02, is_relative=False))
+    summaries = {"resolved": SummaryStats(0, 0.6, 0.24), "human_correction": CORRECTED}
+    found = plan(contract, PlanningInputs(summaries, {}, 10_000), Margin(0.02, is_relative=False))
     assert found.slowest == "human_correction"
     assert found.minimum_units == pytest.approx(found.metrics[0].units / 2, abs=1)
 
@@ -93,7 +93,7 @@ def test_returning_customers_do_not_increase_the_sample_size_of_a_metric_per_cus
 ) -> None:
     def units(gives: ValuesPerUnit) -> int | None:
         figures = PlanningInputs(
-            {"resolved": ArmStats(50, 0.6, 0.24)}, {"control": 500, "candidate": 500}, 100, {"resolved": gives}
+            {"resolved": SummaryStats(50, 0.6, 0.24)}, {"control": 500, "candidate": 500}, 100, {"resolved": gives}
         )
         return plan(CONTRACT, figures, Margin(0.02, is_relative=False)).metrics[0].units
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from contracts.comparison import ControlAndCandidate
 from readout.decide.readout import readout
-from tests.support.readout.observations import BETTER, in_state, with_trial
+from tests.support.readout.observations import BETTER, in_state, with_candidate
 from tests.support.readout.releases import COST, MINUTE, Play, metric, split, status
-from unit_metrics.population.cohort import ControlAndCandidate
 
 LATER_VISITS = metric("solved", "mean", "each", "increase", "28d", minimumWindow="1h")
 
@@ -40,7 +40,7 @@ def test_the_readout_counts_the_returning_users_that_a_ramp_has_moved(tmp_path, 
 
 @pytest.mark.parametrize(("moved", "is_told"), [((4_900, 0), False), ((5_100, 0), True), ((30_000, 29_000), False)])
 def test_only_a_sizeable_move_in_one_direction_is_a_ramp_and_it_holds_no_winner_back(moved, is_told):
-    result = readout(with_trial(in_state("ab", BETTER), moved=ControlAndCandidate(*moved)))
+    result = readout(with_candidate(in_state("ab", BETTER), moved=ControlAndCandidate(*moved)))
     assert ("let the state ab begin" in split_text(result), result.next_step) == (is_told, "expand")
 
 

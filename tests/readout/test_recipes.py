@@ -151,7 +151,7 @@ def test_the_documented_metrics_read_the_events_that_the_client_publishes(tmp_pa
         play.now += 1
 
     play.work()
-    measured = observe(tmp_path, "route", at(play.now)).trials["candidate"].metrics
+    measured = observe(tmp_path, "route", at(play.now)).candidates["candidate"].metrics
     assert len(measured) == 5
     for name, stats in measured.items():
-        assert all(sample.read == sample.units > 0 for sample in stats.overall), metrics[name]
+        assert all(sample.units_with_rows == sample.units > 0 for sample in stats.overall), metrics[name]

@@ -41,8 +41,8 @@ def observed_after(root: Path, keep: RetentionPolicy, *, knows_flag: bool = True
 def test_metrics_that_need_deleted_events_have_no_value(tmp_path: Path) -> None:
     found = observed_after(tmp_path, RetentionPolicy(events=6 * DAY))
     assert sum(found.units.values()) == 400
-    assert sum(each.read for each in found.trials["candidate"].metrics["resolved"].overall) == 400
-    assert 150 < sum(each.read for each in found.trials["candidate"].metrics["answers"].overall) < 250
+    assert sum(each.units_with_rows for each in found.candidates["candidate"].metrics["resolved"].overall) == 400
+    assert 150 < sum(each.units_with_rows for each in found.candidates["candidate"].metrics["answers"].overall) < 250
     assert found.deleted == [
         "Units from before 13 June have no answers: the events were deleted (EVIDENCE_KEEP_EVENTS)."
     ]

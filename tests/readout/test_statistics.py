@@ -8,12 +8,12 @@ import pytest
 
 from benchmarks.decisions import total_errors
 from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, units_for_power
-from contracts.comparison import ArmStats, half_width, sequential_boundary
+from contracts.comparison import SummaryStats, half_width, sequential_boundary
 from contracts.quantiles import WeightedDistribution
 from readout.observe.samples import sample_of
 from readout.statistics import (
+    CandidateEffect,
     ErrorBudget,
-    TreatmentEffect,
     effect_of,
     mean_bounds,
     proportions_differ,
@@ -29,10 +29,10 @@ ALPHA = 0.05
 
 
 def effect(
-    control: ArmStats, treatment: ArmStats, tuned_to: int, alpha: float = ALPHA, rare: float = 0.0
-) -> TreatmentEffect:
-    errors = sequential_boundary(control.count + treatment.count, tuned_to, alpha)
-    return effect_of(*mean_bounds(control, treatment, errors, rare))
+    control: SummaryStats, candidate: SummaryStats, tuned_to: int, alpha: float = ALPHA, rare: float = 0.0
+) -> CandidateEffect:
+    errors = sequential_boundary(control.count + candidate.count, tuned_to, alpha)
+    return effect_of(*mean_bounds(control, candidate, errors, rare))
 
 
 def values_of(total, size=None, calls=None) -> GroupValues:
@@ -40,27 +40,29 @@ def values_of(total, size=None, calls=None) -> GroupValues:
     return GroupValues(everyone, everyone, np.asarray(total, float), size, calls=calls)
 
 
-def proportion(yes: int, count: int) -> ArmStats:
+def proportion(yes: int, count: int) -> SummaryStats:
     share = yes / count
-    return ArmStats(count, share, share * (1 - share) * count / (count - 1))
+    return SummaryStats(count, share, share * (1 - share) * count / (count - 1))
 
 
-def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: int) -> ArmStats:
-    """Return the arm of 3,000 units that have these sums of their values, of the squares and of the products."""
+def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: int) -> SummaryStats:
+    """Return the summary of 3,000 units that have these sums of their values, of the squares and of the products."""
     means = np.array([numerators[0], denominators[0]]) / 3_000
     covariances = np.array([[numerators[1], products], [products, denominators[1]]]) / 3_000 - np.outer(means, means)
     independent = np.tile([[1, 1], [1, -1], [-1, 1], [-1, -1]], (750, 1))
     total, size = (means + independent @ np.linalg.cholesky(covariances).T).T
-    return sample_of(values_of(total, size), np.ones(3_000)).arm
+    return sample_of(values_of(total, size), np.ones(3_000)).summary
 
 
 @pytest.mark.parametrize(
-    ("control", "treatment", "interval"),
+    ("control", "candidate", "interval"),
     [
         pytest.param(
             proportion(1_396, 3_000), proportion(2_422, 3_461), (0.19804879694, 0.27088002903), id="proportion"
         ),
-        pytest.param(ArmStats(4_000, 1.65, 4.67), ArmStats(4_100, 1.9, 6.2), (0.09221443100, 0.40778556900), id="mean"),
+        pytest.param(
+            SummaryStats(4_000, 1.65, 4.67), SummaryStats(4_100, 1.9, 6.2), (0.09221443100, 0.40778556900), id="mean"
+        ),
         pytest.param(
             ratio((6_000, 15_000), (1_800, 1_800), 3_500),
             ratio((6_300, 16_500), (1_900, 1_900), 3_900),
@@ -69,9 +71,11 @@ def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: 
         ),
     ],
 )
-def test_intervals_match_growthbook(control: ArmStats, treatment: ArmStats, interval: tuple[float, float]) -> None:
+def test_intervals_match_growthbook(
+    control: SummaryStats, candidate: SummaryStats, interval: tuple[float, float]
+) -> None:
     """From `SequentialTwoSidedTTest` of gbstats 0.8.0, which has no common variance and so may be a little narrower."""
-    found = effect(control, treatment, tuned_to=5_000)
+    found = effect(control, candidate, tuned_to=5_000)
     assert (found.absolute.low, found.absolute.high) == pytest.approx(interval, abs=3e-4)
 
 
@@ -80,14 +84,19 @@ def test_the_interval_width_matches_tea_tasting() -> None:
     import tea_tasting as tt  # noqa: PLC0415 - takes as long as all other imports of the tests
     from tea_tasting.aggr import Aggregates  # noqa: PLC0415
 
-    control, treatment = ArmStats(4_000, 1.65, 4.67), ArmStats(4_100, 1.9, 6.2)
-    arms = [Aggregates(arm.count, {"value": arm.value}, {"value": arm.variance}) for arm in (control, treatment)]
+    control, candidate = SummaryStats(4_000, 1.65, 4.67), SummaryStats(4_100, 1.9, 6.2)
+    summaries = [
+        Aggregates(summary.count, {"value": summary.value}, {"value": summary.variance})
+        for summary in (control, candidate)
+    ]
     expected = max(
         float(found.effect_size_ci_upper) - float(found.effect_size)
         for equal in (False, True)
-        for found in [tt.Mean("value", confidence_level=0.95, use_t=False, equal_var=equal).analyze_aggregates(*arms)]
+        for found in [
+            tt.Mean("value", confidence_level=0.95, use_t=False, equal_var=equal).analyze_aggregates(*summaries)
+        ]
     )
-    assert half_width(control, treatment, 4_000, ALPHA) == pytest.approx(
+    assert half_width(control, candidate, 4_000, ALPHA) == pytest.approx(
         expected * sequential_boundary(8_100, 4_000, ALPHA) / FIXED
     )
 
@@ -95,39 +104,39 @@ def test_the_interval_width_matches_tea_tasting() -> None:
 @pytest.mark.parametrize("sign", [1, -1])
 def test_the_relative_interval_ends_where_a_scaled_control_would_equal_the_treatment(sign: int) -> None:
     """The absolute and the relative interval agree on whether they exclude "no change"."""
-    control, treatment = ArmStats(4_000, sign * 1.65, 4.67), ArmStats(4_000, sign * 1.9, 4.67)
-    found = effect(control, treatment, tuned_to=4_000)
+    control, candidate = SummaryStats(4_000, sign * 1.65, 4.67), SummaryStats(4_000, sign * 1.9, 4.67)
+    found = effect(control, candidate, tuned_to=4_000)
     assert found.relative.estimate == pytest.approx(sign * 0.25 / 1.65)
     for change in (found.relative.low, found.relative.high):
         assert change is not None
         scale = 1 + sign * change
-        scaled = ArmStats(control.count, control.value * scale, control.variance * scale**2)
-        errors = (scaled.variance + treatment.variance) / 4_000
-        assert abs(treatment.value - scaled.value) == pytest.approx(
+        scaled = SummaryStats(control.count, control.value * scale, control.variance * scale**2)
+        errors = (scaled.variance + candidate.variance) / 4_000
+        assert abs(candidate.value - scaled.value) == pytest.approx(
             sequential_boundary(8_000, 4_000, ALPHA) * math.sqrt(errors)
         )
 
 
 @pytest.mark.parametrize(
-    ("control", "treatment", "rare"),
+    ("control", "candidate", "rare"),
     [
         pytest.param(proportion(0, 1_200), proportion(1_200, 1_200), 1.0, id="total failure"),
-        pytest.param(ArmStats(500, 0.01, 1.0), ArmStats(500, -0.02, 1.0), 1.0, id="around zero"),
-        pytest.param(ArmStats(2, 0.0, 0.0), ArmStats(2, 0.0, 0.0), 0.0, id="two constant values"),
+        pytest.param(SummaryStats(500, 0.01, 1.0), SummaryStats(500, -0.02, 1.0), 1.0, id="around zero"),
+        pytest.param(SummaryStats(2, 0.0, 0.0), SummaryStats(2, 0.0, 0.0), 0.0, id="two constant values"),
     ],
 )
 def test_no_relative_change_is_given_if_control_may_be_zero(
-    control: ArmStats, treatment: ArmStats, rare: float
+    control: SummaryStats, candidate: SummaryStats, rare: float
 ) -> None:
-    found = effect(control, treatment, tuned_to=5_000, rare=rare)
+    found = effect(control, candidate, tuned_to=5_000, rare=rare)
     assert found.relative is None
     assert found.absolute.low <= found.absolute.estimate <= found.absolute.high
 
 
-@pytest.mark.parametrize(("control", "treatment"), [(3, 2), (2, 3), (0, 0)])
-def test_rare_events_get_a_verdict_with_enough_units(control: int, treatment: int) -> None:
+@pytest.mark.parametrize(("control", "candidate"), [(3, 2), (2, 3), (0, 0)])
+def test_rare_events_get_a_verdict_with_enough_units(control: int, candidate: int) -> None:
     """A difference of over 0.1 points can be ruled out after about 14,000 units per variation."""
-    found = effect(proportion(control, 14_000), proportion(treatment, 14_000), 5_000, alpha=0.01, rare=1.0)
+    found = effect(proportion(control, 14_000), proportion(candidate, 14_000), 5_000, alpha=0.01, rare=1.0)
     assert found.absolute.high < 0.001
     assert found.absolute.high > 7 / 14_000, "so many events may have failed to come by chance"
 
@@ -188,8 +197,8 @@ def test_rates_of_records_differ_only_beyond_chance(refused: list[int], expected
 
 def test_weights_that_are_all_equal_change_nothing() -> None:
     values = np.random.default_rng(1).lognormal(size=500)
-    arm = sample_of(values_of(values), np.full(500, 0.3)).arm
-    assert (arm.count, arm.value, arm.variance) == pytest.approx((500, values.mean(), values.var(ddof=1)))
+    summary = sample_of(values_of(values), np.full(500, 0.3)).summary
+    assert (summary.count, summary.value, summary.variance) == pytest.approx((500, values.mean(), values.var(ddof=1)))
     assert WeightedDistribution(values, np.full(500, 0.3)).quantiles(np.array(0.9)) == pytest.approx(
         np.quantile(values, 0.9)
     )
@@ -223,8 +232,8 @@ def test_a_quantile_does_not_depend_on_earlier_quantile_queries(count, decimals)
 def test_identical_calls_of_one_unit_do_not_narrow_the_interval(quantile: float | None) -> None:
     values = np.random.default_rng(1).lognormal(size=2_000)
     calls = pa.array([[value] * 10 for value in values])
-    by_unit = sample_of(values_of(values), np.ones(2_000), quantile).arm
-    by_call = sample_of(values_of(10 * values, np.full(2_000, 10.0), calls), np.ones(2_000), quantile).arm
+    by_unit = sample_of(values_of(values), np.ones(2_000), quantile).summary
+    by_call = sample_of(values_of(10 * values, np.full(2_000, 10.0), calls), np.ones(2_000), quantile).summary
     assert (by_call.count, by_call.value) == pytest.approx((by_unit.count, by_unit.value), rel=0.01)
     assert by_call.variance == pytest.approx(by_unit.variance, rel=0.1)
 

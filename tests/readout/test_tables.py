@@ -44,8 +44,8 @@ def test_a_metric_reads_a_table(tmp_path):
     lake = written(tmp_path / "lake", units, flag(refunds=REFUNDS))
     saved(lake, units)
     found = observe(lake, "answers", BEGIN + timedelta(days=20))
-    refunds = found.trials["candidate"].metrics["refunds"]
-    assert [sample.arm.value for sample in refunds.overall] == [0, 1234.5]
+    refunds = found.candidates["candidate"].metrics["refunds"]
+    assert [sample.summary.value for sample in refunds.overall] == [0, 1234.5]
     assert refunds.coverage.problem is None
 
 
@@ -71,6 +71,6 @@ def test_the_documented_example_table_is_read_from_a_bucket(tmp_path, s3, bucket
         rows = {"customer": ["team", "enterprise"], "refunded_at": times, "amount": [amount, amount]}
         pq.write_table(pa.table(rows), file)
         store.put(f"refunds/{name}.parquet", file.getvalue())
-    samples = observe(lake, "answers", BEGIN + timedelta(days=20)).trials["candidate"].metrics["refunds"].overall
-    assert sum(each.arm.value * each.units for each in samples if each.arm) == 5
+    samples = observe(lake, "answers", BEGIN + timedelta(days=20)).candidates["candidate"].metrics["refunds"].overall
+    assert sum(each.summary.value * each.units for each in samples if each.summary) == 5
     assert sum(each.units for each in samples) == 2

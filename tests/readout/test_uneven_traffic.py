@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from contracts.comparison import ArmStats
+from contracts.comparison import SummaryStats
 from readout.decide.readout import readout
 from readout.show import words
 from sinks.imports import ImportFindings
@@ -328,8 +328,10 @@ def test_of_two_winners_the_better_one_becomes_the_default(solved, lead):
 
 def test_the_forecast_uses_the_variance_of_a_noisy_candidate():
     observed = in_state("ab", BETTER, units=20_000)
-    control, candidate = pair = observed.trials["candidate"].metrics["refunds"].overall
-    noisy = replace(candidate, arm=ArmStats(candidate.arm.count, candidate.arm.value, 10 * control.arm.variance))
+    control, candidate = pair = observed.candidates["candidate"].metrics["refunds"].overall
+    noisy = replace(
+        candidate, summary=SummaryStats(candidate.summary.count, candidate.summary.value, 10 * control.summary.variance)
+    )
     refunds = row(readout(with_metric(observed, "refunds", overall=pair._replace(candidate=noisy))), "refunds")
     assert refunds.verdict == "open"
     assert refunds.ready_at > observed.as_of + timedelta(days=14)

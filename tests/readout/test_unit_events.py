@@ -25,7 +25,7 @@ def test_a_metric_per_customer_compares_customers(tmp_path):
     refunds = "    refunds: {event: refund, kind: mean, aggregate: count, window: 1h, goal: decrease, unit: plan}\n"
     flag = FLAG.replace("  primaryMetric", f"{refunds}  primaryMetric")
     found = observe(written(tmp_path / "lake", experiment(100), flag), "answers", BEGIN + timedelta(days=20))
-    metrics = found.trials["candidate"].metrics
+    metrics = found.candidates["candidate"].metrics
     assert sum(sample.units for sample in metrics["refunds"].overall) == 2
     assert sum(sample.units for sample in metrics["resolved"].overall) == 100
     assert metrics["resolved"].segments == []
@@ -33,5 +33,5 @@ def test_a_metric_per_customer_compares_customers(tmp_path):
 
 def resolved(observed):
     """Return units, units with a value, and the mean of each variation."""
-    samples = observed.trials["candidate"].metrics["resolved"].overall
-    return [(sample.units, sample.read, round(sample.arm.value, 9)) for sample in samples]
+    samples = observed.candidates["candidate"].metrics["resolved"].overall
+    return [(sample.units, sample.units_with_rows, round(sample.summary.value, 9)) for sample in samples]

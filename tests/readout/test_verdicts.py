@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.flags import Metric, Role
 from contracts.margins import Margin
 from readout.decide.comparison import ComparisonCriteria
@@ -15,15 +15,14 @@ from readout.observe.samples import sample_of
 from readout.observed import EMPTY_SAMPLE, MetricSample, MetricStats
 from readout.result import Verdict
 from readout.statistics import ConfidenceLevel
-from unit_metrics.population.cohort import ControlAndCandidate
 from unit_metrics.population.values import GroupValues
 
 POINT = Margin(0.01, is_relative=False)
 
 
 def share(value: float, count: int = 10_000, units: int | None = None) -> MetricSample:
-    arm = ArmStats(count, value, value * (1 - value) * count / (count - 1))
-    return MetricSample(arm, units or count, count, count / (units or count))
+    summary = SummaryStats(count, value, value * (1 - value) * count / (count - 1))
+    return MetricSample(summary, units or count, count, count / (units or count))
 
 
 def p95(values) -> MetricSample:
@@ -36,12 +35,14 @@ def metric(name: str = "solved", role: Role = "other", **more: object) -> Metric
     return Metric(**{"name": name, "role": role, "goal": "increase", **usual, **more})
 
 
-def judged(control: MetricSample, treatment: MetricSample, *, may_win=True, contrast=1.0, **of_metric: object):
+def judged(control: MetricSample, candidate: MetricSample, *, may_win=True, contrast=1.0, **of_metric: object):
     """Compare proportions of which more is better, unless `of_metric` says something else."""
     standard = ComparisonCriteria(ConfidenceLevel(0.01, 5_000), contrast=contrast)
-    seen = MetricStats(ControlAndCandidate(control, treatment))
-    ruling, comparison, *_ = judge(metric(**of_metric), seen, standard, VerdictContext(has_minimum_units=may_win))
-    return SimpleNamespace(**ruling._asdict(), effect=comparison.effect, loss=comparison.loss)
+    seen = MetricStats(ControlAndCandidate(control, candidate))
+    verdict = judge(metric(**of_metric), seen, standard, VerdictContext(has_minimum_units=may_win))
+    return SimpleNamespace(
+        **verdict._asdict(), verdict=verdict.name, effect=verdict.comparison.effect, loss=verdict.comparison.loss
+    )
 
 
 @pytest.mark.parametrize(
@@ -88,25 +89,25 @@ def test_the_possible_loss_is_the_worst_end_of_the_interval(goal: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("control", "treatment", "verdict"),
+    ("control", "candidate", "verdict"),
     [
         pytest.param(share(0.0, 1_200), share(1.0, 1_200), "better", id="all against none"),
         pytest.param(share(1.0, 1_200), share(0.0, 1_200), "worse", id="none against all"),
         pytest.param(EMPTY_SAMPLE, share(0.5), "too_few", id="no unit"),
-        pytest.param(share(0.5), MetricSample(ArmStats(1, 1.0, 0.0), 1, 1, 1.0), "too_few", id="a single unit"),
+        pytest.param(share(0.5), MetricSample(SummaryStats(1, 1.0, 0.0), 1, 1, 1.0), "too_few", id="a single unit"),
         pytest.param(EMPTY_SAMPLE, EMPTY_SAMPLE, "too_few", id="no unit anywhere"),
     ],
 )
-def test_extreme_inputs_get_a_verdict(control: MetricSample, treatment: MetricSample, verdict: Verdict) -> None:
-    assert judged(control, treatment).verdict == verdict
+def test_extreme_inputs_get_a_verdict(control: MetricSample, candidate: MetricSample, verdict: Verdict) -> None:
+    assert judged(control, candidate).verdict == verdict
 
 
 @pytest.mark.parametrize(
-    ("control", "treatment", "verdict"),
+    ("control", "candidate", "verdict"),
     [(5.0, 5.0, "as_good"), (5.0, 6.0, "better"), (5.0, 4.0, "worse"), (0.0, 0.0, "open")],
 )
-def test_constant_values_are_compared_unless_all_are_zero(control: float, treatment: float, verdict: Verdict) -> None:
-    samples = [MetricSample(ArmStats(1_000, value, 0.0), 1_000, 1_000, 1.0) for value in (control, treatment)]
+def test_constant_values_are_compared_unless_all_are_zero(control: float, candidate: float, verdict: Verdict) -> None:
+    samples = [MetricSample(SummaryStats(1_000, value, 0.0), 1_000, 1_000, 1.0) for value in (control, candidate)]
     assert judged(*samples, kind="mean").verdict == verdict
 
 
@@ -125,24 +126,24 @@ def test_constant_values_are_compared_unless_all_are_zero(control: float, treatm
 def test_a_variation_with_missing_units_must_win_in_the_worst_case(
     lost: float, change: float, margin: Margin | None, verdict: Verdict
 ) -> None:
-    control, treatment = share(0.6, 1_000_000), share(0.6 + change, round(1_000_000 * (1 - lost)), 1_000_000)
-    assert judged(control, treatment, margin=margin).verdict == verdict
+    control, candidate = share(0.6, 1_000_000), share(0.6 + change, round(1_000_000 * (1 - lost)), 1_000_000)
+    assert judged(control, candidate, margin=margin).verdict == verdict
 
 
 @pytest.mark.parametrize(("failed", "verdict"), [(0.2, "as_good"), (0, "unfit")])
 def test_published_control_failures_explain_its_missing_values(failed: float, verdict: Verdict) -> None:
-    control = replace(share(0.6, 800_000, 1_000_000), failed=failed)
+    control = replace(share(0.6, 800_000, 1_000_000), failed_share=failed)
     assert judged(control, share(0.6, 1_000_000), margin=POINT).verdict == verdict
 
 
 def test_candidate_failures_do_not_excuse_its_missing_values() -> None:
-    candidate = replace(share(0.6, 800_000, 1_000_000), failed=0.2)
+    candidate = replace(share(0.6, 800_000, 1_000_000), failed_share=0.2)
     assert judged(share(0.6, 1_000_000), candidate, margin=POINT).verdict == "unfit"
 
 
 def test_missing_values_are_not_assumed_to_equal_a_constant_observed_value() -> None:
     control, candidate = (
-        MetricSample(ArmStats(count, 5.0, 0.0), 1_000, count, count / 1_000) for count in (1_000, 600)
+        MetricSample(SummaryStats(count, 5.0, 0.0), 1_000, count, count / 1_000) for count in (1_000, 600)
     )
     assert judged(control, candidate, kind="mean", goal="decrease").cause == "shortfall"
 
@@ -150,25 +151,28 @@ def test_missing_values_are_not_assumed_to_equal_a_constant_observed_value() -> 
 @pytest.mark.parametrize(("known", "verdict"), [(0.99, "as_good"), (0.94, "unfit")])
 def test_a_quantile_is_unbounded_if_its_whole_tail_may_be_missing(known: float, verdict: Verdict) -> None:
     control = p95(np.linspace(1, 1.01, 5_000))
-    candidate = replace(control, known=known, units=round(5_000 / known))
+    candidate = replace(control, value_share=known, units=round(5_000 / known))
     assert judged(control, candidate, kind="quantile", quantile=0.95, goal="decrease").verdict == verdict
 
 
 def test_a_renamed_field_is_detected_from_its_missing_values() -> None:
-    control, treatment = share(0.5, 950, 1_000), MetricSample(None, 1_000, 0, 0.0)
-    assert (judged(control, treatment).verdict, control.known, treatment.known) == ("unfit", 0.95, 0.0)
+    control, candidate = share(0.5, 950, 1_000), MetricSample(None, 1_000, 0, 0.0)
+    assert (judged(control, candidate).verdict, control.value_share, candidate.value_share) == ("unfit", 0.95, 0.0)
 
 
 @pytest.mark.parametrize(("read", "verdict"), [(40, "unfit"), (3, "as_good")])
 def test_a_variation_without_events_is_not_comparable_if_the_other_has_many(read: int, verdict: Verdict) -> None:
     """Units without an event count as "no", so the share of units with a value cannot reveal the loss."""
     control, silent = share(read / 10_000), share(0.0)
-    samples = MetricSample(control.arm, 10_000, read, 1.0), MetricSample(silent.arm, 10_000, 0, 1.0)
+    samples = MetricSample(control.summary, 10_000, read, 1.0), MetricSample(silent.summary, 10_000, 0, 1.0)
     assert judged(*samples, goal="decrease", missing=0.0, margin=POINT).verdict == verdict
 
 
 def test_a_guardrail_that_only_the_candidate_triggers_is_worse() -> None:
-    silent, fired = MetricSample(share(0.0).arm, 10_000, 0, 1.0), MetricSample(share(0.02).arm, 10_000, 200, 1.0)
+    silent, fired = (
+        MetricSample(share(0.0).summary, 10_000, 0, 1.0),
+        MetricSample(share(0.02).summary, 10_000, 200, 1.0),
+    )
     assert judged(silent, fired, goal="decrease", missing=0.0, reads="guardrail").verdict == "worse"
 
 

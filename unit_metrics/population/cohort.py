@@ -3,13 +3,15 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Generic, NamedTuple, TypeVar
+from typing import TypeVar
 
 import numpy as np
 
 from contracts.aggregates import aggregate_traits
+from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Metric, RatioMetric
+from contracts.metric_traits import silence_counts_as_gap
 from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.horizon import DataHorizon
@@ -20,13 +22,6 @@ from unit_metrics.population.traffic import ALL_TIME, TimeSpan
 from unit_metrics.population.values import Floats, GroupValues, ratio_of, reports_each_step, values_of
 
 _T = TypeVar("_T")
-
-
-class ControlAndCandidate(NamedTuple, Generic[_T]):
-    """A pair of values: one for control and one for the candidate."""
-
-    control: _T
-    candidate: _T
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,21 +201,6 @@ class Cohort:
             if days.length > quarter and span.length:
                 spans.append(span)
         return _merge_overlapping(spans), ControlAndCandidate(*stopped_since)
-
-
-def silence_counts_as_gap(metric: Metric, *, has_cleared: bool) -> ControlAndCandidate[bool]:
-    """Return for each variation whether a time without rows is missing data, rather than a real result.
-
-    `has_cleared` is whether the source has ever reported a 0 or `false`. A guardrail that never did so reports only
-    harm, so its silence is a result.
-    """
-    if metric.missing is None:
-        return ControlAndCandidate(control=True, candidate=True)
-    if metric.reads == "guardrail" and not has_cleared:
-        return ControlAndCandidate(control=False, candidate=False)
-    return ControlAndCandidate(
-        metric.goal == "increase", metric.goal == "decrease"
-    )  # only a silence that would favour the candidate is a gap
 
 
 def _merge_overlapping(spans: Sequence[TimeSpan]) -> list[TimeSpan]:

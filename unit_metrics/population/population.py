@@ -8,10 +8,11 @@ from typing import Final
 import duckdb
 import numpy as np
 
+from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY
 from contracts.flag_files import State
 from sinks.formats.arrays import Booleans
-from unit_metrics.population.cohort import Cohort, ControlAndCandidate
+from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.entries import EntryTable, UnitGroup
 from unit_metrics.population.entry_query import EntryQuery
 from unit_metrics.population.history import ExperimentHistory, Phase

@@ -9,6 +9,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import Metric
+from contracts.metric_traits import is_expense
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.population.entries import UnitGroup
 from unit_metrics.unit_values.measuring import ONLY_UNREADABLE
@@ -86,12 +87,6 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
     if metric.missing is None:
         return values
     return replace(values, total=np.where(is_read | is_unreadable, total, metric.missing))
-
-
-def is_expense(metric: Metric) -> bool:
-    """Return whether a metric is an amount in outcomes that should be low, such as a cost or a time."""
-    is_amount = metric.kind != "proportion" and metric.field is not None
-    return is_amount and metric.reads == "outcome" and metric.goal == "decrease"
 
 
 def reports_each_step(group: UnitGroup, metric: Metric) -> bool:

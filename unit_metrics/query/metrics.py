@@ -6,6 +6,7 @@ from typing import Final
 
 from contracts.aggregates import aggregate_traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
+from contracts.metric_traits import is_expected_per_request
 from contracts.relay_markers import UNREADABLE_PREFIX
 from unit_metrics.query.conditions import conditions_sql, in_entries, in_map
 from unit_metrics.unit_values.aggregating import aggregate_sql, as_counted_sql
@@ -111,11 +112,6 @@ def group_by_source(
         MetricGroup(f"source_{number}", unit, table, columns)
         for number, ((unit, table), columns) in enumerate(groups.items())
     ]
-
-
-def is_expected_per_request(metric: Metric) -> bool:
-    """Return whether a metric may need an event for every request, as a sum of costs or a safety check does."""
-    return metric.aggregate == "sum" or metric.reads == "guardrail"
 
 
 def needs_every_value(metric: Metric) -> bool:

@@ -20,17 +20,17 @@ def unusable_metric(assessment: CandidateAssessment) -> Metric:
 
     Its margin is one point, or a tenth of control's share if that is more: 4 points if control truncates 40%.
     """
-    control = assessment.trial.calls.unusable.overall.control.arm
+    control = assessment.stats.calls.unusable.overall.control.summary
     margin = max(FAILURE_RATE_MARGIN, DEFAULT_MARGIN.in_unit_of(control.value if control else 0))
     return share_metric(UNUSABLE_RATE, Margin(margin, is_relative=False))
 
 
 def answer_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     """Yield an objection if more of the candidate's answers are unusable. It breaks the proof once that is certain."""
-    calls = assessment.trial.calls
+    calls = assessment.stats.calls
     pair = calls.unusable.overall
-    control, candidate = (sample.arm.value if sample.arm else 0.0 for sample in pair)
-    if assessment.is_comparable and pair.control.arm:
+    control, candidate = (sample.summary.value if sample.summary else 0.0 for sample in pair)
+    if assessment.is_comparable and pair.control.summary:
         metric = unusable_metric(assessment)
         is_worse = compare(pair, metric, ComparisonCriteria(assessment.budget.calls())).finding == "worse"
         is_suspect = looks_worse(compare(pair, metric, ComparisonCriteria(UNUSABLE_LEVEL)), metric)
@@ -40,7 +40,7 @@ def answer_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
 
     if is_worse or is_suspect:
         yield assessment.objection(
-            "more_unusable" if pair.control.arm else "unusable",
+            "more_unusable" if pair.control.summary else "unusable",
             share=candidate,
             control_share=control,
             faults=join_names(calls.faults, "or"),
@@ -50,8 +50,8 @@ def answer_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
 
 def summarise_answers(assessment: CandidateAssessment) -> str:
     """Give both shares of unusable answers; the text is empty unless both variations report their answers."""
-    control, candidate = (sample.arm for sample in assessment.trial.calls.unusable.overall)
+    control, candidate = (sample.summary for sample in assessment.stats.calls.unusable.overall)
     if control is None or candidate is None:
         return ""
-    of_control, of_candidate = (amount(arm.value, "proportion") for arm in (control, candidate))
+    of_control, of_candidate = (amount(summary.value, "proportion") for summary in (control, candidate))
     return f" Refused, filtered, truncated or empty answers: {of_candidate} against {of_control}."

@@ -39,16 +39,16 @@ def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
     """Say which metrics have had no event, and which units are left out because a source did not cover them."""
     silent = []
     for metric in assessment.deciding_metrics:
-        stats = assessment.trial.metrics[metric.name]
+        stats = assessment.stats.metrics[metric.name]
         reads_outcomes = isinstance(metric, Metric) and metric.reads == "outcome"
-        has_only_defaults = all(sample.arm and not sample.read for sample in stats.overall)
+        has_only_defaults = all(sample.summary and not sample.units_with_rows for sample in stats.overall)
         if reads_outcomes and has_only_defaults and not stats.coverage.problem:
             silent.append(plain(metric.name))
     if silent:
         yield f"No event has come for {shortlist(silent)}, which counts as 0. If that is wrong, check the event name."
 
     by_gaps: dict[str, list[str]] = {}
-    for name, stats in assessment.trial.metrics.items():
+    for name, stats in assessment.stats.metrics.items():
         if gaps := [f"{moment(since)} to {moment(until)}" for since, until in stats.coverage.gaps]:
             by_gaps.setdefault(shortlist(gaps), []).append(plain(name))
     for gaps_text, names in by_gaps.items():
@@ -62,7 +62,7 @@ def describe_responses(assessment: CandidateAssessment) -> Iterator[str]:
     """Give both response rates of the deciding metrics whose values are optional."""
     names = assessment.names
     for metric in assessment.deciding_metrics:
-        rates = response_rates(assessment.judgements[metric.name].comparison.pair)
+        rates = response_rates(assessment.verdicts[metric.name].comparison.pair)
         if is_optional(metric, rates):
             control, candidate = (amount(rate, "proportion") for rate in rates)
             yield (
@@ -74,7 +74,7 @@ def describe_responses(assessment: CandidateAssessment) -> Iterator[str]:
 def describe_dominants(assessment: CandidateAssessment) -> Iterator[str]:
     """Name the units and customers that change a verdict, unless the metric already has an objection."""
     for metric in metrics_by_role(assessment.contract):
-        dominant = assessment.judgements[metric.name].ruling.dominant
+        dominant = assessment.verdicts[metric.name].dominant
         if dominant and not (metric in assessment.deciding_metrics and _verdict_objection(assessment, metric)):
             yield str(replace(_influence_objection(assessment, metric, dominant), metrics=[metric.name]))
 
@@ -136,11 +136,10 @@ def _missing_records(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
 
 def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: PLR0911 - one per cause
     """Return an objection if a metric's verdict was caused by a problem with its data, such as missing values."""
-    judgement = assessment.judgements[metric.name]
-    ruling = judgement.ruling
-    comparison = judgement.comparison
-    coverage = assessment.trial.metrics[metric.name].coverage
-    match ruling.cause:
+    verdict = assessment.verdicts[metric.name]
+    comparison = verdict.comparison
+    coverage = assessment.stats.metrics[metric.name].coverage
+    match verdict.cause:
         case "unusable_source":
             return assessment.objection("unusable_source", problem=coverage.problem)
         case "lost_field":
@@ -150,11 +149,11 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
         case "unusable_margin":
             return assessment.objection("unusable_margin", value=margin_problem(metric), breaks=True)
         case "only_yes":
-            known = min(sample.known for sample in comparison.pair if sample.arm)
+            known = min(sample.value_share for sample in comparison.pair if sample.summary)
             return assessment.objection("only_yes", share=1 - known, breaks=True)
-        case "shortfall" if ruling.missing_data:
-            return _missing_data_objection(assessment, metric, ruling.missing_data)
-        case "stopped_source" if where := ruling.silence:
+        case "shortfall" if verdict.missing_data:
+            return _missing_data_objection(assessment, metric, verdict.missing_data)
+        case "stopped_source" if where := verdict.silence:
             place = f"in the {where}" if isinstance(where, str) else f"for {where.attribute} {where.value}"
             return assessment.objection("silent_part", place=place, breaks=True)
         case "stopped_source" if stop := coverage.stop:
@@ -162,8 +161,8 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             return assessment.objection(
                 "stopped_source", variation=name, other=other, since=stop.since, breaks=stop.is_of_candidate
             )
-        case "dominant" if ruling.dominant and ruling.verdict == "open" and assessment.observed.phase == "ab":
-            return _influence_objection(assessment, metric, ruling.dominant)
+        case "dominant" if verdict.dominant and verdict.name == "open" and assessment.observed.phase == "ab":
+            return _influence_objection(assessment, metric, verdict.dominant)
     return None
 
 
@@ -224,8 +223,8 @@ def _influence_objection(
 
 def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:
     """Return an objection if a metric's source has not delivered for too many units."""
-    stats = assessment.trial.metrics[metric.name]
-    if stats.overall.candidate.arm is None:
+    stats = assessment.stats.metrics[metric.name]
+    if stats.overall.candidate.summary is None:
         return _no_counted_value(assessment, metric)
     if not stats.coverage.gaps:
         return None
@@ -233,7 +232,7 @@ def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioM
     since, until = stats.coverage.gaps[-1]
     is_provisional = assessment.observed.phase != "ab"
     delay = MAX_SOURCE_DELAY + timedelta(microseconds=metric.window.minimum if is_provisional else 0)
-    if stats.coverage.has_tail and until - since > delay:
+    if stats.coverage.has_open_gap and until - since > delay:
         stray_id = stats.coverage.stray_id
         return assessment.objection("silent_source" if stray_id is None else "stray_rows", since=since, id=stray_id)
 
@@ -254,6 +253,6 @@ def _no_counted_value(assessment: CandidateAssessment, metric: Metric | RatioMet
 
 
 def _uncovered_share(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> float:
-    uncovered = assessment.trial.metrics[metric.name].coverage.uncovered_units
-    covered = sum(sample.units for sample in assessment.judgements[metric.name].comparison.pair)
+    uncovered = assessment.stats.metrics[metric.name].coverage.uncovered_units
+    covered = sum(sample.units for sample in assessment.verdicts[metric.name].comparison.pair)
     return uncovered / max(uncovered + covered, 1)

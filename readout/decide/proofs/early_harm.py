@@ -22,9 +22,9 @@ _AWAITS_VALUES: Final = frozenset({"interval", "too_few", "not_comparable"})
 
 def find_early_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     for metric in _watched_metrics(assessment):
-        ruling = assessment.judgements[metric.name].ruling
-        pair = assessment.trial.metrics[metric.name].provisional
-        is_undecided = ruling.verdict in {"open", "too_few"} and ruling.cause in _AWAITS_VALUES
+        verdict = assessment.verdicts[metric.name]
+        pair = assessment.stats.metrics[metric.name].provisional
+        is_undecided = verdict.name in {"open", "too_few"} and verdict.cause in _AWAITS_VALUES
         if is_undecided and pair and (objection := _objection(assessment, metric, pair)):
             yield objection
 
@@ -47,7 +47,7 @@ def _objection(
     The objection pauses the rollout only if the harm holds whatever is still to come. Otherwise it only prevents the
     next step: successes may come later in the candidate, or the missing values may be the good ones.
     """
-    control, candidate = (sample.arm for sample in pair)
+    control, candidate = (sample.summary for sample in pair)
     if control is None or candidate is None:
         return None
 

@@ -10,17 +10,17 @@ from readout.decide.objections import ReleaseObjection
 from readout.decide.proofs.answers import unusable_metric
 from readout.decide.proofs.model_calls import UNANSWERED
 from readout.decide.rows import effect_row
-from readout.decide.verdicts import MetricJudgement, judge
+from readout.decide.verdicts import MetricVerdict, judge
 from readout.observed import RECENT_SEGMENTS, MetricStats, SegmentSamples
 from readout.result import GOOD_VERDICTS, HarmRow
 from readout.statistics import ConfidenceLevel
 
 
 class _JudgedSegment(NamedTuple):
-    """A segment with its judgement, over the whole test or in recent days."""
+    """A segment with its verdict, over the whole test or in recent days."""
 
     segment: SegmentSamples
-    judgement: MetricJudgement
+    verdict: MetricVerdict
     days: str | None
 
 
@@ -33,16 +33,16 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
         objection
         for metric in assessment.deciding_metrics
         if assessment.verdict(metric) != "worse"
-        for objection in _in_recent_traffic(assessment, metric, assessment.trial.metrics[metric.name])
+        for objection in _in_recent_traffic(assessment, metric, assessment.stats.metrics[metric.name])
     ]
     for metric in assessment.deciding_metrics:
         is_worse_lately = any(metric.name in objection.metrics for objection in recent)
         yield from _in_segments(assessment, metric, is_worse_lately=is_worse_lately)
     yield from recent
 
-    calls = assessment.trial.calls
+    calls = assessment.stats.calls
     for rate, stats in ((UNANSWERED, calls.unanswered), (unusable_metric(assessment), calls.unusable)):
-        if judge(rate, MetricStats(stats.overall), _recent_criteria(assessment)).ruling.verdict != "worse":
+        if judge(rate, MetricStats(stats.overall), _recent_criteria(assessment)).name != "worse":
             yield from _in_recent_traffic(assessment, rate, stats)
 
 
@@ -72,7 +72,7 @@ def _in_segments(
     Only a segment that is worse than the overall effect is named. Significant harm takes priority over likely harm, and
     harm in the whole test over harm in its last days.
     """
-    stats = assessment.trial.metrics[metric.name]
+    stats = assessment.stats.metrics[metric.name]
     overall = compare(stats.overall, metric, assessment.criteria(metric))
     budget = assessment.budget
     is_worse = assessment.verdict(metric) == "worse"
@@ -87,7 +87,7 @@ def _in_segments(
         ]
 
     recent_level = budget.recent(
-        sum(len(metric_stats.recent_segments) for metric_stats in assessment.trial.metrics.values())
+        sum(len(metric_stats.recent_segments) for metric_stats in assessment.stats.metrics.values())
     )
     lately = judge_segments(stats.recent_segments, recent_level, RECENT_SEGMENTS)
     harmed = _find_harmed_segments(
@@ -96,17 +96,17 @@ def _in_segments(
     harmed += _find_harmed_segments(lately, is_worse_overall=is_worse_lately)
 
     peers = (peer for peer in assessment.deciding_metrics if peer.role == metric.role)
-    comparisons = sum(len(assessment.trial.metrics[peer.name].segments) for peer in peers)
+    comparisons = sum(len(assessment.stats.metrics[peer.name].segments) for peer in peers)
     throughout = judge_segments(stats.segments, budget.segment_difference(metric.role, comparisons))
-    behind = [part.segment for part in throughout + lately if falls_behind(part.judgement.comparison, metric, overall)]
+    behind = [part.segment for part in throughout + lately if falls_behind(part.verdict.comparison, metric, overall)]
     harmed = [part for part in harmed if part.segment in behind]
 
     suspects = ([] if is_worse else throughout) + ([] if is_worse_lately else lately)
-    doubtful = [part for part in suspects if _is_doubtful(part.judgement, metric, overall)]
+    doubtful = [part for part in suspects if _is_doubtful(part.verdict, metric, overall)]
 
     reported = set()
     for cause, parts in (("segment", harmed), ("doubtful_segment", doubtful)):
-        for segment, judgement, days in parts:
+        for segment, verdict, days in parts:
             if (segment.attribute, segment.value) not in reported:
                 reported.add((segment.attribute, segment.value))
                 yield assessment.objection(
@@ -116,7 +116,7 @@ def _in_segments(
                     value=segment.value,
                     exclusion=segment.exclusion,
                     when=f" in the {days}" if days else "",
-                    row=effect_row(metric, assessment.names.candidate, judgement),
+                    row=effect_row(metric, assessment.names.candidate, verdict),
                     breaks=cause == "segment",
                 )
 
@@ -130,10 +130,10 @@ def _find_harmed_segments(parts: Sequence[_JudgedSegment], *, is_worse_overall: 
     """
 
     def is_confined(attribute: str) -> bool:
-        verdicts = (part.judgement.ruling.verdict for part in parts if part.segment.attribute == attribute)
+        verdicts = (part.verdict.name for part in parts if part.segment.attribute == attribute)
         return next((verdict for verdict in verdicts if verdict != "worse"), None) in GOOD_VERDICTS
 
-    worse = [part for part in parts if part.judgement.ruling.verdict == "worse"]
+    worse = [part for part in parts if part.verdict.name == "worse"]
     return [part for part in worse if not is_worse_overall or is_confined(part.segment.attribute)]
 
 
@@ -146,11 +146,11 @@ def _in_recent_traffic(
 
     criteria = _recent_criteria(assessment)
     overall = compare(stats.overall, metric, criteria)
-    judgements = {days: judge(metric, MetricStats(pair), criteria) for days, pair in stats.recent.items()}
-    worse = [days for days, judgement in judgements.items() if judgement.ruling.verdict == "worse"]
-    doubtful = [days for days, judgement in judgements.items() if _is_doubtful(judgement, metric, overall)]
+    verdicts = {days: judge(metric, MetricStats(pair), criteria) for days, pair in stats.recent.items()}
+    worse = [days for days, verdict in verdicts.items() if verdict.name == "worse"]
+    doubtful = [days for days, verdict in verdicts.items() if _is_doubtful(verdict, metric, overall)]
     if days := next(iter(worse or doubtful), None):
-        row = effect_row(metric, assessment.names.candidate, judgements[days])
+        row = effect_row(metric, assessment.names.candidate, verdicts[days])
         cause = "recent" if worse else "doubtful_recent"
         yield assessment.objection(cause, [metric.name], value=days, row=row, breaks=bool(worse))
 
@@ -161,7 +161,7 @@ def _recent_criteria(assessment: CandidateAssessment) -> ComparisonCriteria:
     )  # the extra comparison is the failure rate
 
 
-def _is_doubtful(judgement: MetricJudgement, metric: Metric | RatioMetric, overall: MetricComparison) -> bool:
+def _is_doubtful(verdict: MetricVerdict, metric: Metric | RatioMetric, overall: MetricComparison) -> bool:
     """Return whether harm is likely to be beyond the margin. That prevents an expansion, but causes no pause."""
-    verdict, cause, *_ = judgement.ruling
-    return verdict in {"open", "worse"} and cause != "guessed" and looks_worse(judgement.comparison, metric, overall)
+    may_be_worse = verdict.name in {"open", "worse"} and verdict.cause != "guessed"
+    return may_be_worse and looks_worse(verdict.comparison, metric, overall)

@@ -66,14 +66,14 @@ def _incident_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObj
 
 
 def _summarise(assessment: CandidateAssessment) -> str:
-    calls = assessment.trial.calls
+    calls = assessment.stats.calls
     names = assessment.names
     control, candidate = calls.unanswered.overall
     figure = _summarise_route(assessment)
 
-    if candidate.arm and _reports_calls(assessment):
+    if candidate.summary and _reports_calls(assessment):
         figure += f"; {amount(_value(candidate), 'proportion')} of its requests failed or were cancelled"
-        figure += f", against {amount(_value(control), 'proportion')} in {names.control}" if control.arm else ""
+        figure += f", against {amount(_value(control), 'proportion')} in {names.control}" if control.summary else ""
     if any(calls.retried):
         of_control, of_candidate = (amount(rate, "proportion") for rate in calls.retried)
         figure += f". Failed attempts that were retried: {of_candidate} against {of_control}"
@@ -82,16 +82,16 @@ def _summarise(assessment: CandidateAssessment) -> str:
 
 def _reports_calls(assessment: CandidateAssessment) -> bool:
     """Return whether exposures say what ran, or that it failed. Otherwise a failure rate of 0% would be a guess."""
-    calls = assessment.trial.calls
-    return calls.unreported < 1 or any(map(_value, calls.unanswered.overall))
+    calls = assessment.stats.calls
+    return calls.unknown_route_share < 1 or any(map(_value, calls.unanswered.overall))
 
 
 def _summarise_route(assessment: CandidateAssessment) -> str:
     """Say what was seen to run, and what is unchecked."""
-    calls = assessment.trial.calls
+    calls = assessment.stats.calls
     names = assessment.names
     difference = calls.difference
-    if calls.unreported == 1:
+    if calls.unknown_route_share == 1:
         return f"The route is unchecked, since {names.candidate}'s exposures do not say what ran"
     if not difference.is_named:
         return f"The route is unchecked until {names.candidate}'s settings name what differs from {names.control}"
@@ -99,11 +99,11 @@ def _summarise_route(assessment: CandidateAssessment) -> str:
         parts = join_names(difference.unchecked)
         return f"The route is unchecked in {parts}, which no exposure of {names.candidate} reports"
 
-    figure = f"{share(calls.own_route)} of {names.candidate}'s calls ran its route"
+    figure = f"{share(calls.own_route_share)} of {names.candidate}'s calls ran its route"
     if difference.new_models:
         figure += f" ({join_names(f'{model} in {share(ran)}' for model, ran in difference.new_models.items())})"
-    if calls.unreported:
-        figure += f", unchecked for the {share(calls.unreported)} that do not say what ran"
+    if calls.unknown_route_share:
+        figure += f", unchecked for the {share(calls.unknown_route_share)} that do not say what ran"
     return figure
 
 
@@ -112,7 +112,7 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
 
     A comparison with control would miss this after a rollout, when control has few units or none.
     """
-    calls = assessment.trial.calls
+    calls = assessment.stats.calls
     if not assessment.is_comparable:
         return
 
@@ -121,7 +121,7 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
         yield assessment.objection(
             "outage", share=_value(calls.latest_unanswered.candidate), control_share=usual, breaks=True
         )
-    if calls.own_route >= MIN_OWN_ROUTE_SHARE and _falls_back_lately(assessment):
+    if calls.own_route_share >= MIN_OWN_ROUTE_SHARE and _falls_back_lately(assessment):
         yield assessment.objection("falls_back", share=_value(calls.latest_fallbacks), breaks=True)
 
 
@@ -130,8 +130,8 @@ def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
 
     The check is repeated without each dominant unit, because one customer or bot may inflate control's failure rate.
     """
-    stats = assessment.trial.calls.unanswered
-    for dominant, pair in [(None, stats.overall), *((dominant, dominant.others) for dominant in stats.dominants)]:
+    stats = assessment.stats.calls.unanswered
+    for dominant, pair in [(None, stats.overall), *((dominant, dominant.others) for dominant in stats.dominant_units)]:
         control, candidate = map(_value, pair)
         if assessment.is_comparable:
             is_worse = compare(pair, UNANSWERED, ComparisonCriteria(assessment.budget.calls())).finding == "worse"
@@ -142,7 +142,7 @@ def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
 
         if is_worse or is_suspect:
             cause = "fails"
-            if pair.control.arm:
+            if pair.control.summary:
                 cause = "fails_more_without" if dominant else "fails_more"
             yield assessment.objection(
                 cause, share=candidate, control_share=control, dominant=dominant, breaks=is_worse
@@ -151,30 +151,31 @@ def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
 
 
 def _route_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    calls = assessment.trial.calls
+    calls = assessment.stats.calls
     names = assessment.names
     fallbacks = _value(calls.rates.get("fallback"))
-    replaced_share = max(fallbacks, calls.control_route)
+    replaced_share = max(fallbacks, calls.control_route_share)
     drifted = assessment.observed.marks.get("route_drift", {}).get(names.control, 0)
     control_drift = drifted / max(assessment.observed.units[names.control], 1)
 
-    if not assessment.trial.units.candidate:
+    if not assessment.stats.units.candidate:
         yield assessment.objection("no_exposure")
-    elif calls.own_route < MIN_OWN_ROUTE_SHARE and replaced_share > MIN_OWN_ROUTE_SHARE / 2:
+    elif calls.own_route_share < MIN_OWN_ROUTE_SHARE and replaced_share > MIN_OWN_ROUTE_SHARE / 2:
         yield assessment.objection(
-            "mostly_fallbacks" if fallbacks >= calls.control_route else "mostly_control",
-            own=calls.own_route,
+            "mostly_fallbacks" if fallbacks >= calls.control_route_share else "mostly_control",
+            own=calls.own_route_share,
             share=replaced_share,
-            breaks=calls.own_route < DEAD_ROUTE_SHARE and assessment.trial.units.candidate >= MIN_UNITS_FOR_ABSENCE,
+            breaks=calls.own_route_share < DEAD_ROUTE_SHARE
+            and assessment.stats.units.candidate >= MIN_UNITS_FOR_ABSENCE,
         )
-    elif calls.own_route < MIN_OWN_ROUTE_SHARE:
-        yield assessment.objection("other_route", variation=names.candidate, share=1 - calls.own_route)
+    elif calls.own_route_share < MIN_OWN_ROUTE_SHARE:
+        yield assessment.objection("other_route", variation=names.candidate, share=1 - calls.own_route_share)
     elif models := _models_that_never_ran(assessment):
         yield assessment.objection("never_ran", models=join_names(models))
     elif control_drift > 1 - MIN_OWN_ROUTE_SHARE:
         yield assessment.objection("other_route", variation=names.control, share=control_drift)
-    elif calls.own_route_lately < MIN_OWN_ROUTE_SHARE and not _falls_back_lately(assessment):
-        yield assessment.objection("other_route_lately", own=calls.own_route_lately)
+    elif calls.recent_own_route_share < MIN_OWN_ROUTE_SHARE and not _falls_back_lately(assessment):
+        yield assessment.objection("other_route_lately", own=calls.recent_own_route_share)
 
 
 def _models_that_never_ran(assessment: CandidateAssessment) -> list[str]:
@@ -182,7 +183,7 @@ def _models_that_never_ran(assessment: CandidateAssessment) -> list[str]:
 
     Other models that never ran may be aliases or backup models.
     """
-    shares = assessment.trial.calls.difference.new_models
+    shares = assessment.stats.calls.difference.new_models
     unseen = [model for model, ran in shares.items() if not ran]
     if len(unseen) == len(shares):
         return unseen
@@ -194,8 +195,8 @@ def _models_that_never_ran(assessment: CandidateAssessment) -> list[str]:
 def _dilution_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
     """Yield the metrics whose non-inferiority cannot be shown, because the variations ran too similar routes."""
     for metric in filter(has_margin, assessment.deciding_metrics):
-        if assessment.judgements[metric.name].ruling.cause == "diluted":
-            contrast = max(assessment.trial.metrics[metric.name].contrast, 0)
+        if assessment.verdicts[metric.name].cause == "diluted":
+            contrast = max(assessment.stats.metrics[metric.name].contrast, 0)
             cause = "diluted_by_units" if metric.unit else "diluted_by_calls"
             yield assessment.objection(
                 cause if contrast < MIN_CONTRAST else "diluted_quantile",
@@ -208,18 +209,18 @@ def _dilution_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObj
 
 def _falls_back_lately(assessment: CandidateAssessment) -> bool:
     """Return whether most calls of the candidate's last day are shown to have used a fallback."""
-    return _lower_limit(assessment, assessment.trial.calls.latest_fallbacks) > 1 - MIN_OWN_ROUTE_SHARE
+    return _lower_limit(assessment, assessment.stats.calls.latest_fallbacks) > 1 - MIN_OWN_ROUTE_SHARE
 
 
 def _lower_limit(assessment: CandidateAssessment, sample: MetricSample) -> float:
     """Return the lower confidence limit of a share of recent calls."""
-    if sample.arm is None or sample.arm.count < 2:  # noqa: PLR2004 - no variance
+    if sample.summary is None or sample.summary.count < 2:  # noqa: PLR2004 - no variance
         return 0.0
     bounds, _ = mean_bounds(
-        sample.arm, sample.arm, assessment.budget.recent(1).critical_value(sample.arm.count), rare=1
+        sample.summary, sample.summary, assessment.budget.recent(1).critical_value(sample.summary.count), rare=1
     )
     return bounds.value - bounds.down
 
 
 def _value(sample: MetricSample | None) -> float:
-    return sample.arm.value if sample and sample.arm else 0.0
+    return sample.summary.value if sample and sample.summary else 0.0

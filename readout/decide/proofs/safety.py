@@ -60,14 +60,14 @@ def _summarise(assessment: CandidateAssessment, *, is_complete: bool) -> str:
     segments = {
         (segment.attribute, segment.value)
         for metric in assessment.deciding_metrics
-        for stats in [assessment.trial.metrics[metric.name]]
+        for stats in [assessment.stats.metrics[metric.name]]
         for segment in (*stats.segments, *stats.recent_segments)
         if _has_enough(segment.pair, metric)
     }
     if len(segments) > 1:
         places.append(f"in {len(segments)} segments")
     if _is_compared(assessment, lambda stats: stats.recent.values()):
-        when = "" if all(assessment.trial.calls.is_running) else " in which both variations ran"
+        when = "" if all(assessment.stats.calls.is_running) else " in which both variations ran"
         places.append(f"in the last 1, 3 and 7 days{when}")
 
     is_worse = any(assessment.verdict(metric) == "worse" for metric in assessment.deciding_metrics)
@@ -81,7 +81,7 @@ def _is_compared(assessment: CandidateAssessment, pairs_of: Callable[[MetricStat
     return assessment.is_comparable and any(
         _has_enough(pair, metric)
         for metric in assessment.deciding_metrics
-        for pair in pairs_of(assessment.trial.metrics[metric.name])
+        for pair in pairs_of(assessment.stats.metrics[metric.name])
     )
 
 
@@ -108,13 +108,20 @@ def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseOb
     level = assessment.budget.calls(sum(threshold is not None for threshold in thresholds.values()))
     for rule, threshold in thresholds.items():
         sample = threshold.sample if threshold else None
-        if threshold is None or sample is None or sample.arm is None or not has_enough_values(sample, threshold.metric):
+        if (
+            threshold is None
+            or sample is None
+            or sample.summary is None
+            or not has_enough_values(sample, threshold.metric)
+        ):
             continue
 
-        errors = level.critical_value(sample.arm.count)
-        bounds, _ = mean_bounds(sample.arm, sample.arm, errors, rare=float(threshold.metric.kind == "proportion"))
-        if sample.ladder:
-            bounds = quantile_bounds(sample.ladder, errors)
+        errors = level.critical_value(sample.summary.count)
+        bounds, _ = mean_bounds(
+            sample.summary, sample.summary, errors, rare=float(threshold.metric.kind == "proportion")
+        )
+        if sample.quantile_limits:
+            bounds = quantile_bounds(sample.quantile_limits, errors)
 
         if threshold.above is not None and bounds.value - bounds.down > threshold.above:
             side = "above"
@@ -124,7 +131,7 @@ def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseOb
             limit = threshold.below
         else:
             continue
-        kind = "proportion" if threshold.metric.name in assessment.observed.shares else threshold.metric.kind
+        kind = "proportion" if threshold.metric.name in assessment.observed.share_metrics else threshold.metric.kind
         yield assessment.objection(
             "threshold",
             [threshold.metric.name],
@@ -137,7 +144,7 @@ def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseOb
 
 
 def _threshold(assessment: CandidateAssessment, rule: RollbackRule) -> _Threshold | None:
-    rates = assessment.trial.calls.rates
+    rates = assessment.stats.calls.rates
     match rule:
         case FallbackRule():
             return _Threshold(share_metric(FALLBACK_RATE), rates.get("fallback"), rule.above)
@@ -148,7 +155,7 @@ def _threshold(assessment: CandidateAssessment, rule: RollbackRule) -> _Threshol
             [metric] = assessment.contract.metric(rule.metric).parts
             # Before the test, windows are still open, so a growing value such as a sum is too low.
             may_be_low = assessment.observed.phase != "ab" and aggregate_traits(metric.aggregate).grows
-            sample = assessment.trial.metrics[metric.name].overall.candidate
+            sample = assessment.stats.metrics[metric.name].overall.candidate
             below = None if may_be_low else rule.below
             return _Threshold(metric, sample, rule.above, below)
         case _:

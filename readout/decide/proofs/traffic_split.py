@@ -15,7 +15,7 @@ from readout.thresholds import MAX_CANARY_EXCESS, MAX_MOVED_SHARE, MAX_UNDECLARE
 def prove_assignment(assessment: CandidateAssessment) -> Proof:
     objections = [*_split_objections(assessment), *_balance_objections(assessment)]
     ramp = _describe_ramp(assessment)
-    is_checked = _is_split_checked(assessment) or assessment.trial.imbalance is not None
+    is_checked = _is_split_checked(assessment) or assessment.stats.imbalance is not None
     return Proof("assignment", _summarise(assessment) + ramp, objections, is_complete=is_checked and not ramp)
 
 
@@ -34,8 +34,8 @@ def find_ratio_mismatch(periods: Sequence[PeriodRow]) -> PeriodRow | None:
 
 
 def _summarise(assessment: CandidateAssessment) -> str:
-    periods = [period for period in assessment.trial.periods if period.weight]
-    units = assessment.trial.units
+    periods = [period for period in assessment.stats.periods if period.weight]
+    units = assessment.stats.units
     figure = f"{units.control:,} against {units.candidate:,} units"
     if len(periods) > 1:
         figure += f" in {len(periods)} periods"
@@ -48,12 +48,12 @@ def _summarise(assessment: CandidateAssessment) -> str:
         figure += "; a short period with an undeclared split does not count for a win"
     else:
         figure += ", split as declared"
-    return f"{figure}. No attribute is imbalanced." if assessment.trial.imbalance else f"{figure}."
+    return f"{figure}. No attribute is imbalanced." if assessment.stats.imbalance else f"{figure}."
 
 
 def _is_split_checked(assessment: CandidateAssessment) -> bool:
     """Return whether the observed split was compared with an allocation."""
-    is_observed = assessment.observed.phase == "ab" or assessment.trial.current_split is not None
+    is_observed = assessment.observed.phase == "ab" or assessment.stats.current_split is not None
     return is_observed and bool(assessment.contract.allocation)
 
 
@@ -63,7 +63,7 @@ def _describe_ramp(assessment: CandidateAssessment) -> str:
     Units that get a random variation in each visit move in both directions equally often, so only the excess counts.
     The moves make the variations more alike. They can hide a gain but not fake one, so they hold no winner back.
     """
-    moved = assessment.trial.moved
+    moved = assessment.stats.moved
     side = moved.index(max(moved))
     source = assessment.names[side]
     units = max(assessment.observed.units[source], 1)
@@ -81,7 +81,7 @@ def _oversized_canary(assessment: CandidateAssessment) -> ReleaseObjection | Non
 
     A smaller share is fine, because the allocation may be meant for the A/B test.
     """
-    split = assessment.trial.current_split
+    split = assessment.stats.current_split
     control_share, candidate_share = (assessment.contract.allocation.get(name, 0) for name in assessment.names)
     if split is None or not control_share or not candidate_share:
         return None
@@ -98,7 +98,7 @@ def _oversized_canary(assessment: CandidateAssessment) -> ReleaseObjection | Non
 
 
 def _split_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    if worst := find_ratio_mismatch(assessment.trial.periods):
+    if worst := find_ratio_mismatch(assessment.stats.periods):
         units = worst.control_units + worst.units
         yield assessment.objection(
             "ratio_mismatch", share=worst.units / units, units=units, since=worst.from_, breaks=True
@@ -112,11 +112,11 @@ def _split_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
 
 
 def _balance_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    imbalance = assessment.trial.imbalance
+    imbalance = assessment.stats.imbalance
     if imbalance is None or imbalance.p_value >= BALANCE_LEVEL or not assessment.is_comparable:
         return
 
-    control, candidate = (sample.arm.value if sample.arm else None for sample in imbalance.pair)
+    control, candidate = (sample.summary.value if sample.summary else None for sample in imbalance.pair)
     yield assessment.objection(
         "imbalance",
         share=candidate,

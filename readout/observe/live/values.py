@@ -68,9 +68,9 @@ def _read_metric(
     for name, group in population.groups(metric.unit).items():
         values = provisional_values(population, group, metric)
         sample = sample_of(values, np.ones(len(group)), metric.quantile)
-        has_rows |= sample.read > 0
-        if sample.arm:
-            variations[name] = ProvisionalValue(finite_or_none(sample.arm.value), sample.arm.count)
+        has_rows |= sample.units_with_rows > 0
+        if sample.summary:
+            variations[name] = ProvisionalValue(finite_or_none(sample.summary.value), sample.summary.count)
         pending = _pending_due_times(population, group.entered_at[~np.isnan(values.total)], metric)
         due_times += [*pending[:1].tolist(), *pending[-1:].tolist()]
 

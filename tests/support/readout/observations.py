@@ -3,7 +3,7 @@
 from dataclasses import replace
 from datetime import timedelta
 
-from contracts.comparison import ArmStats
+from contracts.comparison import ControlAndCandidate, SummaryStats
 from readout.decide.readout import readout
 from readout.observed import (
     EMPTY_SAMPLE,
@@ -16,7 +16,6 @@ from readout.observed import (
 )
 from readout.result import PeriodRow
 from tests.support.readout.lakes import BEGIN
-from unit_metrics.population.cohort import ControlAndCandidate
 
 METRICS = {"solved": "increase", "reopened": "decrease", "refunds": "decrease", "cost": "decrease"}
 GUARDRAILS = "[reopened, refunds]"
@@ -47,12 +46,12 @@ def observation(shares, *, units=10_000, control="control", days=10, known=None,
         yes = {"solved": 0.6, **shares.get(variation, {})}.get(metric, 0.1)
         count = round(units * (known or {}).get(metric, 1)) if variation != control else units
         return (
-            MetricSample(ArmStats(count, yes, yes * (1 - yes)), units, count, count / units)
+            MetricSample(SummaryStats(count, yes, yes * (1 - yes)), units, count, count / units)
             if counts[variation]
             else EMPTY_SAMPLE
         )
 
-    def trial(name):
+    def candidate_stats(name):
         both = ControlAndCandidate(counts[control], counts[name])
         period = PeriodRow(
             variation=name,
@@ -77,21 +76,21 @@ def observation(shares, *, units=10_000, control="control", days=10, known=None,
         chosen_later=["cost"],
         units=counts,
         per_day={name: count / 7 for name, count in counts.items()},
-        first=BEGIN,
-        last=end,
-        trials={name: trial(name) for name in names[1:]},
+        first_entry=BEGIN,
+        last_entry=end,
+        candidates={name: candidate_stats(name) for name in names[1:]},
         marks={"answered": counts, **{mark: {} for mark in INCIDENTS.values()}},
         sql="SELECT 1",
     )
 
 
-def with_trial(observed, name="candidate", **changes):
-    return replace(observed, trials={**observed.trials, name: replace(observed.trials[name], **changes)})
+def with_candidate(observed, name="candidate", **changes):
+    return replace(observed, candidates={**observed.candidates, name: replace(observed.candidates[name], **changes)})
 
 
 def with_metric(observed, metric, **changes):
-    metrics = observed.trials["candidate"].metrics
-    return with_trial(observed, metrics={**metrics, metric: replace(metrics[metric], **changes)})
+    metrics = observed.candidates["candidate"].metrics
+    return with_candidate(observed, metrics={**metrics, metric: replace(metrics[metric], **changes)})
 
 
 def a_readout(shares, **more):
@@ -106,4 +105,4 @@ def in_state(state, candidate, *, units=100_000, calls=None, **more):
     later = "" if state == phase else f", {{state: {state}, from: 2026-06-17T00:00:00Z}}"
     states = f"  states: [{{state: {phase}, from: 2026-06-08T00:00:00Z}}{later}]\n"
     observed = replace(observation({"candidate": candidate}, units=units, more=states, **more), phase=phase)
-    return with_trial(observed, calls=calls or RequestStats())
+    return with_candidate(observed, calls=calls or RequestStats())
