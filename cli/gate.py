@@ -21,8 +21,9 @@ from operations.gate.labels import VariationLabels
 from operations.importing.choices import ImportChoices, parse_condition
 from pipeline.flag_directory import load_contracts, read_flag_files
 from pipeline.runtime.settings import load
-from readout.decide.gate.results import judge, record_result
+from readout.decide.gate.results import judge
 from readout.format import shortlist
+from readout.observe.gate_results import record_result
 from readout.result import GateResult
 from readout.show.terminal import render_gate
 from sinks.committing.contract_store import ContractStore, stored_contracts

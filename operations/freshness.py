@@ -11,7 +11,7 @@ from typing import Final
 
 from contracts.durations import HOUR
 from contracts.flags import Contract
-from readout.decide.gate.results import GATES_DIRECTORY, directory_of
+from readout.observe.gate_results import GATES_DIRECTORY, gate_directory
 from signals.responses import RollbackReader
 from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted
@@ -70,7 +70,7 @@ class ReadoutInputsReader:
         inputs = {}
         for contract in contracts:
             flag = contract.flag_key
-            gates = sum(name.startswith(directory_of(flag)) for name in gate_results)
+            gates = sum(name.startswith(gate_directory(flag)) for name in gate_results)
             steps = len(self._steps.known(flag))
             state = contract.version, contract.state_at(now), frozenset(signals[flag]), gates, steps, deleted_at, gaps
             inputs[flag] = ReadoutInputs(now, state, records[flag] + records[None])

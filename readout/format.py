@@ -141,3 +141,8 @@ def _format_signed(value: float, digits: int) -> str:
 
 def _sign(value: float) -> str:
     return "+" if value > 0 else "−" if value < 0 else ""
+
+
+def clock_time(time: datetime, now: datetime) -> str:
+    """Return a time as in 14:05, with its date unless that is today."""
+    return f"{time:%H:%M}" if time.date() == now.date() else moment(time)

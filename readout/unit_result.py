@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
@@ -103,3 +103,23 @@ class PathOfUnit(msgspec.Struct, frozen=True, kw_only=True):
 
     unit_id: str
     flags: Sequence[UnitUnderFlag]
+
+
+REASONS: Final[Mapping[str, str]] = {
+    "late": "came after its window had closed",
+    "duplicate": "repeats another record",
+    "outside_window": "came after the end of the window",
+    "no_exposure": "no exposure before it",
+    "tombstone": "has no value",
+    "not_json": "is not JSON",
+    "bad_framing": "has a broken envelope",
+    "too_large": "is too large",
+    "schema_violation": "has a missing or wrong field",
+    "unknown_flag": "names a flag without a flag file",
+    "unknown_variation": "names a variation that the flag file does not have",
+    "future_timestamp": "has a time in the future",
+    "misplaced": "was in the wrong partition",
+    "internal": "triggered an internal error",
+    "rerouted": "was in the wrong partition, and was copied to the right partition",
+}
+"""The description of a record for each reason code."""

@@ -14,9 +14,10 @@ from rich.text import Text
 from contracts.formatting import amount
 from contracts.text import safe_text
 from contracts.times import format_time, to_datetime
+from readout.decide.explain.rollbacks import rollback_headline
 from readout.format import trace_address
 from readout.show import signal_words as words
-from readout.show.live_words import RESTART, rollback_headline
+from readout.show.live_words import RESTART
 from signals.backtest import Json
 from signals.responses import RollbackRecord
 from signals.signal import Signal

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from contracts.release_plan import StepKind
 from contracts.release_steps import BY_PLAN, Step
 from operations.release.decision import Situation, takeover
+from readout.decide.explain import release_steps
 from readout.release_result import ProposedStep, ReleaseProgress
 from readout.show import release_words as words
 
@@ -49,7 +50,7 @@ def _about_step(situation: Situation, step: Step) -> Notice | None:
     action = words.ACTIONS[step.kind]
     key = _key(step.number, step.kind)
     if step.is_taken:
-        lines = [f"The flag serves {words.describe_split(step.split)}.", words.describe_approval(step)]
+        lines = [f"The flag serves {words.describe_split(step.split)}.", release_steps.describe_approval(step)]
         return Notice(key, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines)
     if step.status == "refused":
         return _halted(situation, step.detail)
@@ -98,7 +99,7 @@ def _about_traffic(situation: Situation, progress: ReleaseProgress) -> Notice | 
         return None
     lines = [
         f"The flag should serve {words.describe_split(step.split)}.",
-        f"The candidate has: {words.describe_traffic(progress.traffic)}.",
+        f"The candidate has: {release_steps.describe_traffic(progress.traffic)}.",
         "Check cached flags, and that the flag's SDK and the exposures get the same attributes, as text.",
     ]
     return Notice(

@@ -15,9 +15,9 @@ from rich.console import Console
 from contracts.errors import EvidenceError
 from operations.results.tables import flag_keys, metrics_table, units_query
 from readout import result
+from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observe.lake import observe
-from readout.show import words
 from readout.show.terminal import render_readout
 from readout.show.web.page import page
 from sinks.committing.lineage import read_lake_id
@@ -40,7 +40,7 @@ class Readout:
     @property
     def headline(self) -> str:
         """The recommendation in one sentence."""
-        return words.headline(self._figures)
+        return explanation.headline(self._figures)
 
     @property
     def next_step(self) -> str | None:

@@ -13,10 +13,13 @@ from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
 from readout.decide.readout import readout
+from readout.observe.dead_letters import count_dead_letters, count_relay_letters
 from readout.observe.lake import observe
-from readout.show.web.dead_letters import count_dead_letters
+from readout.observe.unit.path import read_unit_path
+from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.overview import FlagRow, summarize
 from readout.show.web.page import page
+from readout.show.web.unit import unit_page
 from signals.responses import RollbackReader, RollbackRecord
 from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
@@ -93,3 +96,13 @@ def render_readout(lake: str, flag_key: str, experiment: str | None, trace_url: 
     return RenderedReadout(
         page(result, home="./", trace_url=trace_url), msgspec.json.encode(result), row, [*result.units]
     )
+
+
+def render_unit(lake: str, unit_id: str, trace_url: str | None) -> str:
+    """Return the page of a unit. Raises UnknownUnit if the lake has no record of it."""
+    return unit_page(read_unit_path(lake, unit_id), trace_url)
+
+
+def render_dead_letters(lake: str, flag_key: str | None) -> str:
+    """Return the page of a flag's dead letters, or of all dead letters."""
+    return dead_letters_page(flag_key, count_dead_letters(lake, flag_key), count_relay_letters(lake, flag_key))

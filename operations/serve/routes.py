@@ -14,16 +14,15 @@ from aiohttp.typedefs import Handler
 
 from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
 from operations.serve.cache import CachedResult
-from operations.serve.content import RenderedReadout
+from operations.serve.content import RenderedReadout, render_dead_letters, render_unit
 from operations.serve.site import FRESH_S, SiteContent
 from pipeline.runtime.clock import Clock
-from readout.show.web.dead_letters import count_refused_by_flag, dead_letters_page
+from readout.observe.dead_letters import count_refused_by_flag
 from readout.show.web.manual import manual_page, manual_pages
 from readout.show.web.overview import FlagRow, by_urgency, overview_page
 from readout.show.web.right_now import replace_right_now, right_now_section
 from readout.show.web.signals import signal_page, signals_page
 from readout.show.web.site import path_segment, render, with_age, with_refresh
-from readout.show.web.unit import unit_page
 from signals.explanation import explain_signal
 
 _FIRST_OVERVIEW_S: Final = 10.0
@@ -67,7 +66,7 @@ class SiteRoutes:
 
     async def _overview(self, request: web.Request) -> web.Response:
         if unit_id := request.query.get("unit", "").strip():
-            return _html(await self._site.look_up(partial(unit_page, self._site.lake, unit_id, self._site.trace_url)))
+            return _html(await self._site.look_up(partial(render_unit, self._site.lake, unit_id, self._site.trace_url)))
         rows = await self._rows()
         page = overview_page(rows, datetime.now(UTC), await self._letters_without_flag())
         return self._live_html(page, self._site.catalog)
@@ -149,7 +148,7 @@ class SiteRoutes:
         flag_key = request.match_info.get("flag")
         if flag_key is not None:
             await self._site.check_known(flag_key)
-        compute = partial(dead_letters_page, self._site.lake, flag_key)
+        compute = partial(render_dead_letters, self._site.lake, flag_key)
         return _cached_html(*await self._site.detail(("dead letters", flag_key), compute))
 
     async def _manual(self, request: web.Request) -> web.Response:

@@ -14,13 +14,13 @@ from contracts.flag_files import FailureRule, FallbackRule, RollbackRule
 from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.assessment import assess
-from readout.decide.gate.results import current_results
 from readout.format import join_names, round_significant, to_second
 from readout.observe import records, timeline
 from readout.observe.analyst_query import analyst_query
 from readout.observe.candidates import CandidateReader, entry_span, units_per_day
 from readout.observe.early_traffic import find_early_traffic
 from readout.observe.exclusions import describe_exclusions
+from readout.observe.gate_results import current_results
 from readout.observe.live.activity import ActivityReader
 from readout.observe.live.protection import protection_of, rollbacks_in_effect, running_responders
 from readout.observe.live.values import has_share_values, read_provisional_metrics

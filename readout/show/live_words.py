@@ -5,11 +5,11 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from contracts.formatting import amount, duration, share
-from readout.format import format_value, join_names, moment, shortlist
+from readout.decide.explain.release_steps import command
+from readout.format import clock_time, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
-from readout.result import STOP_STEPS, BaseReadout, FullReadout
-from readout.show.release_words import command
-from signals.responses import ResponderMode, RollbackRecord, RollbackStatus
+from readout.result import BaseReadout, FullReadout
+from signals.responses import ResponderMode
 from unit_metrics.unit_values.answers import ANSWER_FAULTS
 
 RESTART: Final = (
@@ -17,12 +17,6 @@ RESTART: Final = (
     "leave the incident out of the results, mark its time as offline in the flag file's states."
 )
 
-_ROLLBACK_HEADLINES: Final[Mapping[RollbackStatus, str]] = {
-    "changed": "Flag changed {}, verifying the rollback",
-    "unverified": "Flag changed {}, but the rollback is not verified",
-    "still_exposed": "The rollback {} has failed",
-    "rolled_back": "Rolled back {}, verified",
-}
 _RESPONDERS: Final[Mapping[ResponderMode, str]] = {
     "rolls_back": "If a rule fires, the responder rolls this flag back.",
     "cannot_roll_back": "A responder is running, but cannot change this flag: see its log.",
@@ -41,37 +35,6 @@ def how_to_restart(readout: BaseReadout) -> str:
     if readout.release is None:
         return RESTART
     return f"Fix the cause, and wait for the signal to end. Then run {command('advance', readout.flag_key)}."
-
-
-def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
-    """Return the rollback that the headline reports.
-
-    Returns None if other harm is still ongoing, because that harm gets the headline.
-    """
-    for rollback in readout.rollbacks:
-        if rollback.status == "still_exposed":
-            return rollback
-
-    harmful = {signal.variation for signal in readout.signals if signal.recent and signal.severity == "severe"}
-    harmful |= {name for name, step in readout.next_steps.items() if step in STOP_STEPS}
-    if harmful - stopped_variations(readout) or readout.next_step in {"keep_control", "remove_route"}:
-        return None
-    return next(iter(readout.rollbacks), None)
-
-
-def stopped_variations(readout: BaseReadout) -> set[str | None]:
-    return {rollback.variation for rollback in readout.rollbacks if rollback.status != "still_exposed"}
-
-
-def rollback_headline(rollback: RollbackRecord, now: datetime) -> str:
-    preposition = "at" if rollback.changed_at.date() == now.date() else "on"
-    return _ROLLBACK_HEADLINES[rollback.status].format(f"{preposition} {clock_time(rollback.changed_at, now)}")
-
-
-def explain_rollback(readout: BaseReadout, rollback: RollbackRecord) -> str:
-    """Say why a variation was rolled back, and what the responder did."""
-    [signal] = (signal for signal in readout.signals if signal.id == rollback.signal_id)
-    return f"{signal.summary}. What was done: {rollback.detail}"
 
 
 def describe_protection(protection: ProtectionStatus, now: datetime) -> str:
@@ -164,23 +127,12 @@ def _count_cell(summary: RequestSummary, count: str) -> ActivityCell:
     return ActivityCell(f"{getattr(summary, count):,}", share(part) if part else "")
 
 
-def far_worse(readout: BaseReadout) -> list[tuple[str, str]]:
-    """Return the metrics whose provisional values are far worse than control's, each with its variation."""
-    harms = readout.harms if isinstance(readout, FullReadout) else ()
-    return [(harm.metric, harm.variation) for harm in harms if harm.kind == "far_worse"]
-
-
 def format_latency(milliseconds: float | None) -> str:
     return "–" if milliseconds is None else f"{amount(milliseconds)} ms"
 
 
 def format_cost(cost: float | None) -> str:
     return "–" if cost is None else f"${amount(cost)}"
-
-
-def clock_time(time: datetime, now: datetime) -> str:
-    """Return a time as in 14:05, with its date unless that is today."""
-    return f"{time:%H:%M}" if time.date() == now.date() else moment(time)
 
 
 def ago(time: datetime, now: datetime) -> str:

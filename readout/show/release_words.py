@@ -1,14 +1,14 @@
 """The texts about a release plan, shared by the commands, the pages and the notifications. All times are UTC."""
 
-import shlex
 from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
 from contracts.formatting import share
 from contracts.release_plan import StepKind
 from contracts.release_steps import Split, Step, StepStatus
+from readout.decide.explain.release_steps import command, describe_traffic
 from readout.format import moment
-from readout.release_result import GroupTraffic, ProposedStep, ReleaseProgress, SplitTraffic
+from readout.release_result import ProposedStep, ReleaseProgress
 
 TITLES: Final[Mapping[StepKind, str]] = {
     "internal": "Internal traffic",
@@ -73,23 +73,8 @@ def path(progress: ReleaseProgress) -> Iterator[PathStop]:
             yield PathStop(TITLES["stop"], "stopped", moment(stop.since or stop.approved_at))
 
 
-def stop_headline(stop: Step) -> str:
-    """Return the headline of a readout after a stop that no signal explains."""
-    if stop.is_pending:
-        return "A rollback is approved, but not applied yet"
-    status = "verified" if stop.status == "verified" else "not verified yet"
-    return f"Rolled back on {moment(stop.since or stop.approved_at)}, {status}"
-
-
 def describe_split(split: Split) -> str:
     return f"the candidate for {split}"
-
-
-def describe_traffic(traffic: SplitTraffic | None) -> str:
-    """Say who has got the candidate, as in `12 of 240 units (5%); plan pro: 0 of 31 units (0%)`."""
-    if traffic is None or not traffic.groups:
-        return "No exposures yet"
-    return "; ".join(map(_describe_group, traffic.groups))
 
 
 def step_cells(step: Step) -> list[str]:
@@ -101,10 +86,6 @@ def step_cells(step: Step) -> list[str]:
     ]
     time = moment(step.since or step.approved_at)
     return [f"{step.number}. {TITLES[step.kind]}", time, str(step.split), step.by, " ".join(filter(None, status))]
-
-
-def describe_approval(step: Step) -> str:
-    return f"Approved by {step.by}" + (f": {step.why.rstrip('.')}." if step.why else ".")
 
 
 def describe_record(step: Step) -> str:
@@ -165,13 +146,3 @@ def instruction(split: Split) -> str:
 def approval_command(flag_key: str, step: ProposedStep) -> str:
     """Return the command that approves exactly this step, so that an old notification approves no later step."""
     return command(step.kind if step.kind in {"exclude", "stop"} else f"advance --to {step.kind}", flag_key)
-
-
-def command(arguments: str, flag_key: str) -> str:
-    separator = " --" if flag_key.startswith("-") else ""
-    return f"evidence release {arguments}{separator} {shlex.quote(flag_key)}"
-
-
-def _describe_group(group: GroupTraffic) -> str:
-    figures = f"{group.candidate_units:,} of {group.units:,} units ({share(group.candidate_units / group.units)})"
-    return f"{group.segment}: {figures}" if group.segment else figures

@@ -12,11 +12,11 @@ from rich.table import Table
 from rich.text import Text
 
 from contracts.text import safe_text, shorten
-from readout.decide import lineup
+from readout.decide.explain import explanation, gate_words, rollbacks, undecided
 from readout.format import change, day, format_value, interval, label, moment, plain, trace_address
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, GateResult, MarginRow, MetricRow
-from readout.show import gate_words, live_words, release_words, words
-from readout.show.web.charts import MarginScale
+from readout.show import lineup, live_words, metric_words, release_words, undecided_words, words
+from readout.show.interval_bars import MarginScale
 
 _STYLES: Final = {"better": "bold cyan", "as_good": "cyan", "worse": "bold red", "unfit": "bold red"}
 _PROOF_STYLES: Final = {"shown": "cyan", "not_shown": "yellow", "broken": "bold red"}
@@ -47,10 +47,10 @@ def render_readout(readout: BaseReadout, width: int, trace_url: str | None = Non
         parts.append(Text.assemble((f"Rollback signal, {moment(signal.time)} UTC\n", "bold red"), details))
     parts.append(Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}"))
     parts.append(Text(f"{readout.question}\n", "dim"))
-    parts.append(Text(words.headline(readout), "bold underline"))
+    parts.append(Text(explanation.headline(readout), "bold underline"))
     if why:
         parts.append(Text(safe_text(why)))
-    if rollback := live_words.leading_rollback(readout):
+    if rollback := rollbacks.leading_rollback(readout):
         how = safe_text(live_words.how_to_restart(readout))
         restart = "" if rollback.status == "still_exposed" else f"To restart: {how}\n"
         parts.append(Text(f"{restart}More: evidence signals {rollback.signal_id[:8]}"))
@@ -110,7 +110,7 @@ def _provisional_values(readout: BaseReadout) -> Iterator[RenderableType]:
         for metric in readout.provisional:
             cells = {name: _with_note(*live_words.provisional_cell(metric, name)) for name in readout.units}
             for name, cell in cells.items():
-                if (metric.name, name) in live_words.far_worse(readout):
+                if (metric.name, name) in undecided.far_worse(readout):
                     cell.append(" far worse").stylize("bold red")
             table.add_row(
                 Text(label(metric.name, metric.quantile)),
@@ -131,23 +131,23 @@ def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
 
 def _comparison(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     has_several = len(readout.proposals) > 1
-    if unknowns := [*words.unknowns(readout)]:
-        table = make_table(words.unknowns_title(readout), readout.control, "could still be", "allowed")
+    if unknowns := [*undecided_words.unknowns(readout)]:
+        table = make_table(undecided_words.unknowns_title(readout), readout.control, "could still be", "allowed")
         table.add_column("expected", no_wrap=True)
         for row, could_be, allowed, known in unknowns:
             name = label(row.name, row.quantile) + (f", {row.variation}" if has_several else "")
             table.add_row(Text(name), format_value(row.control_value, row), could_be, allowed, known)
         yield table
-    if notes := words.remedies(readout) + words.margins(readout):
+    if notes := undecided_words.remedies(readout) + undecided_words.margins(readout):
         yield Text(" ".join(notes), "dim")
     scale = MarginScale(readout.metrics, readout.metrics)
     if has_several:
         build = partial(_multi_candidate_table, readout, scale)
     else:
-        lines = [_Line(row, words.notes(row), words.verdict(readout, row)) for row in readout.metrics]
+        lines = [_Line(row, metric_words.notes(row), metric_words.verdict(readout, row)) for row in readout.metrics]
         build = partial(_single_candidate_table, readout.control, lines, scale)
     yield from _fit_to_width(
-        build, _WIDTHS[has_several][-1:] if words.is_guessed(readout) else _WIDTHS[has_several], width
+        build, _WIDTHS[has_several][-1:] if explanation.is_guessed(readout) else _WIDTHS[has_several], width
     )
 
 
@@ -168,7 +168,7 @@ def _fit_to_width(
 
 
 def _scores(result: GateResult, width: int) -> Iterator[RenderableType]:
-    lines = [_Line(row, f"margin {row.margin}", words.VERDICTS[row.verdict]) for row in result.scores]
+    lines = [_Line(row, f"margin {row.margin}", metric_words.VERDICTS[row.verdict]) for row in result.scores]
     build = partial(_single_candidate_table, result.control, lines, MarginScale(result.scores, result.scores))
     return _fit_to_width(build, _WIDTHS[False], width)
 
@@ -200,12 +200,14 @@ def _proofs(readout: FullReadout) -> Table:
 
 def _traces(readout: FullReadout, trace_url: str | None) -> Iterator[Text]:
     """Yield the traces of each metric that is worse, on lines that are not wrapped, so that they can be copied."""
-    for row, traces in words.traces(readout):
-        lines = [Text(f"Traces for {plain(row.name)}", "bold"), Text(words.how_chosen(readout, row), "dim")]
+    for row, traces in metric_words.traces(readout):
+        lines = [Text(f"Traces for {plain(row.name)}", "bold"), Text(metric_words.how_chosen(readout, row), "dim")]
         width = max(len(trace.variation) for trace in traces)
         for trace in traces:
             address = safe_text(trace_address(trace.trace_id, trace_url))
-            lines.append(Text.assemble(f"{trace.variation:<{width}}  {address}  ", (words.of_trace(trace, row), "dim")))
+            lines.append(
+                Text.assemble(f"{trace.variation:<{width}}  {address}  ", (metric_words.of_trace(trace, row), "dim"))
+            )
         yield Text("\n", no_wrap=True, overflow="ignore").join(lines)
 
 
@@ -216,8 +218,10 @@ def _single_candidate_table(control: str, lines: Sequence[_Line], scale: MarginS
     for row, note, verdict in lines:
         table.add_row(
             _two_line_cell(label(row.name, row.quantile), note),
-            _two_line_cell(format_value(row.control_value, row), words.units(row.control_units, row.control_known)),
-            _two_line_cell(format_value(row.value, row), words.units(row.units, row.known)),
+            _two_line_cell(
+                format_value(row.control_value, row), metric_words.units(row.control_units, row.control_known)
+            ),
+            _two_line_cell(format_value(row.value, row), metric_words.units(row.units, row.known)),
             *_draw_interval(row, scale, length),
             _two_line_cell(change(row), interval(row)),
             Text(verdict, _STYLES.get(row.verdict, "dim")),
@@ -234,11 +238,11 @@ def _multi_candidate_table(readout: FullReadout, scale: MarginScale, length: int
         first = rows[0]
         name = Text.assemble((label(first.name, first.quantile), "bold"), (f": {readout.control}", "dim"))
         table.add_row(
-            name, format_value(first.control_value, first), words.units(first.control_units, first.control_known)
+            name, format_value(first.control_value, first), metric_words.units(first.control_units, first.control_known)
         )
         for row in rows:
-            figures = format_value(row.value, row), words.units(row.units, row.known)
-            name = Text.assemble(f"  {row.variation} ", (words.own_control(row, first), "dim"))
+            figures = format_value(row.value, row), metric_words.units(row.units, row.known)
+            name = Text.assemble(f"  {row.variation} ", (metric_words.own_control(row, first), "dim"))
             table.add_row(name, *figures, *_draw_interval(row, scale, length), change(row), _verdict(readout, row))
     return table
 
@@ -259,7 +263,7 @@ def _two_line_cell(first: str, second: str) -> Text:
 
 
 def _verdict(readout: FullReadout, row: MetricRow) -> Text:
-    return Text(words.verdict(readout, row), _STYLES.get(row.verdict, "dim"))
+    return Text(metric_words.verdict(readout, row), _STYLES.get(row.verdict, "dim"))
 
 
 def _draw_interval(row: MarginRow, scale: MarginScale, length: int) -> Iterator[Text]:

@@ -3,54 +3,15 @@
 They say whether the unit counts in the readout, and list its records and the ends of its metric windows by time.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import count
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from contracts.formatting import amount, in_unit, with_article
-from readout.format import capitalize_first, day, join_names, moment
-from readout.unit_result import LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
-
-REASONS: Final[Mapping[str, str]] = {
-    "late": "came after its window had closed",
-    "duplicate": "repeats another record",
-    "outside_window": "came after the end of the window",
-    "no_exposure": "no exposure before it",
-    "tombstone": "has no value",
-    "not_json": "is not JSON",
-    "bad_framing": "has a broken envelope",
-    "too_large": "is too large",
-    "schema_violation": "has a missing or wrong field",
-    "unknown_flag": "names a flag without a flag file",
-    "unknown_variation": "names a variation that the flag file does not have",
-    "future_timestamp": "has a time in the future",
-    "misplaced": "was in the wrong partition",
-    "internal": "triggered an internal error",
-    "rerouted": "was in the wrong partition, and was copied to the right partition",
-}
-"""The description of a record for each reason code."""
-
-NO_FLAG: Final = "its records name no flag that the lake knows"
-
-_EXCLUDING: Final[Mapping[str, str]] = {
-    "excluded_unit": "it is in an excluded segment, or not in the eligible segment",
-    "assignment_unit_mismatch": "its exposure names another kind of unit than the flag file",
-}
-"""The marks that keep a unit out of the test. Both describe the unit's assignment, not what its variation did."""
-
-CAVEATS: Final[Mapping[str, str]] = {
-    "fallback": "a fallback ran in place of the assigned route",
-    "route_drift": "the route that ran differs from the flag file",
-    "crossover": "it was exposed to another variation later",
-    "variation_mismatch": "a record names a variation that it was not exposed to, and is not in the metrics",
-}
-"""The caveat for each incident, by its column in the entries."""
-
-OUTAGE: Final = "its records from an outage are left out, with the outcomes of calls made during the outage"
-
-NOT_COMPARED: Final = "it entered while only one of the compared variations got new units"
+from contracts.formatting import amount, in_unit
+from readout.format import moment
+from readout.unit_result import REASONS, LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 
 _LEFT_OUT: Final[Mapping[LeftOut, str]] = {
     "uncovered": "its source has a gap at that time",
@@ -95,44 +56,6 @@ def numbers(under: UnitUnderFlag, metric: MetricOfUnit) -> str:
 def yes_or_no(value: float) -> str:
     """Format 1 as "yes", 0 as "no", and any other value as a number."""
     return {1.0: "yes", 0.0: "no"}.get(value, f"{value:g}")
-
-
-def caveats(
-    incidents: Sequence[str], variation: str, *, answered: bool, is_open: bool, events_since: datetime | None
-) -> str:
-    """Say what is special about a unit that counts; often nothing. `events_since` is given if its events are gone."""
-    sentences = [f"{capitalize_first(join_names(incidents))}. It counts all the same."] if incidents else []
-    if events_since:
-        deleted = day(events_since)
-        sentences.append(f"Its records are not here: records from before {deleted} were deleted because of their age.")
-    elif not answered:
-        sentences.append(f"Its window of {variation} has no outcome{' so far' if is_open else ''}.")
-    return " ".join(sentences)
-
-
-def as_other_unit(attribute: str, assigned_id: str, entered_at: datetime) -> str:
-    """Say how a customer, or another unit that an attribute names, counts."""
-    return (
-        f"It counts once as {with_article(attribute)}, for the metrics below. It entered with {assigned_id} on "
-        f"{moment(entered_at)} UTC."
-    )
-
-
-def explain_not_counted(
-    windows: Sequence[UnitWindow], records: Sequence[RecordOfUnit], reason_at: Callable[[datetime], str]
-) -> str:
-    """Say why a unit does not count in the readout. `reason_at` gives the reason for an exposure's time."""
-    exposures = [record for record in records if record.kind == "exposure" and record.reason != "rerouted"]
-    valid = [record.time for record in exposures if record.fate != "refused"]
-    if not windows and exposures and exposures[0].fate == "joined":
-        return "its fact was deleted because of its age"
-    if windows and (marks := [text for mark, text in _EXCLUDING.items() if mark in windows[-1].marks]):
-        return marks[0]
-    if windows or valid:
-        return reason_at(max([*valid, *(window.start for window in windows)]))
-    if exposures:
-        return f"its exposure {REASONS.get(exposures[0].reason or '', 'is not decided yet')}"
-    return "it has no exposure, so no variation is known to have run"
 
 
 class TimelineLine(NamedTuple):

@@ -20,6 +20,7 @@ from pipeline.relay_loss_recorder import read_letters, waiting_offsets
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topics import offsets_of
 from readout.decide.readout import readout
+from readout.observe.dead_letters import count_relay_letters
 from readout.observe.lake import observe
 from readout.show.web.dead_letters import dead_letters_page
 from tests.support.commands import EVIDENCE, environment
@@ -98,7 +99,7 @@ def test_unrelayed_records_count_as_lost_until_a_retry_and_then_count_once(shop,
     assert "could not read 2 of the records for paid" in str(readout(before))
     if first_run:
         assert totals(shop, "paid")[:4] == [1, 0, 1, None]
-    page = dead_letters_page(shop.settings.lake, "shop")
+    page = dead_letters_page("shop", [], count_relay_letters(shop.settings.lake, "shop"))
     assert "no time zone" in page
     assert "not JSON" not in page
 

@@ -10,9 +10,9 @@ from contracts.times import to_microseconds
 from operations.respond.next_steps import ComputedReadout, NextStepWatcher
 from operations.respond.notifications import Notifier
 from pipeline.runtime.settings import Settings
+from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observed import CurrentSplit, MetricSample, MetricStats, RequestStats
-from readout.show import words
 from readout.show.web.overview import summarize
 from readout.show.web.page import page
 from tests.support.readout.lakes import BEGIN
@@ -94,7 +94,7 @@ def test_provisional_values_that_are_far_worse_stand_out_and_hold_the_release(tm
     play.traffic(0, 10 * MINUTE, 200, base=0.7, gain=-0.7)
     result = play.read(close=False)
     assert result.next_step == step
-    assert words.summary(result).startswith("Far worse on solved so far: 0.0%, against ")
+    assert explanation.summary(result).startswith("Far worse on solved so far: 0.0%, against ")
     assert "far worse</span>" in page(result)
     overview = summarize(result, [])
     assert (overview.far_worse, overview.needs_decision, overview.has_unstopped_harm) == (["solved"], True, True)
@@ -106,7 +106,10 @@ def test_successes_that_may_still_come_are_pointed_out_but_pause_nothing(tmp_pat
     play = Play(tmp_path, states=[("canary", 0)], metrics={"solved": solved, "cost": COST})
     play.traffic(0, 10 * MINUTE, 200, base=0.7, gain=-0.7)
     result = play.read(close=False)
-    assert (result.next_step, words.headline(result)) == ("continue", "Check candidate: far worse on solved so far")
+    assert (result.next_step, explanation.headline(result)) == (
+        "continue",
+        "Check candidate: far worse on solved so far",
+    )
 
 
 @pytest.mark.slow

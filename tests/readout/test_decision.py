@@ -9,7 +9,7 @@ from contracts.comparison import ControlAndCandidate
 from readout.decide.checks import grade_evidence, refused_unequally
 from readout.decide.readout import readout
 from readout.observed import EMPTY_SAMPLE, ObservedSignal, RecordLosses, RequestStats, SegmentSamples, SourceCoverage
-from readout.show import words
+from readout.show import metric_words
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_candidate, with_metric
 from tests.support.readout.releases import row
@@ -228,7 +228,7 @@ def test_a_candidate_that_ran_at_other_times_shows_its_own_value_of_control():
     better = observation({"candidate": BETTER}).candidates["candidate"].metrics["solved"].overall
     result = readout(with_metric(observed, "solved", overall=ControlAndCandidate(better.candidate, better.control)))
     first, second = row(result), row(result, variation="large")
-    assert (words.own_control(first, first), words.own_control(second, first)) == ("", "against 60.0%")
+    assert (metric_words.own_control(first, first), metric_words.own_control(second, first)) == ("", "against 60.0%")
 
 
 def test_route_drift_in_control_prevents_a_win():

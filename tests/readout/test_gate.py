@@ -5,10 +5,11 @@ import pytest
 from scipy import stats
 
 from benchmarks.gate import COST, QUALITY, SITUATIONS, pass_rate
+from readout.decide.explain import explanation
 from readout.decide.gate.intervals import confidence_limit
-from readout.decide.gate.results import judge, record_result
+from readout.decide.gate.results import judge
 from readout.decide.gate.scores import PairedScore
-from readout.show import words
+from readout.observe.gate_results import record_result
 from readout.show.web.page import page
 from tests.support.readout.releases import Play, at, said
 
@@ -104,7 +105,7 @@ def test_internal_traffic_is_proposed_only_after_the_current_route_passes_the_ga
     play = Play(tmp_path, states=[("offline", 0), ("internal", 5)], offlineGate=GATE)
     assert "has no result yet" in said(play.read())
     record(play, 50)
-    assert words.headline(play.read()) == "The offline gate is not passed"
+    assert explanation.headline(play.read()) == "The offline gate is not passed"
     assert not any(b"secret" in play.storage.read(name) for name in play.storage.list("gates"))
 
     record(play, 100)

@@ -5,9 +5,10 @@ from dataclasses import replace
 import pytest
 
 from benchmarks.decisions import segment_holds
+from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observed import InfluentialUnit, SegmentSamples
-from readout.show import words
+from readout.show import undecided_words
 from tests.support.readout.observations import BETTER, EQUAL, in_state, observation, with_metric
 from tests.support.readout.releases import row
 
@@ -51,10 +52,10 @@ def test_an_open_guardrail_at_the_end_leaves_the_choice_to_the_owner(margin, los
     observed = in_state("decision", BETTER, units=10_000, margins=NARROW | {"reopened": margin})
     result = readout(with_final_analysis(observed))
     assert result.next_step == "keep_control"
-    assert words.headline(result) == (
+    assert explanation.headline(result) == (
         f"Your choice: candidate wins on solved (+10.0 points), but reopened could be {loss} worse"
     )
-    assert "If you accept that risk, make candidate the default." in words.summary(result)
+    assert "If you accept that risk, make candidate the default." in explanation.summary(result)
 
 
 @pytest.mark.parametrize(("others", "is_choice"), [(0.108, True), (0.2, False)], ids=["open", "worse"])
@@ -63,20 +64,20 @@ def test_a_guardrail_that_depends_on_one_customer_offers_a_choice_unless_other_u
     customer = InfluentialUnit("customer", "acme", 0.2, "units", reopened(0.1, others, 8_000))
     result = readout(with_metric(with_final_analysis(observed), "reopened", dominant_units=[customer]))
 
-    assert words.headline(result).startswith("Your choice") == is_choice
+    assert explanation.headline(result).startswith("Your choice") == is_choice
     assert row(result, "reopened").could_lose > max(others - 0.1, 0.01)
-    assert "'acme'" in words.summary(result)
+    assert "'acme'" in explanation.summary(result)
 
 
 def test_accepting_an_open_guardrail_is_offered_only_with_a_gain_and_no_other_objection():
-    assert words.headline(readout(in_state("decision", EQUAL, units=10_000, margins=NARROW))) == "Keep control"
+    assert explanation.headline(readout(in_state("decision", EQUAL, units=10_000, margins=NARROW))) == "Keep control"
     observed = in_state("decision", BETTER, units=10_000, margins=NARROW)
     too_short = replace(observed, contract=observed.contract + "  minimumDays: 30\n")
-    assert words.headline(readout(too_short)) == "Keep control"
+    assert explanation.headline(readout(too_short)) == "Keep control"
 
 
 def test_the_readout_names_the_guardrail_that_sets_the_duration():
     result = readout(in_state("ab", BETTER, units=10_000, margins={"reopened": 0.008, "refunds": 0.004}))
-    assert words.remedies(result) == [
+    assert undecided_words.remedies(result) == [
         "The guardrail refunds takes longest. Twice its margin would need about a quarter of the units."
     ]

@@ -4,7 +4,7 @@ import pytest
 
 from benchmarks.decisions import Visits
 from contracts.errors import EvidenceError
-from readout.show import words
+from readout.show import undecided_words
 from tests.support.readout.releases import COST, MINUTE, Play, at, metric, row, said
 
 FIRST_DAY = metric("solved", "proportion", "each", "increase", "1d")
@@ -29,7 +29,8 @@ def test_counting_later_visits_finds_a_winner_that_still_wins_after_its_rollout(
     before = play.read(close=False)
     assert before.next_step == "continue"
     assert (
-        "10% of the requests. To count later visits, write window: 28d, minimumWindow: 1d" in words.remedies(before)[0]
+        "10% of the requests. To count later visits, write window: 28d, minimumWindow: 1d"
+        in undecided_words.remedies(before)[0]
     )
 
     play.edit(metrics=METRICS)
@@ -50,7 +51,7 @@ def test_later_visits_do_not_change_the_final_analysis(tmp_path):
     play = Play(tmp_path, metrics=METRICS, decisionDate=at(4).date().isoformat())
     visit_daily(play, range(3), gain=0)
     running = play.read(close=False)
-    assert [unknown.known for unknown in words.unknowns(running)] == ["as more visits count"]
+    assert [unknown.known for unknown in undecided_words.unknowns(running)] == ["as more visits count"]
 
     visit_daily(play, range(3, 5), gain=0)
     final = row(play.read(close=False))

@@ -9,6 +9,7 @@ import pytest
 
 from contracts.comparison import ControlAndCandidate
 from contracts.times import to_microseconds
+from readout.decide.explain import explanation
 from readout.live_result import RequestSummary
 from readout.observe.live.activity import ActivityReader
 from readout.observe.live.protection import protection_of
@@ -38,7 +39,7 @@ def test_provisional_values_are_shown_before_they_count_for_verdicts(tmp_path, s
     assert {name: value.value for name, value in solved.variations.items()} == {"control": 0, "candidate": 1}
     assert (solved.counts_from, solved.sources[0].last_seen) == (at(60 * MINUTE), result.as_of)
     assert (row(result).value, result.next_step) == (None, "continue")
-    assert "are provisional, and count from 8 June 01:00 UTC" in words.summary(result)
+    assert "are provisional, and count from 8 June 01:00 UTC" in explanation.summary(result)
     assert [sum(step.calls.values()) for step in result.timeline.days] == [40] * 10
     assert "curve c1 dashed" in page(result)
 
@@ -48,7 +49,7 @@ def test_a_misspelt_event_or_field_is_shown_with_the_names_that_arrived(tmp_path
     play = Play(tmp_path, metrics={"solved": SOLVED | {"event": "don"}, "cost": COST | {"field": "price"}})
     play.traffic(0, MINUTE, 20)
     result = play.read()
-    assert "No unit of candidate has a value for solved and cost" in words.summary(result)
+    assert "No unit of candidate has a value for solved and cost" in explanation.summary(result)
     assert source_hints(result) == [
         "No event named 'don' has come. Events that did come: done.",
         "No 'done' event has the field 'price'. Its fields: cost and solved.",
@@ -98,19 +99,19 @@ def test_an_outage_shows_one_failure_rate_and_its_rollback_is_the_headline_until
     play.storage.create_once(record.file_name, msgspec.json.encode(record))
 
     result = play.read()
-    assert (words.headline(result), words.action(result)) == ("Rolled back at 00:01, verified", None)
+    assert (explanation.headline(result), words.action(result)) == ("Rolled back at 00:01, verified", None)
     assert (result.proposal, status(result, "assignment")) == ("pause", "shown")
     assert "To restart" in page(result)
     rows = by_urgency([summarize(result, []), FlagRow("unstopped", "ready", "Pause", proposal="pause")], [signal])
     assert [row.flag_key for row in rows] == ["unstopped", "route"]
 
     with_other_harm = msgspec.structs.replace(result, next_steps={"candidate": "pause", "third": "pause"})
-    assert words.headline(with_other_harm) == "Pause the rollout of third"
+    assert explanation.headline(with_other_harm) == "Pause the rollout of third"
 
     play.expose(4 * MINUTE, "after the restart", "candidate", failed=True)
     result = play.read()
-    assert words.headline(result) == "Pause the rollout of candidate"
-    assert re.findall(r"[\d.]+%", words.summary(result)) == ["100%", "0%"]
+    assert explanation.headline(result) == "Pause the rollout of candidate"
+    assert re.findall(r"[\d.]+%", explanation.summary(result)) == ["100%", "0%"]
 
 
 @pytest.mark.parametrize(

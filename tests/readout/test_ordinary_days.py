@@ -7,9 +7,9 @@ import numpy as np
 import pytest
 
 from contracts.flags import load_contract
+from readout.decide.explain.reasons import reasons
 from readout.decide.readout import readout
 from readout.observe.lake import observe
-from readout.show.reasons import reasons
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import BEGIN, joined
 

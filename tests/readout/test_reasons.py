@@ -4,11 +4,12 @@ import pytest
 from msgspec import structs
 from rich.console import Console
 
+from readout.decide.explain import explanation
 from readout.format import change, interval
 from readout.show import words
 from readout.show.terminal import render_readout
+from readout.show.undecided_words import margins, unknowns
 from readout.show.web.page import page
-from readout.show.words import margins, unknowns
 from tests.support.readout.observations import a_readout
 
 
@@ -98,7 +99,7 @@ BETTER = {"solved": 0.7}
 )
 def test_the_headline_and_summary_explain_the_proposal(share, more, headline, why):
     found = a_readout({"candidate": share}, **more)
-    assert (words.headline(found), words.summary(found)) == (headline, why)
+    assert (explanation.headline(found), explanation.summary(found)) == (headline, why)
 
 
 def test_each_variation_has_its_own_advice():
@@ -109,7 +110,7 @@ def test_each_variation_has_its_own_advice():
         ("large", "expand"),
         ("larger", "continue"),
     ]
-    assert words.headline(found) == "Roll back fast"
+    assert explanation.headline(found) == "Roll back fast"
 
 
 def test_a_reason_shared_by_all_variations_is_stated_once():
@@ -124,7 +125,7 @@ def test_an_undecided_metric_is_listed_once_for_the_worst_variation():
     assert (reopened.row.name, refunds.row.variation, refunds.allowed) == ("reopened", "small", "11.0%")
     assert float(refunds.could_be.rstrip("%")) > 11
     assert refunds.known == "25 June"
-    assert words.headline(found) == "Continue the test until about 25 June"
+    assert explanation.headline(found) == "Continue the test until about 25 June"
 
 
 @pytest.mark.parametrize(("control", "candidate"), [(0.1, 0.1), (0.1, 0.107), (0.005, 0.005), (0, 0.001)])

@@ -3,8 +3,8 @@
 import pytest
 
 from contracts.errors import UnknownExperiment
+from readout.decide.explain import explanation
 from readout.observe.lake import observe
-from readout.show import words
 from tests.support.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 
 BY_USER = {"solved": metric("solved", "mean", "mean", "increase", "3d"), "cost": COST | {"window": "3d"}}
@@ -351,7 +351,7 @@ def test_a_test_that_is_rolled_back_for_a_day_resumes_with_its_evidence(tmp_path
     play.traffic(2, 3, 350, split(0))
     result = play.read()
     assert (result.next_step, result.proposal) == ("resume", None)
-    assert words.headline(result) == "Resume or end the rollout of candidate"
+    assert explanation.headline(result) == "Resume or end the rollout of candidate"
 
     play.traffic(3, 5, 700, gain=0.2)
     assert play.read().next_step == "expand"

@@ -6,8 +6,9 @@ from datetime import timedelta
 import pytest
 
 from contracts.comparison import SummaryStats
+from readout.decide.explain import explanation
 from readout.decide.readout import readout
-from readout.show import words
+from readout.show import undecided_words
 from sinks.imports import ImportFindings
 from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_metric
 from tests.support.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
@@ -322,8 +323,8 @@ def test_of_two_winners_the_better_one_becomes_the_default(solved, lead):
     states = "  states: [{state: ab, from: 2026-06-08T00:00:00Z}, {state: decision, from: 2026-06-17T00:00:00Z}]\n"
     result = readout(observation({"small": BETTER, "large": {"solved": solved}}, units=100_000, more=states))
     assert result.next_steps == {"small": "keep_control", "large": "make_default"}
-    assert words.headline(result) == "Make large the default"
-    assert lead in words.summary(result)
+    assert explanation.headline(result) == "Make large the default"
+    assert lead in explanation.summary(result)
 
 
 def test_the_forecast_uses_the_variance_of_a_noisy_candidate():
@@ -354,10 +355,10 @@ def test_the_forecast_uses_the_observed_difference_if_it_keeps_a_metric_open():
 )
 def test_an_imported_test_counts_as_ended_and_gets_no_verdict_from_guesses(candidate, findings, step, headline):
     result = readout(replace(in_state("ab", candidate), imported=ImportFindings(**findings)))
-    assert (result.next_step, words.headline(result)) == (step, headline)
+    assert (result.next_step, explanation.headline(result)) == (step, headline)
     assert (row(result).cause == "guessed") == ("open_questions" in findings)
 
 
 def test_an_imported_test_says_how_many_units_it_would_have_needed():
     result = readout(replace(in_state("ab", BETTER, units=1_000), imported=ImportFindings()))
-    assert {unknown.known for unknown in words.unknowns(result)} == {"with about 31,000 units"}
+    assert {unknown.known for unknown in undecided_words.unknowns(result)} == {"with about 31,000 units"}

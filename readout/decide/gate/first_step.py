@@ -5,10 +5,10 @@ from typing import NamedTuple
 
 from contracts.flags import Contract
 from contracts.times import to_microseconds
+from readout.decide.explain.gate_words import headline, summary
 from readout.format import moment
 from readout.observed import EarlyTraffic, ObservedRelease
 from readout.result import NextStep
-from readout.show.gate_words import headline, summary
 
 
 class FirstStep(NamedTuple):

@@ -9,10 +9,10 @@ from contracts.exclusions import AttributeValue
 from contracts.flags import load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import SHARE_DIGITS, Stage, StepKind
+from readout.decide.explain import explanation
+from readout.decide.explain.release_steps import command, describe_traffic
 from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress, SplitTraffic
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, NextStep
-from readout.show import words
-from readout.show.release_words import command, describe_traffic
 
 _PROPOSED_BY: Final[Mapping[Stage, NextStep]] = {"canary": "start_canary", "ab": "start_test", "expand": "expand"}
 
@@ -62,10 +62,12 @@ def _propose_retreat(flag: PlannedFlag, readout: BaseReadout, harmed: Sequence[A
     narrower = split.without([*harmed, *flag.exclusions])
     has_lost = readout.next_step == "keep_control" and history.stage != "expand"
     if readout.next_step == "roll_back" or has_lost or not narrower.serves_candidate:
-        return ProposedStep("stop", split.stopped(), "ready", "", words.brief(readout), _is_automatic(flag, "stop"))
+        return ProposedStep(
+            "stop", split.stopped(), "ready", "", explanation.brief(readout), _is_automatic(flag, "stop")
+        )
     if narrower == split:
         return None
-    because = words.brief(readout) if harmed else "The flag file has a new exclusion."
+    because = explanation.brief(readout) if harmed else "The flag file has a new exclusion."
     return ProposedStep("exclude", narrower, "ready", "", because, _is_automatic(flag, "exclude"))
 
 
@@ -82,7 +84,7 @@ def _propose_stage(flag: PlannedFlag, readout: BaseReadout, traffic: SplitTraffi
         obstacle = obstacle or _before_first_step(flag, readout)
     else:
         obstacle = obstacle or _unverified(flag, traffic) or _not_proposed(readout, stage)
-        because = "" if obstacle else words.brief(readout)
+        because = "" if obstacle else explanation.brief(readout)
     status, waits_for = obstacle or ("ready", "")
     return ProposedStep(stage, flag.split_of(stage), status, waits_for, because, _is_automatic(flag, stage))
 
@@ -122,7 +124,7 @@ def _before_restart(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None
 
 def _before_first_step(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
     lacks_gate = bool(flag.file.offline_gate) and readout.next_step != "start_internal"
-    return ("early", words.summary(readout)) if lacks_gate or readout.next_step in STOP_STEPS else None
+    return ("early", explanation.summary(readout)) if lacks_gate or readout.next_step in STOP_STEPS else None
 
 
 def _unverified(flag: PlannedFlag, traffic: SplitTraffic | None) -> _Obstacle | None:
@@ -137,4 +139,4 @@ def _unverified(flag: PlannedFlag, traffic: SplitTraffic | None) -> _Obstacle | 
 def _not_proposed(readout: BaseReadout, stage: Stage) -> _Obstacle | None:
     if readout.next_step == _PROPOSED_BY[stage]:
         return None
-    return "early", f"{words.headline(readout)}. {words.brief(readout)}"
+    return "early", f"{explanation.headline(readout)}. {explanation.brief(readout)}"

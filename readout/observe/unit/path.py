@@ -11,8 +11,8 @@ import msgspec
 from contracts.errors import UnknownUnit
 from contracts.partitioners import murmur2_partition
 from contracts.times import format_time
+from readout.observe.unit.explanations import NO_FLAG
 from readout.observe.unit.under_flag import Row, UnitRows, as_assigned_unit, as_other_units
-from readout.show.unit_words import NO_FLAG
 from readout.unit_result import PathOfUnit, RecordOfUnit, UnitUnderFlag
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests

@@ -11,8 +11,8 @@ from contracts.aggregates import aggregate_traits
 from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.observe.unit.entry import UnitEntry
+from readout.observe.unit.explanations import CAVEATS, NOT_COMPARED, OUTAGE, as_other_unit, caveats, explain_not_counted
 from readout.observed import metrics_by_role
-from readout.show.unit_words import CAVEATS, NOT_COMPARED, OUTAGE, as_other_unit, caveats, explain_not_counted
 from readout.unit_result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.progress import Progress

@@ -6,10 +6,11 @@ from dataclasses import dataclass, field, replace
 from datetime import date, datetime
 from typing import Final, Literal
 
+from readout.dead_letter_result import DeadLetterCount
+from readout.decide.explain import explanation
+from readout.decide.explain.rollbacks import leading_rollback
+from readout.decide.explain.undecided import far_worse
 from readout.result import BaseReadout
-from readout.show import words
-from readout.show.live_words import far_worse, leading_rollback
-from readout.show.web.dead_letters import DeadLetterCount
 from readout.show.web.site import render
 from signals.responses import RollbackRecord
 from signals.signal import Signal
@@ -81,8 +82,8 @@ def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> 
     return FlagRow(
         flag_key=readout.flag_key,
         status="ready",
-        headline=words.headline(readout),
-        reason=words.brief(readout),
+        headline=explanation.headline(readout),
+        reason=explanation.brief(readout),
         as_of=readout.as_of,
         proposal=readout.proposal,
         next_step=readout.next_step,

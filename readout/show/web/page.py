@@ -11,12 +11,12 @@ from markupsafe import Markup
 
 from contracts.flags import ROUTE_DIMENSIONS
 from readout import format as figures
-from readout.decide import lineup
+from readout.decide.explain import explanation, gate_words, rollbacks, undecided
 from readout.observed import INCIDENTS
 from readout.result import BaseReadout, FullReadout, MetricRow
-from readout.show import gate_words, live_words, release_words, words
+from readout.show import lineup, live_words, metric_words, release_words, undecided_words, words
+from readout.show.interval_bars import MarginScale
 from readout.show.web.axes import TimePlot, colors_of
-from readout.show.web.charts import MarginScale
 from readout.show.web.links import with_links
 from readout.show.web.plots import ReleasePlots
 from readout.show.web.right_now import right_now_section
@@ -36,6 +36,11 @@ def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = 
         "root": home,
         "trace_url": trace_url,
         "words": words,
+        "explanation": explanation,
+        "metric_words": metric_words,
+        "undecided_words": undecided_words,
+        "undecided": undecided,
+        "rollbacks": rollbacks,
         "live_words": live_words,
         "release_words": release_words,
         "right_now": right_now_section(readout.right_now, readout.as_of, readout.units) if readout.right_now else "",

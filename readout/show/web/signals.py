@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from contracts.times import parse_time, to_datetime
+from readout.decide.explain.rollbacks import rollback_headline
 from readout.show import signal_words as words
-from readout.show.live_words import RESTART, rollback_headline
+from readout.show.live_words import RESTART
 from readout.show.web.site import render
 from signals.backtest import Json
 from signals.responses import RollbackRecord

@@ -1,10 +1,10 @@
 """The page of one unit."""
 
-from readout.observe.unit.path import read_unit_path
 from readout.show import unit_words as words
 from readout.show.web.site import render
+from readout.unit_result import PathOfUnit
 
 
-def unit_page(lake: str, unit_id: str, trace_url: str | None = None) -> str:
-    """Return the page; `trace_url` is the pattern for links to traces. Raises what `read_unit_path` raises."""
-    return render("unit.html", "./", path=read_unit_path(lake, unit_id), words=words, trace_url=trace_url)
+def unit_page(path: PathOfUnit, trace_url: str | None = None) -> str:
+    """Return the page of a unit's records, windows and metrics. `trace_url` is the pattern for links to traces."""
+    return render("unit.html", "./", path=path, words=words, trace_url=trace_url)

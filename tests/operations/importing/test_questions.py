@@ -11,7 +11,7 @@ from cli.main import main
 from contracts.errors import UnreadableTable
 from operations.importing.choices import ImportChoices, choices_per_answer
 from operations.importing.names import MetricDefaults, control_of, metric_defaults
-from readout.show.words import summary
+from readout.decide.explain.explanation import summary
 from tests.support.commands import EVIDENCE, PYTHONPATH
 from tests.support.importing_user import ARMS, at, tickets
 

@@ -14,9 +14,9 @@ from contracts.durations import DAY
 from contracts.errors import UnknownUnit
 from contracts.fates import UNJOINED_REASONS
 from readout.observe.unit.path import explain_unknown_unit, read_unit_path
-from readout.show.unit_words import REASONS, headline, metric_value
+from readout.show.unit_words import headline, metric_value
 from readout.show.web.unit import unit_page
-from readout.unit_result import PathOfUnit
+from readout.unit_result import REASONS, PathOfUnit
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
@@ -171,16 +171,16 @@ def test_exposures_link_to_their_traces(
     assert run(lake, monkeypatch, "fell back") == 0
     assert "trace of 1  https://traces.example.com/a%2F%3Cb%3E?tab=1\n" in capsys.readouterr().out
     assert '<a href="https://traces.example.com/a%2F%3Cb%3E?tab=1">trace</a>' in unit_page(
-        str(lake), "fell back", pattern
+        read_unit_path(lake, "fell back"), pattern
     )
-    assert "trace a/&lt;b&gt;" in unit_page(str(lake), "fell back")
+    assert "trace a/&lt;b&gt;" in unit_page(read_unit_path(lake, "fell back"))
 
 
 @pytest.mark.slow
 def test_a_unit_id_is_escaped(lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(lake, monkeypatch, HOSTILE) == 0
     assert capsys.readouterr().out.startswith(r"<b>'\x1b[1m\u202e  route")
-    shown = unit_page(str(lake), HOSTILE)
+    shown = unit_page(read_unit_path(lake, HOSTILE))
     assert "Counts in the readout as control" in shown
     assert "<b>&lt;b&gt;&#39;" in shown
 

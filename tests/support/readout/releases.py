@@ -8,6 +8,7 @@ import numpy as np
 
 from contracts.flags import load_contract
 from contracts.times import to_microseconds
+from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.show import words
@@ -156,4 +157,4 @@ def status(result, name):
 
 
 def said(result):
-    return " ".join([words.summary(result), *words.remarks(result)])
+    return " ".join([explanation.summary(result), *words.remarks(result)])

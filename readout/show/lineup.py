@@ -1,12 +1,10 @@
 """What each variation runs and how much traffic it gets, on the terminal and at the top of the page."""
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from contracts.formatting import share
 from readout.format import unit_name
 from readout.result import BaseReadout
-
-_PART_NAMES: Final = {"model_route": "", "prompt_version": "prompt", "retrieval_profile": "retrieval"}
 
 
 class LineupEntry(NamedTuple):
@@ -15,11 +13,6 @@ class LineupEntry(NamedTuple):
     name: str
     runs: str
     split: str
-
-
-def describe_route_part(part: str, value: str) -> str:
-    """Return a part of a route, as in `gpt-5`, `prompt v2` or `reasoningEffort high`."""
-    return f"{_PART_NAMES.get(part, part.removeprefix('settings.'))} {value}".strip()
 
 
 def entries(readout: BaseReadout) -> list[LineupEntry]:

@@ -1,0 +1,37 @@
+"""The sentences about the steps of a release plan that are part of a readout. All times are UTC."""
+
+import shlex
+
+from contracts.formatting import share
+from contracts.release_steps import Step
+from readout.format import moment
+from readout.release_result import GroupTraffic, SplitTraffic
+
+
+def stop_headline(stop: Step) -> str:
+    """Return the headline of a readout after a stop that no signal explains."""
+    if stop.is_pending:
+        return "A rollback is approved, but not applied yet"
+    status = "verified" if stop.status == "verified" else "not verified yet"
+    return f"Rolled back on {moment(stop.since or stop.approved_at)}, {status}"
+
+
+def describe_approval(step: Step) -> str:
+    return f"Approved by {step.by}" + (f": {step.why.rstrip('.')}." if step.why else ".")
+
+
+def describe_traffic(traffic: SplitTraffic | None) -> str:
+    """Say who has got the candidate, as in `12 of 240 units (5%); plan pro: 0 of 31 units (0%)`."""
+    if traffic is None or not traffic.groups:
+        return "No exposures yet"
+    return "; ".join(map(_describe_group, traffic.groups))
+
+
+def command(arguments: str, flag_key: str) -> str:
+    separator = " --" if flag_key.startswith("-") else ""
+    return f"evidence release {arguments}{separator} {shlex.quote(flag_key)}"
+
+
+def _describe_group(group: GroupTraffic) -> str:
+    figures = f"{group.candidate_units:,} of {group.units:,} units ({share(group.candidate_units / group.units)})"
+    return f"{group.segment}: {figures}" if group.segment else figures

@@ -1,0 +1,129 @@
+"""Builds the part of a readout that compares nothing: states, signals, variations, and who decides."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+from typing import Final
+
+import msgspec
+
+from contracts.flag_files import State
+from contracts.flags import ROUTE_DIMENSIONS, Contract
+from contracts.times import to_datetime, to_microseconds
+from readout.decide.assessment import state_of
+from readout.decide.gate.first_step import describe_past
+from readout.format import to_second
+from readout.observed import ObservedRelease
+from readout.result import (
+    BaseReadout,
+    DecisionDetails,
+    SignalRow,
+    StateRow,
+    TestedRoutes,
+    VariationRow,
+)
+from readout.states import STATE_POLICIES
+
+_PART_NAMES: Final = {"model_route": "", "prompt_version": "prompt", "retrieval_profile": "retrieval"}
+
+
+def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
+    """Return the part of a readout that compares nothing."""
+    now = to_microseconds(observed.as_of)
+    state = contract.state_at(now) if contract.states else "ab"
+    signals = [msgspec.convert({**asdict(signal), "recent": signal.holds}, SignalRow) for signal in observed.signals]
+    is_held = any(signal.holds and signal.severity == "severe" for signal in observed.signals)
+    return BaseReadout(
+        flag_key=observed.flag_key,
+        experiment_key=contract.experiment_key,
+        epoch=observed.epoch,
+        as_of=to_second(observed.as_of),
+        units=observed.units,
+        unit=contract.assignment_unit,
+        signals=signals,
+        ladder=_ladder(contract, now),
+        decision=_decision_details(contract),
+        missing=_why_no_comparison(contract, observed, state),
+        proposal="pause" if is_held else None,
+        proposals={},
+        state=state,
+        question=STATE_POLICIES[state_of(contract, observed)].question,
+        next_step="pause" if is_held else None,
+        next_steps={},
+        notes=[*observed.notes, *describe_past(contract, observed)],
+        gates=observed.gates,
+        timeline=observed.timeline,
+        experiments=observed.experiments,
+        imported=observed.imported,
+        provisional=observed.provisional,
+        right_now=observed.right_now,
+        rollbacks=observed.rollbacks,
+        protection=observed.protection,
+        variations=[*_variations(contract, observed)],
+    )
+
+
+def tested_routes(contract: Contract, names: Sequence[str]) -> TestedRoutes:
+    """Return each variation's route. The kind of test is `model` if only the model differs, and otherwise `route`."""
+    routes = {name: contract.variations[name] for name in names}
+    parts = dict.fromkeys([*ROUTE_DIMENSIONS, *(part for route in routes.values() for part in route.parts)])
+    differing = [part for part in parts if len({route.parts.get(part) for route in routes.values()}) > 1]
+    return TestedRoutes("model" if differing == ["model_route"] else "route", differing, routes)
+
+
+def _variations(contract: Contract, observed: ObservedRelease) -> Iterator[VariationRow]:
+    routes = tested_routes(contract, [*(observed.units or contract.variations)])
+    for name, route in routes.variations.items():
+        shown = (part for part in route.parts if part == "model_route" or part in routes.differing)
+        runs = ", ".join(_describe_route_part(part, route.parts[part]) for part in shown)
+        yield VariationRow(name, runs, contract.allocation.get(name, 0.0) if contract.allocation else None)
+
+
+def _decision_details(contract: Contract) -> DecisionDetails:
+    experiment = contract.experiment
+    date = experiment.decision_date if experiment else None
+    action = experiment.rollback_action if experiment else None
+    if action is None:
+        return DecisionDetails(contract.owner, date, stop=None)
+    return DecisionDetails(contract.owner, date, stop=action.immediate, scoped=action.scoped)
+
+
+def _ladder(contract: Contract, now: int) -> list[StateRow]:
+    begun = sum(since <= now for _, since in contract.states)
+    return [
+        StateRow(state, to_second(to_datetime(since)), current=number == begun, past=number < begun)
+        for number, (state, since) in enumerate(contract.states, 1)
+    ]
+
+
+def _why_no_comparison(contract: Contract, observed: ObservedRelease, state: State | None) -> str | None:
+    """Say what is missing for a comparison, in one sentence; None if nothing is missing."""
+    if not contract.all_metrics:
+        return "The flag file has no metrics; add an experiment with metrics."
+    if contract.control is None:
+        return "Name the variation that the others are compared with: set experiment.control in the flag file."
+    if observed.first_entry is None:
+        return _why_no_units(contract, observed, state)
+    if not observed.candidates:
+        return f"All units are in {contract.control}; see evidence doctor."
+    return None
+
+
+def _why_no_units(contract: Contract, observed: ObservedRelease, state: State | None) -> str:
+    if state in {"decision", "cleanup"}:
+        return f"The test is over: in the state {state}, new units are not compared."
+    if state in {None, "offline"}:
+        later = [(name, to_datetime(since)) for name, since in contract.states if to_datetime(since) > observed.as_of]
+        if observed.plan:
+            return "The release has not begun."
+        if not later:
+            return "The experiment is offline; add a live state to the flag file to start it."
+        name, begins = later[0]
+        return f"The {'test' if name == 'ab' else 'experiment'} begins on {begins:%-d %B %Y}."
+    if observed.notes:
+        return f"No unit counts in the state {state} yet."
+    return "No exposures have come yet; see evidence status."
+
+
+def _describe_route_part(part: str, value: str) -> str:
+    """Return a part of a route, as in `gpt-5`, `prompt v2` or `reasoningEffort high`."""
+    return f"{_PART_NAMES.get(part, part.removeprefix('settings.'))} {value}".strip()

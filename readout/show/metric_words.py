@@ -1,0 +1,109 @@
+"""The texts in the table of metrics, and about a metric's example traces."""
+
+from collections.abc import Iterator
+from itertools import groupby
+from typing import Final
+
+from contracts.formatting import count_of, duration
+from readout.decide.explain.explanation import (
+    is_guessed,
+)
+from readout.decide.explain.undecided import (
+    far_worse,
+)
+from readout.format import (
+    format_value,
+    is_percentage,
+    unit_name,
+)
+from readout.result import EffectRow, FullReadout, MetricRow, TraceRow
+
+VERDICTS: Final = {
+    "better": "better",
+    "as_good": "as good",
+    "worse": "worse",
+    "open": "not known yet",
+    "too_few": "too few units",
+    "unfit": "not comparable",
+}
+
+_ROLES: Final = {"primary": "primary", "guardrail": "guardrail"}
+
+_DAY_S: Final = 86_400
+
+
+def verdict(readout: FullReadout, row: EffectRow) -> str:
+    """Return the verdict on a metric; before the test, the readout only looks for harm."""
+    if is_guessed(readout):
+        return ""
+    if tone(readout, row) != row.verdict:
+        return "far worse so far"
+    if readout.compared_state == "internal":
+        return "none counts yet" if isinstance(row, MetricRow) and row.value is None else "has values"
+    if readout.compared_state == "canary" and row.verdict == "open" and row.effect is not None:
+        return "no harm shown"
+    if readout.next_steps[row.variation] in {"keep_control", "remove_route"} and row.verdict == "open":
+        return "not shown"
+    return VERDICTS[row.verdict]
+
+
+def tone(readout: FullReadout, row: EffectRow) -> str:
+    """Return the verdict whose colour a row has."""
+    is_far_worse = isinstance(row, MetricRow) and (row.name, row.variation) in far_worse(readout)
+    return "worse" if is_far_worse else row.verdict
+
+
+def units(total: int, known: float) -> str:
+    """Return the number of units with a value, as in "900", or "850 of 900" if some units have none."""
+    with_value = round(total * known)
+    return f"{total:,}" if with_value == total else f"{with_value:,} of {total:,}"
+
+
+def own_control(row: MetricRow, shown: MetricRow) -> str:
+    """Return a note with control's value in `row`, if the `shown` row has a different value for control.
+
+    This happens if candidates ran at different times, and so were compared with different units of control.
+    """
+    control_value = format_value(row.control_value, row)
+    return "" if control_value == format_value(shown.control_value, shown) else f"against {control_value}"
+
+
+def notes(row: MetricRow) -> str:
+    """Return short notes on a metric, such as its role and its unit. The text is often empty."""
+    parts = [_ROLES[row.role]] if row.role in _ROLES else []
+    if row.unit:
+        parts.append(f"by {row.unit}")
+    if row.window > _DAY_S and not row.is_provisional:
+        parts.append(f"after {duration(row.window * 1_000_000)}")
+    if row.max_window:
+        parts.append("with later visits")
+    if row.is_final:
+        parts.append("final analysis")
+    if row.uncovered_units:
+        parts.append(f"{count_of(row.uncovered_units, 'unit')} not covered")
+    if row.chosen_later:
+        parts.append("chosen after the start")
+    return ", ".join(parts)
+
+
+def traces(readout: FullReadout) -> Iterator[tuple[MetricRow, list[TraceRow]]]:
+    """Yield the row and the traces of each metric that has traces."""
+    rows = {row.name: row for row in readout.metrics}
+    for name, metric_traces in groupby(() if is_guessed(readout) else readout.traces, key=lambda trace: trace.metric):
+        yield rows[name], [*metric_traces]
+
+
+def how_chosen(readout: FullReadout, row: MetricRow) -> str:
+    """Say how the traces of a metric were chosen."""
+    end = "highest" if row.goal == "decrease" else "lowest"
+    quantity = "numerator" if row.kind == "ratio" else "value"
+    return f"The newest traced {unit_name(row.unit or readout.unit)} with the {end} {quantity}s; not a random sample."
+
+
+def of_trace(trace: TraceRow, row: MetricRow) -> str:
+    """Format the metric value of the unit that an example trace belongs to; empty for a ratio."""
+    if trace.value is None:
+        return ""
+    if is_percentage(row) and trace.value in {0, 1}:
+        return "yes" if trace.value else "no"
+    return format_value(trace.value, row)
