@@ -20,6 +20,7 @@ from contracts.flag_files import (
     RollbackRule,
     SegmentRule,
     TelemetryRule,
+    watched_metric,
 )
 from contracts.flag_reader import FieldPath
 from contracts.flags import ROUTE_DIMENSIONS, Contract, Metric, RatioMetric, Route, is_share, margin_problem
@@ -310,19 +311,30 @@ def _check_rule_limits(contract: Contract, experiment: Experiment) -> Iterator[R
     """Yield the rollback rules that would fire on healthy traffic, or that can never fire."""
     metrics = {None, *(metric.name for metric in contract.all_metrics)}
     for name, rule in experiment.rollback_when.items():
-        if getattr(rule, "metric", None) not in metrics:
+        if watched_metric(rule) not in metrics:
             continue  # the metric is invalid, which is a finding of its own
-        path = ("experiment", "rollbackWhen", name)
-        length = rule.for_ if isinstance(rule, TelemetryRule) else getattr(rule, "window", _MIN_RULE_WINDOW)
-        if length < _MIN_RULE_WINDOW:
-            yield "rollback-bounds", path, "covers less than a minute, so its events may not have arrived; use 10m"
-        spans, field = (_TELEMETRY_LOOKBACK_FACTOR, "for") if isinstance(rule, TelemetryRule) else (1, "window")
-        max_length = (contract.window_us + _HOUR) // spans // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
-        if length > max_length:
-            problem = "looks back further than workers keep events, which is the longest metric window plus an hour"
-            yield "rollback-bounds", path, f"{problem}; set {field} to {format_duration(max_length)} or less"
-        for problem in _check_threshold(contract, rule):
-            yield "rollback-bounds", path, problem
+        for problem in (*_check_lookback(contract, rule), *_check_threshold(contract, rule)):
+            yield "rollback-bounds", ("experiment", "rollbackWhen", name), problem
+
+
+def _check_lookback(contract: Contract, rule: RollbackRule) -> Iterator[str]:
+    match rule:
+        case TelemetryRule():
+            yield from _check_length(contract, "for", rule.for_, spans=_TELEMETRY_LOOKBACK_FACTOR)
+        case FailureRule() | FallbackRule() | MetricRule():
+            yield from _check_length(contract, "window", rule.window, spans=1)
+        case ComparisonRule() | GrossHarmRule() | GuardrailRule() | SegmentRule():
+            pass
+
+
+def _check_length(contract: Contract, field: str, length: int, spans: int) -> Iterator[str]:
+    """Check the duration in a rule's field. The rule needs the events of `spans` times that duration."""
+    if length < _MIN_RULE_WINDOW:
+        yield "covers less than a minute, so its events may not have arrived; use 10m"
+    max_length = (contract.window_us + _HOUR) // spans // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
+    if length > max_length:
+        problem = "looks back further than workers keep events, which is the longest metric window plus an hour"
+        yield f"{problem}; set {field} to {format_duration(max_length)} or less"
 
 
 def _check_threshold(contract: Contract, rule: RollbackRule) -> Iterator[str]:

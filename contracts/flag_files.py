@@ -401,6 +401,16 @@ RollbackRule = Annotated[
     | Annotated[FallbackRule, Tag("[fallback rule]")],
     Discriminator(_rule_tag),
 ]
+"""Code that treats the kinds differently uses `match` and names every kind, so that mypy finds it for a new kind."""
+
+
+def watched_metric(rule: RollbackRule) -> str | None:
+    """Return the name of the experiment's metric that a rule watches, if it watches a metric."""
+    match rule:
+        case ComparisonRule() | MetricRule() | SegmentRule():
+            return rule.metric
+        case FailureRule() | FallbackRule() | GrossHarmRule() | GuardrailRule() | TelemetryRule():
+            return None
 
 
 class RollbackAction(_Block):

@@ -21,15 +21,21 @@ from contracts.flag_files import (
     FREE_TEXT_FIELDS,
     ComparisonRule,
     Experiment,
+    FailureRule,
+    FallbackRule,
     Flag,
     FlagFile,
     GrossHarmRule,
+    GuardrailRule,
     MetricDefinition,
     MetricRule,
     RatioDefinition,
+    RollbackRule,
     SegmentRule,
     TableColumns,
+    TelemetryRule,
     VariationRoute,
+    watched_metric,
 )
 from contracts.lookalikes import hidden_in_name, hidden_in_text
 from contracts.wire_forms import FIELD_READERS
@@ -272,8 +278,17 @@ def _check_release_plan(experiment: Experiment, fields: Collection[str]) -> Iter
 def _rules_without_control(experiment: Experiment, variations: Collection[str]) -> Iterator[FieldProblem]:
     has_control = experiment.control is not None or "control" in variations
     for name, rule in experiment.rollback_when.items():
-        if isinstance(rule, ComparisonRule | GrossHarmRule) and not has_control:
+        if _requires_control(rule) and not has_control:
             yield ("experiment", "rollbackWhen", name), "compares with control; name it in experiment.control"
+
+
+def _requires_control(rule: RollbackRule) -> bool:
+    """Return whether a flag file that has this rule is invalid without a control."""
+    match rule:
+        case ComparisonRule() | GrossHarmRule():
+            return True
+        case FailureRule() | FallbackRule() | GuardrailRule() | MetricRule() | SegmentRule() | TelemetryRule():
+            return False
 
 
 def _check_variation_values(flag: Flag) -> Iterator[FieldProblem]:
@@ -427,14 +442,20 @@ def _check_rules(experiment: Experiment, metrics: Collection[str]) -> Iterator[F
     attributes = experiment.attributes
     for name, rule in experiment.rollback_when.items():
         path = ("experiment", "rollbackWhen", name)
-        if isinstance(rule, ComparisonRule | MetricRule | SegmentRule):
-            yield from _check_defined((*path, "metric"), rule.metric, metrics)
-        if isinstance(rule, MetricRule):
-            yield from _check_threshold_metric((*path, "metric"), rule.metric, experiment)
-        if isinstance(rule, MetricRule) and (rule.above is None) == (rule.below is None):
-            yield path, "must have either above or below"
-        if isinstance(rule, SegmentRule) and attributes is not None and rule.attribute not in attributes:
-            yield (*path, "attribute"), f"{rule.attribute!r} is not in experiment.attributes; add it there"
+        if metric := watched_metric(rule):
+            yield from _check_defined((*path, "metric"), metric, metrics)
+        match rule:
+            case MetricRule():
+                yield from _check_threshold_metric((*path, "metric"), rule.metric, experiment)
+                if (rule.above is None) == (rule.below is None):
+                    yield path, "must have either above or below"
+            case SegmentRule():
+                if attributes is not None and rule.attribute not in attributes:
+                    yield (*path, "attribute"), f"{rule.attribute!r} is not in experiment.attributes; add it there"
+            case (
+                ComparisonRule() | FailureRule() | FallbackRule() | GrossHarmRule() | GuardrailRule() | TelemetryRule()
+            ):
+                pass
 
 
 def _check_threshold_metric(path: FieldPath, name: str, experiment: Experiment) -> Iterator[FieldProblem]:

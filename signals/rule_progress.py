@@ -8,7 +8,17 @@ from typing import Final, Literal
 import msgspec
 
 from contracts.durations import HOUR, MINUTE
-from contracts.flag_files import RollbackRule, SegmentRule
+from contracts.flag_files import (
+    ComparisonRule,
+    FailureRule,
+    FallbackRule,
+    GrossHarmRule,
+    GuardrailRule,
+    MetricRule,
+    RollbackRule,
+    SegmentRule,
+    TelemetryRule,
+)
 from contracts.flags import Contract
 from sinks.storage import Storage
 
@@ -40,7 +50,19 @@ def kinds_of_rules(contract: Contract) -> list[RuleGroup]:
 
 
 def kind_of_rule(rule: RollbackRule) -> RuleGroup:
-    return "segment" if isinstance(rule, SegmentRule) else "window"
+    match rule:
+        case SegmentRule():
+            return "segment"
+        case (
+            ComparisonRule()
+            | FailureRule()
+            | FallbackRule()
+            | GrossHarmRule()
+            | GuardrailRule()
+            | MetricRule()
+            | TelemetryRule()
+        ):
+            return "window"
 
 
 def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: int) -> None:

@@ -9,13 +9,24 @@ from typing import Any, Final
 import numpy as np
 
 from contracts.durations import HOUR, MINUTE
-from contracts.flag_files import GrossHarmRule, GuardrailRule
+from contracts.flag_files import (
+    ComparisonRule,
+    FailureRule,
+    FallbackRule,
+    GrossHarmRule,
+    GuardrailRule,
+    MetricRule,
+    SegmentRule,
+    TelemetryRule,
+)
 from contracts.formatting import duration
 from contracts.lookalikes import closest_name
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck
 from operations.doctor.sample import FlagSample
-from signals.rules.detector import Detector, TimeRange
-from signals.rules.kinds import detectors_of
+from signals.rules.comparison import WorseByDetector
+from signals.rules.detector import TimeRange
+from signals.rules.gross_harm import GrossHarmDetector
+from signals.rules.kinds import AnyDetector, detectors_of
 from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.rules.segment_harm import SegmentHarmDetector
 from signals.rules.severe_issue import SevereIssueDetector
@@ -44,18 +55,20 @@ def check_rules(flag: FlagSample) -> Iterator[CheckResult]:
         yield PassedCheck("its rollback rules fit its traffic")
 
 
-def _find_problems(detector: Detector[Any], flag: FlagSample) -> Iterator[str]:
+def _find_problems(detector: AnyDetector, flag: FlagSample) -> Iterator[str]:
     has_enough_units = len(flag.first_exposures) >= _MIN_UNITS
     match detector:
         case SevereIssueDetector():
             yield from _check_guardrails(detector, flag)
         case SegmentHarmDetector():
             yield from _check_segments(detector, flag)
-        case MissingTelemetryDetector() if has_enough_units:
-            yield from _check_silence(detector, _without_outliers(detector.observe(flag.rows)))
-        case ThresholdDetector() if has_enough_units:
-            yield from _check_threshold(detector, _without_outliers(detector.observe(flag.rows)))
-        case _:
+        case MissingTelemetryDetector():
+            if has_enough_units:
+                yield from _check_silence(detector, _without_outliers(detector.observe(flag.rows)))
+        case ThresholdDetector():
+            if has_enough_units:
+                yield from _check_threshold(detector, _without_outliers(detector.observe(flag.rows)))
+        case GrossHarmDetector() | WorseByDetector():
             pass
 
 
@@ -150,10 +163,16 @@ def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
     unseen -= {event.name for event in (*flag.outcomes, *flag.guardrails)}
     outcomes = {event.name for event in flag.outcomes}
     for name, rule in flag.contract.rollback_rules.items():
-        if isinstance(rule, GrossHarmRule) and flag.first_exposures and rule.event not in outcomes:
-            yield NotChecked(f"{name}, which sees only failed requests because no outcome is named {rule.event}")
-        watched: set[str] = set()
-        if isinstance(rule, GuardrailRule):
-            watched = set(rule.guardrails)
-        for event in sorted(watched & unseen):
-            yield NotChecked(f"{name}, which does not see {event} because that event lacks flagKey and variation")
+        match rule:
+            case GrossHarmRule():
+                if flag.first_exposures and rule.event not in outcomes:
+                    yield NotChecked(
+                        f"{name}, which sees only failed requests because no outcome is named {rule.event}"
+                    )
+            case GuardrailRule():
+                for event in sorted(unseen.intersection(rule.guardrails)):
+                    yield NotChecked(
+                        f"{name}, which does not see {event} because that event lacks flagKey and variation"
+                    )
+            case ComparisonRule() | FailureRule() | FallbackRule() | MetricRule() | SegmentRule() | TelemetryRule():
+                pass

@@ -10,7 +10,17 @@ from pathlib import Path
 import duckdb
 import numpy as np
 
-from contracts.flag_files import FailureRule, FallbackRule, RollbackRule
+from contracts.flag_files import (
+    ComparisonRule,
+    FailureRule,
+    FallbackRule,
+    GrossHarmRule,
+    GuardrailRule,
+    MetricRule,
+    RollbackRule,
+    SegmentRule,
+    TelemetryRule,
+)
 from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.assessment import assess
@@ -305,5 +315,7 @@ def _subject(rule: RollbackRule | None) -> str | None:
             return FALLBACK_RATE
         case FailureRule():
             return FAILURE_RATE
-        case _:
-            return getattr(rule, "metric", None)
+        case ComparisonRule() | MetricRule() | SegmentRule():
+            return rule.metric
+        case GrossHarmRule() | GuardrailRule() | TelemetryRule() | None:
+            return None

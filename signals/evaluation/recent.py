@@ -183,8 +183,7 @@ def _observe(
         rows = events.take(np.flatnonzero(groups.codes == code)) if flag_readers else events
         observed: dict[object, EventArrays] = {}
         for detector in flag_readers:
-            # Rules on the same metric share their observations of outcomes.
-            cache_key = detector if kind == "exposure" else getattr(detector.rule, "metric", detector)
+            cache_key = detector if kind == "exposure" else detector.outcomes_key
             if cache_key not in observed:
                 observed[cache_key] = detector.observe(rows)
             yield detector, observed[cache_key]

@@ -57,6 +57,10 @@ class ControlComparisonDetector(Detector[_Rule]):
             self, other_tests=frozenset(version.version for version in flag_versions if not is_same_test(version))
         )
 
+    @property
+    def outcomes_key(self) -> str:
+        return self.rule.metric
+
     def observe(self, events: pa.Table) -> EventArrays:
         return observe_metric(self.contract, self.metric, events, self.label)
 

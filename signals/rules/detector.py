@@ -173,6 +173,11 @@ class Detector(ABC, Generic[Rule]):
         return None
 
     @property
+    def outcomes_key(self) -> object:
+        """Detectors of a flag that have the same key observe outcomes alike, and so share their observations."""
+        return self
+
+    @property
     def bound_field(self) -> str:
         """The name of the rule's field that holds its threshold; empty if the rule has no threshold."""
         return ""

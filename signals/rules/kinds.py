@@ -1,8 +1,5 @@
 """The kinds of rollback rules."""
 
-from collections.abc import Mapping
-from typing import Any, Final
-
 from contracts.flag_files import (
     ComparisonRule,
     FailureRule,
@@ -10,12 +7,12 @@ from contracts.flag_files import (
     GrossHarmRule,
     GuardrailRule,
     MetricRule,
+    RollbackRule,
     SegmentRule,
     TelemetryRule,
 )
 from contracts.flags import Contract
 from signals.rules.comparison import WorseByDetector
-from signals.rules.detector import Detector
 from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.metric_threshold import MetricThresholdDetector
 from signals.rules.missing_telemetry import MissingTelemetryDetector
@@ -23,18 +20,38 @@ from signals.rules.requests import FailureRateDetector, FallbackRateDetector
 from signals.rules.segment_harm import SegmentHarmDetector
 from signals.rules.severe_issue import SevereIssueDetector
 
-KINDS: Final[Mapping[type, type[Detector[Any]]]] = {
-    GuardrailRule: SevereIssueDetector,
-    TelemetryRule: MissingTelemetryDetector,
-    GrossHarmRule: GrossHarmDetector,
-    ComparisonRule: WorseByDetector,
-    MetricRule: MetricThresholdDetector,
-    FallbackRule: FallbackRateDetector,
-    FailureRule: FailureRateDetector,
-    SegmentRule: SegmentHarmDetector,
-}
+AnyDetector = (
+    FailureRateDetector
+    | FallbackRateDetector
+    | GrossHarmDetector
+    | MetricThresholdDetector
+    | MissingTelemetryDetector
+    | SegmentHarmDetector
+    | SevereIssueDetector
+    | WorseByDetector
+)
 
 
-def detectors_of(contract: Contract) -> list[Detector[Any]]:
+def detectors_of(contract: Contract) -> list[AnyDetector]:
     """Return a detector for each rollback rule of a flag file."""
-    return [KINDS[type(rule)](contract, name, rule) for name, rule in contract.rollback_rules.items()]
+    return [_detector_of(contract, name, rule) for name, rule in contract.rollback_rules.items()]
+
+
+def _detector_of(contract: Contract, name: str, rule: RollbackRule) -> AnyDetector:  # noqa: PLR0911 - one per kind
+    match rule:
+        case ComparisonRule():
+            return WorseByDetector(contract, name, rule)
+        case FailureRule():
+            return FailureRateDetector(contract, name, rule)
+        case FallbackRule():
+            return FallbackRateDetector(contract, name, rule)
+        case GrossHarmRule():
+            return GrossHarmDetector(contract, name, rule)
+        case GuardrailRule():
+            return SevereIssueDetector(contract, name, rule)
+        case MetricRule():
+            return MetricThresholdDetector(contract, name, rule)
+        case SegmentRule():
+            return SegmentHarmDetector(contract, name, rule)
+        case TelemetryRule():
+            return MissingTelemetryDetector(contract, name, rule)

@@ -66,6 +66,10 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
     def lookback(self) -> int:
         return super().lookback + self._lead_time
 
+    @property
+    def outcomes_key(self) -> str:
+        return self.rule.metric
+
     def observe(self, events: pa.Table) -> EventArrays:
         return observe_metric(self.contract, self.metric, events)
 

@@ -7,6 +7,7 @@ import os
 import random
 from contextlib import closing
 from statistics import fmean
+from typing import get_args
 
 import pytest
 from pydantic.alias_generators import to_snake
@@ -20,7 +21,7 @@ from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
 from signals.rules.detector import WAITED_MINUTES, TimeRange
 from signals.rules.episodes import find_signal_changes
-from signals.rules.kinds import KINDS, detectors_of
+from signals.rules.kinds import AnyDetector, detectors_of
 from sinks.committing.lineage import newest_manifests
 from tests.support.metrics import model
 from tests.support.metrics.model import Model
@@ -58,7 +59,7 @@ def test_the_reference_model_and_data_generators_cover_every_metric_option(drawn
     metrics = [metric for seed in range(5) for metric in draw_metrics(random.Random(seed)).values()]  # noqa: S311
     assert {*map(to_snake, set().union(*metrics))} >= model.FIELDS
     assert {*model.AGGREGATES} == {*AGGREGATES}
-    assert {type(detector) for detector in drawn.detectors.values()} == {*KINDS.values()}
+    assert {type(detector) for detector in drawn.detectors.values()} == {*get_args(AnyDetector)}
 
 
 def expected(drawn, name, reader):

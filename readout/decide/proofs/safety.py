@@ -8,7 +8,17 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from contracts.aggregates import aggregate_traits
-from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
+from contracts.flag_files import (
+    ComparisonRule,
+    FailureRule,
+    FallbackRule,
+    GrossHarmRule,
+    GuardrailRule,
+    MetricRule,
+    RollbackRule,
+    SegmentRule,
+    TelemetryRule,
+)
 from contracts.flags import Metric, RatioMetric
 from contracts.formatting import amount
 from readout.decide.assessment import CandidateAssessment
@@ -158,5 +168,5 @@ def _threshold(assessment: CandidateAssessment, rule: RollbackRule) -> _Threshol
             sample = assessment.stats.metrics[metric.name].overall.candidate
             below = None if may_be_low else rule.below
             return _Threshold(metric, sample, rule.above, below)
-        case _:
+        case ComparisonRule() | GrossHarmRule() | GuardrailRule() | SegmentRule() | TelemetryRule():
             return None

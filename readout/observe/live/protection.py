@@ -4,7 +4,18 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, get_args
 
-from contracts.flag_files import ComparisonRule, FailureRule, GrossHarmRule, RollbackRule, SegmentRule, State
+from contracts.flag_files import (
+    ComparisonRule,
+    FailureRule,
+    FallbackRule,
+    GrossHarmRule,
+    GuardrailRule,
+    MetricRule,
+    RollbackRule,
+    SegmentRule,
+    State,
+    TelemetryRule,
+)
 from contracts.flags import Contract
 from contracts.times import to_microseconds
 from readout.live_result import ProtectionStatus
@@ -58,11 +69,23 @@ def protection_of(
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),
         rules=[*active],
         inactive_rules=[name for name in contract.rollback_rules if name not in active],
-        watches_failures=any(isinstance(rule, FailureRule | GrossHarmRule) for rule in active.values()),
+        watches_failures=any(map(_watches_failures, active.values())),
     )
 
 
 def _can_fire(rule: RollbackRule, state: State | None, *, has_control: bool) -> bool:
-    if isinstance(rule, ComparisonRule | SegmentRule):
-        return has_control and state in RANDOMISED_STATES
-    return not isinstance(rule, GrossHarmRule) or (has_control and state != "offline")
+    match rule:
+        case ComparisonRule() | SegmentRule():
+            return has_control and state in RANDOMISED_STATES
+        case GrossHarmRule():
+            return has_control and state != "offline"
+        case FailureRule() | FallbackRule() | GuardrailRule() | MetricRule() | TelemetryRule():
+            return True
+
+
+def _watches_failures(rule: RollbackRule) -> bool:
+    match rule:
+        case FailureRule() | GrossHarmRule():
+            return True
+        case ComparisonRule() | FallbackRule() | GuardrailRule() | MetricRule() | SegmentRule() | TelemetryRule():
+            return False
