@@ -24,7 +24,7 @@ from operations.respond.presence import PresenceRecorder
 from operations.respond.readout_process import ReadoutProcess
 from operations.respond.responder import STATUS_TITLES, IncidentUpdate, Responder, ResponsePolicy
 from operations.respond.rollback import FlagService
-from operations.respond.services import ServiceName, flag_service
+from operations.respond.services import SERVICE_NAMES, ServiceName, flag_service
 from operations.respond.splits import SplitService
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
@@ -44,7 +44,7 @@ def respond(  # noqa: PLR0913 - the options of the command
         typer.Option(
             envvar="FLAGS_SERVICE",
             metavar="NAME",
-            help="featbit, flagd, flagsmith, growthbook, launchdarkly, optimizely, statsig, unleash or webhook.",
+            help=f"{', '.join(SERVICE_NAMES[:-1])} or {SERVICE_NAMES[-1]}.",
         ),
     ] = None,
     url: Annotated[str, typer.Option(envvar="FLAGS_URL", help="The flag service's URL, or flagd's file.")] = "",

@@ -12,7 +12,7 @@ from evidence_client import Evidence, KafkaPublisher
 from operations.respond.notifications import Notifier
 from operations.respond.responder import Responder, ResponsePolicy
 from operations.respond.rollback import RollbackRefused, RollbackRequest
-from operations.respond.services import flag_service
+from operations.respond.services import SERVICE_NAMES, flag_service
 from operations.respond.services.api import ApiClient
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
@@ -63,9 +63,7 @@ def roll_back(apache, deploy, monkeypatch):
     return run
 
 
-@pytest.mark.parametrize(
-    "name", ["featbit", "flagd", "flagsmith", "growthbook", "launchdarkly", "optimizely", "statsig", "unleash"]
-)
+@pytest.mark.parametrize("name", [name for name in SERVICE_NAMES if name != "webhook"])
 def test_a_rollback_is_verified(name, roll_back, tmp_path):
     with getattr(sdks, name)(tmp_path) as stand_in:
         assert roll_back(name, sdks.KEY, stand_in) == ["changed", "rolled_back"]

@@ -2,19 +2,27 @@
 
 import json
 import os
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import yaml
 
 from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
-from operations.respond.services import flag_service
+from operations.respond.services import SERVICE_NAMES, flag_service
 from operations.respond.services.flagd import FlagdFile
 from tests.support.flag_services.apis import DOUBLES
 from tests.support.signals.example import SIGNAL
 
 BEFORE = "2026-01-01T00:00:00.1234567Z"
 AFTER = "2999-01-01T00:00:00Z"
+
+
+@pytest.mark.parametrize("name", SERVICE_NAMES)
+def test_each_service_has_a_double_of_its_api_and_a_row_in_the_manual(name):
+    assert name in {*DOUBLES, "flagd", "webhook"}  # these two have no vendor's API
+    manual = Path(__file__).parents[3] / "docs" / "rolling-back.md"
+    assert f"\n| `{name}` |" in manual.read_text(encoding="utf-8")
 
 
 def rollback(flag_key="a/b", *, apply=True):
