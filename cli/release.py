@@ -21,7 +21,7 @@ from contracts.release_plan import Stage
 from contracts.release_steps import Step
 from contracts.text import safe_text
 from operations.new_flag_file import save_flag_file
-from operations.release.approvals import StepNotPossible, new_step, shown_by_traffic, split_without, step_to_advance
+from operations.release.approvals import StepNotPossible, new_step, split_without, step_to_advance, verify_by_traffic
 from operations.release.desk import ReleaseDesk
 from pipeline.flag_directory import read_flag_files
 from pipeline.runtime.settings import load
@@ -79,7 +79,7 @@ def advance(
     """Take the step that the readout proposes, or restart after a rollback. Going against the readout needs --why."""
     desk = _desk(flag)
     planned, readout, progress = _read(desk)
-    if planned.history.pending and (shown := shown_by_traffic(planned.history, progress, _now())):
+    if planned.history.pending and (shown := verify_by_traffic(planned.history, progress, _now())):
         desk.record(planned, shown)
         print_result(safe_text(f"{words.describe_record(shown)} For the next step, run the command again."))
         return

@@ -35,7 +35,10 @@ class ReadoutInputs:
     """Approximate record counts; see `_count_records`."""
 
     def outdate(self, used: "ReadoutInputs | None") -> bool:
-        """Return whether these inputs outdate a readout that was computed from `used`."""
+        """Return whether a readout that was computed from the inputs `used` must be computed again.
+
+        It must if the state has changed, an hour has passed, or any record count has grown by more than 10%.
+        """
         if used is None or self.state != used.state or self.at - used.at >= HOUR:
             return True
         return any(
@@ -61,7 +64,7 @@ class ReadoutInputsReader:
         manifests = newest_manifests(self._storage)
         drop_unlisted(self._lake, manifests)
         deleted_at = max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
-        gaps = sum(len(manifest.gaps) for manifest in manifests)
+        gap_count = sum(len(manifest.gaps) for manifest in manifests)
         records = _count_records(manifests)
         signals = self._read_signals()
         gate_results = self._storage.list(GATES_DIRECTORY)
@@ -70,13 +73,22 @@ class ReadoutInputsReader:
         inputs = {}
         for contract in contracts:
             flag = contract.flag_key
-            gates = sum(name.startswith(gate_directory(flag)) for name in gate_results)
-            steps = len(self._steps.known(flag))
-            state = contract.version, contract.state_at(now), frozenset(signals[flag]), gates, steps, deleted_at, gaps
+            gate_count = sum(name.startswith(gate_directory(flag)) for name in gate_results)
+            step_count = len(self._steps.known(flag))
+            state = (
+                contract.version,
+                contract.state_at(now),
+                frozenset(signals[flag]),
+                gate_count,
+                step_count,
+                deleted_at,
+                gap_count,
+            )
             inputs[flag] = ReadoutInputs(now, state, records[flag] + records[None])
         return inputs
 
     def _read_signals(self) -> defaultdict[str, list[Hashable]]:
+        """Return, by flag, a tuple for each signal that changes when it ends, is acknowledged or is rolled back."""
         acknowledgements = {key: review.acknowledgement for key, review in self._signals.reviews().items()}
         by_flag = defaultdict[str, list[Hashable]](list)
         signals = self._signals.known()
@@ -96,7 +108,8 @@ def _count_records(manifests: Sequence[Manifest]) -> defaultdict[str | None, Cou
     counts = defaultdict[str | None, Counter[Hashable]](Counter)
     for manifest in manifests:
         for fate, count in manifest.totals.items():
-            counts[None][fate.partition(".")[0]] += count
+            main_fate, _, _ = fate.partition(".")  # `refused.not_json` counts as `refused`
+            counts[None][main_fate] += count
         for version, use in manifest.contracts.items():
             for topic, (first, last) in use.offsets.items():
                 counts[use.flag_key][version, topic] += last - first + 1

@@ -22,7 +22,10 @@ class LocalFlagFile(NamedTuple):
 
 
 def local_flag_file(directory: Path, lake: str | Path, flag_key: str) -> LocalFlagFile:
-    """Compare a flag's file in a directory with the lake's. Raises LakeError if there is no lake."""
+    """Return the flag's local file if it is newer than the lake's version, and a note if the two differ.
+
+    Raises LakeError if there is no lake.
+    """
     try:
         files = read_flag_files(directory)
     except SettingsError:  # a release owner's machine need not have flag files
@@ -37,8 +40,8 @@ def local_flag_file(directory: Path, lake: str | Path, flag_key: str) -> LocalFl
     storage = open_storage(str(lake))
     read_lake_id(storage)
     releases = releases_of(storage, flag_key)
-    in_use = [releases[-1].file_version] if releases else ContractStore(storage).versions()
-    if local.version in in_use:
+    lake_versions = [releases[-1].file_version] if releases else ContractStore(storage).versions()
+    if local.version in lake_versions:
         return LocalFlagFile()
 
     changed_at = Path(local.file).stat().st_mtime_ns // 1_000

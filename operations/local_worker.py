@@ -55,6 +55,7 @@ class LocalWorker:
     """The monotonic clock (µs) that is used to detect idle topics. Only the caller advances it."""
 
     def __post_init__(self) -> None:
+        """Take over the lake's partition, or start it, and set up its reader and its checkpoint writer."""
         storage = self.storage
         settings = self.settings
         first = self.first or self._only_partition()
@@ -114,6 +115,7 @@ class LocalWorker:
         self.base = self.checkpointer.checkpoint(self.base, unsaved, closes)
 
     def _only_partition(self) -> Manifest:
+        """Return the first manifest of a lake that has one partition and no Kafka topics."""
         names = zip(KINDS, self.settings.topics, strict=True)
         return first_manifest(
             partition=0,
@@ -124,6 +126,7 @@ class LocalWorker:
         )
 
     def _suppression(self) -> SuppressionRules:
+        """Return the rules that drop records of forgotten units, and mirrored records that the lake already has."""
         mirrored = ranges_by_log(read_ranges(self.storage, self.base, "mirrored"))
         tombstones = TombstoneStore(self.storage, self.base.lake_id)
         return SuppressionRules(tombstones, {log.topic: offsets for log, offsets in mirrored.items()})

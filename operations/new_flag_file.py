@@ -27,6 +27,7 @@ def format_flag_file(flag: Mapping[str, Any], experiment: Mapping[str, Any]) -> 
 
 
 def save_flag_file(contract: Contract, *, overwrite: bool) -> None:
+    """Write a contract's text to its file. Raises SettingsError if that fails, or would overwrite unasked."""
     file = Path(contract.file)
     try:
         file.parent.mkdir(parents=True, exist_ok=True)

@@ -157,43 +157,18 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
     storage = open_storage(settings.lake)
     lake_id = read_lake_id(storage)
     manifests = {manifest.partition: manifest for manifest in newest_manifests(storage)}
-    names = [name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)]
-
     try:
         flags = known_flags(settings.flags, storage)
     except SettingsError:  # this machine may have no flag files
         flags = FlagFiles()
 
-    unreachable: list[PipelineBlocker] = []
-    topics: dict[str, TopicOffsets] = {}
-    relayed: Sequence[SourceProgress] = ()
-    relay_dead_letters = 0
-    relay_unknown = ""
-    held: Mapping[str, Sequence[int]] = {}
-    lossy: Sequence[TopicProblem] = ()
-    try:
-        client = await_brokers(settings.librdkafka(), TIMEOUT_S)
-        topics = offsets_of(client, names)
-        held = held_before(client, topics, now - overdue_after(settings.checkpoint_interval))
-        lossy = lossy_settings(settings, flags.contracts)
-        try:
-            progress = read_relay_progress(client, settings, now)
-            relayed = progress.sources if progress else ()
-            check_sources_visible(client, settings, progress)
-            relay_dead_letters = count_relay_dead_letters(client, settings) if progress else 0
-        except NotPermitted as error:
-            relay_unknown = str(error)
-    except KafkaUnavailable as error:
-        text, _, fix = str(error).partition("; ")
-        unreachable = [PipelineBlocker(f"{text[0].upper()}{text[1:]}.", fix)]
-        names = []
-
-    sources = {name: topics[name] for name in settings.topics if name in topics}
-    partitions = [*partition_states(manifests, sources, now, settings.checkpoint_interval)]
+    kafka = _read_kafka(settings, flags.contracts, now)
+    input_topics = {name: kafka.topics[name] for name in settings.topics if name in kafka.topics}
+    partitions = [*partition_states(manifests, input_topics, now, settings.checkpoint_interval)]
     harm = [*_open_signals(storage, flags.contracts, now)]
     owners = {contract.flag_key: contract.owner for contract in flags.contracts}
-    has_all_topics = len(sources) == len(settings.topics)
-    worker_problems = known_start_problems(settings, storage, sources, flags.contracts) if has_all_topics else ()
+    has_all_topics = len(input_topics) == len(settings.topics)
+    worker_problems = known_start_problems(settings, storage, input_topics, flags.contracts) if has_all_topics else ()
 
     damage = []
     try:
@@ -213,28 +188,69 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
         partitions=partitions,
         refused=[RefusedCount(flag, owners.get(flag), reason, records) for flag, reason, records in refused],
         problems=[
-            *unreachable,
+            *kafka.unreachable,
             *damage,
             *disk_blockers(settings.lake),
-            *blockers(worker_problems, names, topics, partitions, flags.errors, now),
-            *relay_blockers(relayed, now),
-            *transaction_blockers(held, topics),
-            *(_setting_blocker(problem) for problem in lossy if problem.severity == "error"),
+            *blockers(worker_problems, kafka.required_topics, kafka.topics, partitions, flags.errors, now),
+            *relay_blockers(kafka.relay_sources, now),
+            *transaction_blockers(kafka.held_partitions, kafka.topics),
+            *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity == "error"),
         ],
         totals=dict(sorted(totals.items())),
         harm=[signal for signal in harm if not isinstance(signal, StoppedHarm)],
         rolled_back=[signal for signal in harm if isinstance(signal, StoppedHarm)],
-        reachable=not unreachable,
+        reachable=not kafka.unreachable,
         rules=_rule_progress(storage, flags.contracts),
-        sources=relayed,
-        relay_dead_letters=relay_dead_letters,
-        relay_unknown=relay_unknown,
-        risks=[_setting_blocker(problem) for problem in lossy if problem.severity != "error"],
+        sources=kafka.relay_sources,
+        relay_dead_letters=kafka.relay_dead_letters,
+        relay_unknown=kafka.relay_unknown,
+        risks=[_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity != "error"],
     )
 
 
+@dataclass(slots=True)
+class _KafkaState:
+    """What the brokers have reported. A field stays empty if they became unavailable before it was read."""
+
+    required_topics: Sequence[str]
+    """The topics that must exist; empty if no broker answers, so that none is reported as missing."""
+    unreachable: Sequence[PipelineBlocker] = ()
+    topics: Mapping[str, TopicOffsets] = field(default_factory=dict)
+    held_partitions: Mapping[str, Sequence[int]] = field(default_factory=dict)
+    """By topic: the partitions that an old open transaction holds."""
+    lossy_settings: Sequence[TopicProblem] = ()
+    relay_sources: Sequence[SourceProgress] = ()
+    relay_dead_letters: int = 0
+    relay_unknown: str = ""
+
+
+def _read_kafka(settings: Settings, contracts: ContractBook, now: int) -> _KafkaState:
+    """Ask the brokers about the topics and the relays. An outage or a missing permission is part of the result."""
+    kafka = _KafkaState([name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)])
+    try:
+        client = await_brokers(settings.librdkafka(), TIMEOUT_S)
+        kafka.topics = offsets_of(client, kafka.required_topics)
+        kafka.held_partitions = held_before(client, kafka.topics, now - overdue_after(settings.checkpoint_interval))
+        kafka.lossy_settings = lossy_settings(settings, contracts)
+        try:
+            progress = read_relay_progress(client, settings, now)
+            kafka.relay_sources = progress.sources if progress else ()
+            check_sources_visible(client, settings, progress)
+            kafka.relay_dead_letters = count_relay_dead_letters(client, settings) if progress else 0
+        except NotPermitted as error:
+            kafka.relay_unknown = str(error)
+    except KafkaUnavailable as error:
+        text, _, fix = str(error).partition("; ")
+        kafka.unreachable = [PipelineBlocker(f"{text[0].upper()}{text[1:]}.", fix)]
+        kafka.required_topics = ()
+    return kafka
+
+
 def _open_signals(storage: Storage, contracts: ContractBook, now: int) -> Iterator[OngoingHarm]:
-    """Yield the open signals. A verified rollback stops the harm of all signals about its variation."""
+    """Yield the open signals, severe and new first. A signal is a `StoppedHarm` if its variation is rolled back.
+
+    That needs a verified rollback for any signal about the variation, and no traffic since.
+    """
     signals = SignalStore(storage).all()
     still_open = [signal for signal in signals if signal.is_open(now)]
     still_open.sort(key=lambda signal: (signal.severity == "severe", signal.time), reverse=True)
@@ -263,6 +279,7 @@ def _open_signals(storage: Storage, contracts: ContractBook, now: int) -> Iterat
 
 
 def _has_stopped(rollback: RollbackRecord, signal: Signal) -> bool:
+    """Return whether the rollback was verified after the signal was raised."""
     return rollback.status == "rolled_back" and signal.time <= to_microseconds(rollback.status_at)
 
 
@@ -278,6 +295,7 @@ def _is_restarted(storage: Storage, contract: Contract | None, rollback: Rollbac
 
 
 def _count_refused(lake: str, since: int) -> list[tuple[str, str, int]]:
+    """Return flag key, reason and count of the records that were refused since a time, most frequent first."""
     query = _REFUSED.format(since=since)
     return query_tables(
         lake, lambda connection: connection.sql(query).fetchall(), TableSelection(["refused"], since=since)
@@ -341,7 +359,10 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
     wrong_files: Iterable[ContractError],
     now: int,
 ) -> Iterator[PipelineBlocker]:
-    """Yield what blocks the pipeline. `names` are the required topics, and `topics` the existing topics."""
+    """Yield the blockers from workers that cannot start, missing topics, stuck partitions and invalid flag files.
+
+    `names` are the required topics, and `topics` the existing topics.
+    """
     for problem in worker_problems:
         text, _, fix = str(problem).partition("; ")
         yield PipelineBlocker(f"Workers cannot start: {text}.", fix)
@@ -353,7 +374,7 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
         waiting = sum(sum(partition.lag.values()) for partition in stuck)
         oldest = max(now - (partition.committed_at or now) for partition in stuck)
         numbers = ", ".join(str(partition.number) for partition in stuck)
-        text = f"Partition {numbers}: {_records_wait(waiting)}, and the last checkpoint was {duration(oldest)} ago."
+        text = f"Partition {numbers}: {_describe_waiting(waiting)}, and the last checkpoint was {duration(oldest)} ago."
         yield PipelineBlocker(text, "on the worker: curl http://127.0.0.1:6066/readyz")
     for error in wrong_files:
         text = f"{error}. Workers use the last valid version of this file; if it was never valid, its flag is unknown."
@@ -379,7 +400,7 @@ def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Pipe
         if not source.is_behind(now) and not source.trouble:
             continue
         lag = f"{duration(now - source.through)} behind" if source.through else "behind"
-        text = f"The relay is {lag} in {source.topic}: {_records_wait(source.waiting)}, so windows cannot close."
+        text = f"The relay is {lag} in {source.topic}: {_describe_waiting(source.waiting)}, so windows cannot close."
         cause, _, fix = safe_text(source.trouble).partition("; ")
         if cause:
             yield PipelineBlocker(f"{text} It is paused: {cause}.", fix)
@@ -392,10 +413,10 @@ def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Pipe
 def transaction_blockers(
     held: Mapping[str, Sequence[int]], topics: Mapping[str, TopicOffsets]
 ) -> Iterator[PipelineBlocker]:
-    """Yield a blocker for each topic that an old transaction holds; `held` has the partitions."""
-    for name, numbers in held.items():
-        waiting = _records_wait(sum(map(topics[name].held, numbers)))
-        text = f"{name} has an open transaction in partition {', '.join(map(str, numbers))}: {waiting}"
+    """Yield a blocker for each topic with an old open transaction. `held` has the affected partitions by topic."""
+    for name, partitions in held.items():
+        waiting = _describe_waiting(sum(map(topics[name].held, partitions)))
+        text = f"{name} has an open transaction in partition {', '.join(map(str, partitions))}: {waiting}"
         yield PipelineBlocker(f"{text}, and windows cannot close.", END_TRANSACTION)
 
 
@@ -403,5 +424,5 @@ def _setting_blocker(problem: TopicProblem) -> PipelineBlocker:
     return PipelineBlocker(f"The topic {problem.topic} {problem.message}.", problem.remedy)
 
 
-def _records_wait(count: int) -> str:
+def _describe_waiting(count: int) -> str:
     return "1 record waits" if count == 1 else f"{count:,} records wait"

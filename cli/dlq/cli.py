@@ -17,7 +17,7 @@ from contracts.dead_letters import DLQ_SUFFIX, DeadLetter
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import ContractBook
 from contracts.text import safe_text
-from operations.dead_letters.advice import Adviser
+from operations.dead_letters.advice import DeadLetterAdviser
 from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.reading import (
     DeadLetterFilter,
@@ -109,7 +109,7 @@ def show(
         contracts = known_flags(settings.flags, open_storage(settings.lake)).contracts
     except SettingsError:  # this machine may have no flag files
         contracts = ContractBook()
-    advice = Adviser(settings, contracts, letter_kinds(settings)[letter.topic]).advise(letter)
+    advice = DeadLetterAdviser(settings, contracts, letter_kinds(settings)[letter.topic]).advise(letter)
     fixes = [each._asdict() for each in advice]
     _show(as_json, output.letter_json(letter) | {"fixes": fixes}, output.letter_table(letter))
     for when, command in () if as_json else advice:  # outside the table, which would break a long command

@@ -51,23 +51,22 @@ def audit(
     StorageUnavailable.
     """
     report = AuditReport(read_lake_id(storage))
-    tables = storage.list("tables")
+    table_file_names = storage.list("tables")
     lineage_by_partition = {lineage.partition: lineage for lineage in lineages(storage)}
     report.partitions = sorted(lineage_by_partition if partitions is None else set(partitions))
     if unknown := [number for number in report.partitions if number not in lineage_by_partition]:
         raise SettingsError(
             f"the lake has no partition {unknown[0]}; it has: {', '.join(map(str, lineage_by_partition)) or 'none'}"
         )
-    with gc_disabled(), closing(ScratchTables(ReroutedRecords.SCHEMAS, scratch)) as rows:
-        copies = ReroutedRecords(rows)
+    with gc_disabled(), closing(ScratchTables(ReroutedRecords.SCHEMAS, scratch)) as copy_tables:
+        copies = ReroutedRecords(copy_tables)
         earlier_units = audit_earlier_generations(storage, report, scratch)
         auditor = _PartitionAuditor(storage, topics, copies, progress, scratch, earlier_units, _named_fields(storage))
         for partition in report.partitions:
             report = auditor.audit_partition(lineage_by_partition[partition], report)
         if partitions is None:
-            find_foreign_files(
-                storage, tables, auditor.files, lineage_by_partition.keys() - auditor.files.keys(), report
-            )
+            skipped_partitions = lineage_by_partition.keys() - auditor.files.keys()
+            find_foreign_files(storage, table_file_names, auditor.files, skipped_partitions, report)
             if topics is not None:
                 copies.compare(topics.reader, report)
         else:
@@ -95,11 +94,14 @@ class _PartitionAuditor:
     offsets_to_read: int = 0
 
     def audit_partition(self, lineage: Lineage, report: AuditReport) -> AuditReport:
-        """Do all checks of a partition that can be done, and return the report with their results."""
+        """Run all possible checks on a partition, and return a copy of the report with their results.
+
+        If workers replace a file meanwhile, the attempt's results are discarded and the partition is read again.
+        """
         for _ in range(_MAX_ATTEMPTS):
             extended_report = deepcopy(report)
             try:
-                self._check(lineage, extended_report)
+                self._check_partition(lineage, extended_report)
             except FilesMoved:
                 continue
             return extended_report
@@ -107,7 +109,8 @@ class _PartitionAuditor:
         report.mark_incomplete(reason, *_PARTITION_CHECKS)
         return report
 
-    def _check(self, lineage: Lineage, report: AuditReport) -> None:
+    def _check_partition(self, lineage: Lineage, report: AuditReport) -> None:
+        """Check a partition's newest manifest, and then everything that it names."""
         try:
             manifest = lineage.newest()
         except LakeError as error:
@@ -126,60 +129,65 @@ class _PartitionAuditor:
             report.add_fault(
                 "manifests", "of another lake", f"{lineage.name(manifest.seq)} belongs to the lake {manifest.lake_id}"
             )
-        with closing(ScratchTables(SCHEMAS, self.scratch)) as rows:
-            self._compare(manifest, rows, report)
+        with closing(ScratchTables(SCHEMAS, self.scratch)) as tables:
+            self._check_contents(manifest, tables, report)
 
-    def _compare(self, manifest: Manifest, rows: ScratchTables, report: AuditReport) -> None:
+    def _check_contents(self, manifest: Manifest, tables: ScratchTables, report: AuditReport) -> None:
+        """Load a partition's files and Kafka records into the temporary tables, and run the checks on them.
+
+        The checks of totals and offsets need only the lake. The other checks are skipped if the topics cannot be read.
+        """
         partition = manifest.partition
         topics = [*manifest.topics.values()]
         try:
             files = [*table_files(self.storage, manifest)]
             past_closes = [*read_closes(self.storage, manifest)]
             for fate in FATES_WITHOUT_ROWS:
-                rows.add_table(fate, read_ranges(self.storage, manifest, fate))
+                tables.add_table(fate, read_ranges(self.storage, manifest, fate))
         except (LakeError, FileNotFoundError) as error:
             report.add_fault("files", "damaged", str(error))
             report.mark_incomplete(f"an archive of partition {partition} is damaged", *_PARTITION_CHECKS)
             return
 
         self.files[partition] = manifest.seq, {*manifest.replaced, *(file.name for file in files)}
-        rows.add(
+        tables.add(
             "topics", [(topic.name, topic.first_offset, topic.next_offset, topic.closed_offset) for topic in topics]
         )
         if self.earlier_units is not None:
-            rows.add_table("earlier_units", units_of_partition(self.earlier_units, manifest))
+            tables.add_table("earlier_units", units_of_partition(self.earlier_units, manifest))
         report.gaps += manifest.gaps
         for flag, horizon in manifest.horizons.items():
-            rows.add("horizons", [(flag, horizon.decided_through, horizon.events_since, horizon.longest_window)])
+            tables.add("horizons", [(flag, horizon.decided_through, horizon.events_since, horizon.longest_window)])
             report.record_retention("events", horizon.events_since)
             report.record_retention("facts", horizon.facts_since)
-        store_files(self.storage, manifest, files, rows, report)
+        store_files(self.storage, manifest, files, tables, report)
         contracts = self._load_contracts(manifest, report)
-        rows.add("named_fields", [(name,) for name in self.named_fields])
+        tables.add("named_fields", [(name,) for name in self.named_fields])
 
-        starts = None
+        start_offsets = None
         if self.topics is not None:
             self.offsets_to_read += sum(topic.next_offset - topic.first_offset for topic in topics)
-            starts = self.topics.store(manifest, contracts, rows, self.copies, self._advance, report)
+            start_offsets = self.topics.store(manifest, contracts, tables, self.copies, self._report_progress, report)
 
-        rows.define(VIEWS)
-        compare_totals(rows, manifest, report)
-        restrict_to_current(rows, manifest)
-        compare_offsets("account", rows, partition, report)
-        if starts is None:
+        tables.define(VIEWS)
+        compare_totals(tables, manifest, report)
+        restrict_to_current(tables, manifest)
+        compare_offsets("account", tables, partition, report)
+        if start_offsets is None:
             return
 
         for check in ("input", "refused", "unit events", "dead letters"):
-            compare_offsets(check, rows, partition, report)
-        self.copies.expect(manifest, rows)
+            compare_offsets(check, tables, partition, report)
+        self.copies.add_rerouted(manifest, tables)
         if self.earlier_units is None:
             report.mark_incomplete("files of earlier generations cannot be read", *UNIT_CHECKS)
         elif len(contracts) == len(manifest.contracts):
-            compare_units(rows, partition, PastCloses(manifest, past_closes, contracts), starts, report)
+            compare_units(tables, partition, PastCloses(manifest, past_closes, contracts), start_offsets, report)
         else:
             report.mark_incomplete(f"contracts of partition {partition} are missing", *UNIT_CHECKS)
 
-    def _advance(self, offsets: int) -> None:
+    def _report_progress(self, offsets: int) -> None:
+        """Add to the number of offsets that were read, and report the progress."""
         self.offsets_read += offsets
         self.progress(self.offsets_read, self.offsets_to_read)
 

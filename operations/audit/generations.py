@@ -34,10 +34,10 @@ _UNITS: Final = SCHEMAS["earlier_units"]
 _WINDOWS: Final = pa.schema(map(FACTS.field, ("flag_key", "unit_id", "variation", "window_start", "window_end")))
 _TABLES: Final = {**SCHEMAS, "windows": _WINDOWS, "spans": SCHEMAS["lost"], "covered": SCHEMAS["lost"]}
 
-_MISCOUNTED: Final = """
+_MISCOUNTED_OFFSETS_QUERY: Final = """
     SELECT topic, is_missing, sum(offsets), min("offset") FROM miscounted('covered', 'spans') GROUP BY ALL ORDER BY ALL
 """
-_REOPENED: Final = """
+_REOPENED_WINDOWS_QUERY: Final = """
     SELECT flag_key, unit_id FROM windows
     QUALIFY window_start < lag(window_end) OVER (PARTITION BY flag_key, unit_id, variation ORDER BY window_start)
 """
@@ -52,10 +52,12 @@ class _EarlierRows:
     windows: list[pa.Table] = field(default_factory=list)
 
     def add_offsets(self, records: pa.Table) -> None:
+        """Add the offsets of these records, as ranges for each partition log."""
         for log, offsets in offsets_by_log(records).items():
             self.offsets[log] += as_ranges(np.sort(offsets))
 
     def add_units(self, rows: pa.Table) -> None:
+        """Add the distinct pairs of flag and unit of these rows."""
         self.units.append(rows.select(_UNITS.names).cast(_UNITS).group_by(_UNITS.names).aggregate([]))
 
 
@@ -69,22 +71,22 @@ def audit_earlier_generations(storage: Storage, report: AuditReport, scratch: Pa
         return units[0]
     report.mark_incomplete(EARLIER_GENERATIONS, *TOPIC_CHECKS)
 
-    with closing(ScratchTables(_TABLES, scratch)) as rows:
+    with closing(ScratchTables(_TABLES, scratch)) as tables:
         try:
             manifests = newest_manifests(storage)
             for manifest in manifests:
                 earlier_rows = _read_with_retries(storage, manifest, _oldest_relevant_start(manifests))
                 units += earlier_rows.units
-                _store_earlier_rows(earlier_rows, manifest, rows, report)
+                _store_earlier_rows(earlier_rows, manifest, tables, report)
         except (LakeError, FileNotFoundError) as error:
             report.add_fault("account", "unreadable", str(error))
             return None
 
-        rows.define(VIEWS)
-        for log, is_missing, count, first in rows.query(_MISCOUNTED):
+        tables.define(VIEWS)
+        for log, is_missing, count, first_offset in tables.query(_MISCOUNTED_OFFSETS_QUERY):
             fault = "without a fate" if is_missing else "with two fates"
-            report.add_fault("account", fault, f"{log} offset {first}", int(count))
-        for flag, unit in rows.query(_REOPENED):
+            report.add_fault("account", fault, f"{log} offset {first_offset}", int(count))
+        for flag, unit in tables.query(_REOPENED_WINDOWS_QUERY):
             report.add_fault("facts", "doubled", f"{flag}, unit {unit!r} has overlapping windows of one variation")
     return pa.concat_tables(units)
 
@@ -97,14 +99,14 @@ def units_of_partition(units: pa.Table, manifest: Manifest) -> pa.Table:
     return units.filter(pa.array(partitions == manifest.partition))
 
 
-def restrict_to_current(rows: ScratchTables, manifest: Manifest) -> None:
+def restrict_to_current(tables: ScratchTables, manifest: Manifest) -> None:
     """Hide a partition's rows of earlier generations from the remaining checks."""
     if manifest.inherited is None:
         return
     for table in ("events", "unjoined", "refused", "unit_events", *FATES_WITHOUT_ROWS):
-        rows.restrict(table, f"generation = {manifest.generation}")
-    rows.restrict("segments", "origin_generation IS NULL")
-    rows.restrict("facts", f'"partition" = {manifest.partition} AND checkpoint > {manifest.inherited.seq}')
+        tables.restrict(table, f"generation = {manifest.generation}")
+    tables.restrict("segments", "origin_generation IS NULL")
+    tables.restrict("facts", f'"partition" = {manifest.partition} AND checkpoint > {manifest.inherited.seq}')
 
 
 def _oldest_relevant_start(manifests: Iterable[Manifest]) -> int:
@@ -115,15 +117,20 @@ def _oldest_relevant_start(manifests: Iterable[Manifest]) -> int:
 
 
 def _read_with_retries(storage: Storage, manifest: Manifest, since: int) -> _EarlierRows:
+    """Read a partition's rows of earlier generations. If a file was replaced, retry with the newest manifest."""
     for _ in range(_MAX_ATTEMPTS - 1):
         try:
-            return _read_files(storage, manifest, since)
+            return _read_earlier_rows(storage, manifest, since)
         except FileNotFoundError:
             manifest = Lineage(storage, manifest.partition).newest() or manifest
-    return _read_files(storage, manifest, since)
+    return _read_earlier_rows(storage, manifest, since)
 
 
-def _read_files(storage: Storage, manifest: Manifest, since: int) -> _EarlierRows:
+def _read_earlier_rows(storage: Storage, manifest: Manifest, since: int) -> _EarlierRows:
+    """Collect what a partition's files and open events hold from earlier generations.
+
+    Offsets are collected from all files. Units and windows are collected only from the days that end after `since`.
+    """
     earlier_rows = _EarlierRows()
     first_seq = manifest.inherited.seq if manifest.inherited else 0
     is_earlier_record = pc.field("generation") < manifest.generation
@@ -152,15 +159,19 @@ def _read_files(storage: Storage, manifest: Manifest, since: int) -> _EarlierRow
 
 
 def _store_earlier_rows(
-    earlier_rows: _EarlierRows, manifest: Manifest, rows: ScratchTables, report: AuditReport
+    earlier_rows: _EarlierRows, manifest: Manifest, tables: ScratchTables, report: AuditReport
 ) -> None:
+    """Fill the temporary tables: `spans` with the offsets that were read, `covered` with those that have a fate."""
     for span in manifest.earlier_logs:
-        rows.add("spans", [(_describe_log(span.log), span.first_offset, span.next_offset, span.generation)])
+        tables.add("spans", [(_describe_log(span.log), span.first_offset, span.next_offset, span.generation)])
         report.count("account", "compared", span.next_offset - span.first_offset)
     for log, offsets in earlier_rows.offsets.items():
-        rows.add("covered", [(_describe_log(log), first, following, log.generation) for first, following in offsets])
+        tables.add(
+            "covered",
+            [(_describe_log(log), first_offset, next_offset, log.generation) for first_offset, next_offset in offsets],
+        )
     for windows in earlier_rows.windows:
-        rows.add_table("windows", windows)
+        tables.add_table("windows", windows)
 
 
 def _describe_log(log: PartitionLog) -> str:

@@ -90,9 +90,11 @@ def closes_of(
     flag_closes = []
     watermark, decided_through, strict_through = start
     max_cutoff = _LONG_AGO
-    full_closes = [number for number, close in enumerate(closes) if close.everything]
-    for number, close in enumerate(closes):
-        longest_window = max((longest for first, longest in windows if first <= number), default=0)
+    full_closes = [close_index for close_index, close in enumerate(closes) if close.everything]
+    for close_index, close in enumerate(closes):
+        longest_window = max(
+            (window_length for first_close, window_length in windows if first_close <= close_index), default=0
+        )
         earliness = close.allowed_earliness
         late_through = max(decided_through, watermark - close.allowed_lateness - longest_window - earliness)
         watermark = close.closed_through
@@ -102,14 +104,16 @@ def closes_of(
             decided_through = max(decided_through, cutoff - longest_window - earliness)
         if not earliness:
             strict_through = max(strict_through, watermark)
-        index = bisect_left(full_closes, number)
+        full_close_position = bisect_left(full_closes, close_index)
+        has_full_close_ahead = full_close_position < len(full_closes)
+        next_full_close = full_closes[full_close_position] if has_full_close_ahead else len(closes)
         flag_closes.append(
             FlagClose(
                 checkpoint=close.seq,
                 cutoff=cutoff,
                 max_cutoff=max_cutoff,
                 everything=close.everything,
-                next_full_close=full_closes[index] if index < len(full_closes) else len(closes),
+                next_full_close=next_full_close,
                 longest_window=longest_window,
                 earliness=earliness,
                 strict_through=strict_through,
@@ -128,18 +132,19 @@ def join(
 ) -> tuple[DecidedRows, list[AuditedEvent]]:
     """Return the rows that the closes produce for one unit, and the events that are still open.
 
-    `arrivals` has the unit's events by the number of the first close that had read them. Closes at which no event
+    `arrivals` has the unit's events by the index of the first close that had read them. Closes at which no event
     arrives and no window ends are skipped.
     """
     unit = UnitJoin(contracts, partition)
-    number = 0
-    for arrival in [*sorted(arrivals), len(closes)]:
-        while number < arrival and (ending := unit.next_close(closes, number)) < arrival:
-            unit.close(closes[ending])
-            number = ending + 1
-        if arrival < len(closes):
-            unit.arrive(arrivals[arrival], closes[arrival])
-            number = arrival
+    next_index = 0
+    for arrival_index in [*sorted(arrivals), len(closes)]:
+        # First run the closes that end a window before these events arrive.
+        while next_index < arrival_index and (closing_index := unit.next_close(closes, next_index)) < arrival_index:
+            unit.close(closes[closing_index])
+            next_index = closing_index + 1
+        if arrival_index < len(closes):
+            unit.arrive(arrivals[arrival_index], closes[arrival_index])
+            next_index = arrival_index
     if closes:
         # Mark the events outside all windows as unjoined. Doing that once at the end is enough, because unjoined rows
         # do not record which close wrote them.
@@ -160,29 +165,29 @@ class UnitJoin:
         # The windows of each variation in order of time. They do not overlap, so the closed windows come first.
         self._windows: dict[str, list[AuditedWindow]] = {}
         self._closed_until = _LONG_AGO  # the end of the last closed window
-        self._is_current = True  # whether the open windows reflect all waiting exposures
+        self._are_windows_current = True  # whether the open windows reflect all waiting exposures
 
-    def next_close(self, closes: Sequence[FlagClose], number: int) -> int:
-        """Return the number of the first close, from `number` on, at which a window ends or everything is decided."""
-        ending = bisect_left(closes, self.next_end, number, key=attrgetter("max_cutoff"))
-        return min(ending, closes[number].next_full_close) if self.waiting else ending
+    def next_close(self, closes: Sequence[FlagClose], start_index: int) -> int:
+        """Return the index of the first close, from `start_index` on, that ends a window or decides everything."""
+        next_window_end = bisect_left(closes, self.next_end, start_index, key=attrgetter("max_cutoff"))
+        return min(next_window_end, closes[start_index].next_full_close) if self.waiting else next_window_end
 
     def arrive(self, events: Sequence[AuditedEvent], close: FlagClose) -> None:
         """Add the events that arrived since the previous close. Late events become unjoined rows."""
         # Exposures come first, because the other events may belong to their windows.
         for event in sorted(events, key=lambda event: event.kind != "exposure"):
             if self._is_late(event, close):
-                self._unjoin("late", event)
+                self._add_unjoined("late", event)
                 continue
             self.waiting.append(event)
             if event.kind == "exposure":
-                self._is_current = False
-                self.next_end = min(self.next_end, self._end_of(event))
+                self._are_windows_current = False
+                self.next_end = min(self.next_end, self._window_end_of(event))
 
     def close(self, close: FlagClose) -> None:
         """Turn ended metric windows into facts, and mark events that can no longer join a window as unjoined."""
         self.waiting.sort(key=_sort_key)
-        self._open_windows()
+        self._update_open_windows()
         events_by_window: dict[AuditedWindow, list[AuditedEvent]] = {}
         waiting = []
         for event in self.waiting:
@@ -192,15 +197,15 @@ class UnitJoin:
             elif event.event_time > close.decided_through and not close.everything:
                 waiting.append(event)
             elif any(self._overlapping_windows(event.event_time - close.longest_window, event.event_time)):
-                self._unjoin("outside_window", event)
+                self._add_unjoined("outside_window", event)
             else:
-                self._unjoin("no_exposure", event)
+                self._add_unjoined("no_exposure", event)
         self.next_end = _NEVER
         for window, events in events_by_window.items():
             if window.end <= close.cutoff or close.everything:
                 window.is_closed = True
                 self._closed_until = max(self._closed_until, window.end)
-                self._publish(window, events, close)
+                self._add_fact(window, events, close)
             else:
                 self.next_end = min(self.next_end, window.end)
                 waiting += events
@@ -215,17 +220,17 @@ class UnitJoin:
             return True
         if not any(window.is_closed for window in self._overlapping_windows(time, time + close.earliness + 1)):
             return False
-        self._open_windows()  # an open window of the event's own variation takes precedence
+        self._update_open_windows()  # an open window of the event's own variation takes precedence
         window = self._window_of(event, close)
         return window is not None and window.is_closed
 
-    def _open_windows(self) -> None:
+    def _update_open_windows(self) -> None:
         """Recompute the open windows if new exposures have arrived.
 
         The first exposure to a variation opens a window, with the length that its contract version sets. The first
         exposure at or after the window's end opens the next window.
         """
-        if self._is_current:
+        if self._are_windows_current:
             return
         for windows in self._windows.values():
             while windows and not windows[-1].is_closed:
@@ -233,8 +238,8 @@ class UnitJoin:
         for event in sorted(self.waiting, key=_sort_key):
             windows = self._windows.setdefault(event.variation, [])
             if event.kind == "exposure" and (not windows or event.event_time >= windows[-1].end):
-                windows.append(AuditedWindow(event.variation, event.event_time, self._end_of(event)))
-        self._is_current = True
+                windows.append(AuditedWindow(event.variation, event.event_time, self._window_end_of(event)))
+        self._are_windows_current = True
 
     def _overlapping_windows(self, start: int, end: int) -> Iterator[AuditedWindow]:
         """Yield the windows that share an instant with `[start, end)`, in order for each variation."""
@@ -267,8 +272,8 @@ class UnitJoin:
             default=None,
         )
 
-    def _publish(self, window: AuditedWindow, events: Sequence[AuditedEvent], close: FlagClose) -> None:
-        """Make the fact of a window.
+    def _add_fact(self, window: AuditedWindow, events: Sequence[AuditedEvent], close: FlagClose) -> None:
+        """Add the fact of a closed window, and a row for each of its events.
 
         Only the first of several duplicates counts. Duplicates have the same ID or, without IDs, equal bytes and times.
         """
@@ -277,7 +282,7 @@ class UnitJoin:
         for event in events:
             identity = (event.topic, event.event_id or (event.value, event.event_time))
             if identity in seen:
-                self._unjoin("duplicate", event)
+                self._add_unjoined("duplicate", event)
             else:
                 seen.add(identity)
                 counted.append(event)
@@ -288,10 +293,11 @@ class UnitJoin:
         for event in counted:
             self.rows.events.append(joined_row(event, opener, self._partition, self._contracts[event.contract_version]))
 
-    def _unjoin(self, reason: str, event: AuditedEvent) -> None:
+    def _add_unjoined(self, reason: str, event: AuditedEvent) -> None:
+        """Add an event to the unjoined rows."""
         self.rows.unjoined.append(unjoined_row(event, reason, self._partition))
 
-    def _end_of(self, exposure: AuditedEvent) -> int:
+    def _window_end_of(self, exposure: AuditedEvent) -> int:
         """Return the end of the window that the exposure would open."""
         return exposure.event_time + self._contracts[exposure.contract_version].window_us
 

@@ -27,13 +27,14 @@ class FilesMoved(Exception):
 
 
 def store_files(
-    storage: Storage, manifest: Manifest, files: Iterable[FileRef], rows: ScratchTables, report: AuditReport
+    storage: Storage, manifest: Manifest, files: Iterable[FileRef], tables: ScratchTables, report: AuditReport
 ) -> None:
-    """Check each file, and copy the rows of table files and segments into the temporary tables."""
+    """Check each file's size, checksum and columns, and copy the rows of tables and segments to `tables`."""
     schemas = {**TABLES, "segments": SEGMENT, "residue": RESIDUE}
-    named: list[tuple[str, StoredFile]] = [(file.table, file) for file in files]
-    named += [("segments", file) for file in manifest.segments] + [("residue", file) for file in manifest.residue]
-    for table, file in named:
+    files_with_table: list[tuple[str, StoredFile]] = [(file.table, file) for file in files]
+    files_with_table += [("segments", file) for file in manifest.segments]
+    files_with_table += [("residue", file) for file in manifest.residue]
+    for table, file in files_with_table:
         report.count("files", "files")
         data = _read(storage, manifest, file)
         if data is None:
@@ -43,10 +44,10 @@ def store_files(
         elif not _has_columns(file, data, schemas[table]):
             report.add_fault("files", "with other columns", file.name)
         elif table in TABLES:
-            rows.add_file(table, file.name.rpartition("/")[2], data)
+            tables.add_file(table, file.name.rpartition("/")[2], data)
         elif table == "segments":
             for events in open_segment(file, pa.BufferReader(data)).tables(EVENT.names):
-                rows.add_table(table, events)
+                tables.add_table(table, events)
 
 
 def _has_columns(file: StoredFile, data: bytes, schema: pa.Schema) -> bool:
@@ -57,8 +58,9 @@ def _has_columns(file: StoredFile, data: bytes, schema: pa.Schema) -> bool:
 
 
 def _read(storage: Storage, manifest: Manifest, file: StoredFile) -> bytes | None:
-    """Return a file's content, or None if it is missing. A table file may still be at its staging path."""
+    """Return a file's content; None if it is missing. Raises FilesMoved if a newer manifest may have replaced it."""
     staged = getattr(file, "staged", None)
+    # A worker may move a table file from its staging path at any moment, so try the final path again at the end.
     for name in (file.name, staged, file.name):
         try:
             return storage.read(name or file.name)
@@ -71,23 +73,26 @@ def _read(storage: Storage, manifest: Manifest, file: StoredFile) -> bytes | Non
 
 def find_foreign_files(
     storage: Storage,
-    tables: Iterable[str],
+    table_file_names: Iterable[str],
     manifests: Mapping[int, tuple[int, AbstractSet[str]]],
     skipped_partitions: AbstractSet[int],
     report: AuditReport,
 ) -> None:
-    """Look for files in the tables that no manifest names, but queries read.
+    """Report each file under `tables/` that no manifest lists. Queries would read such a file.
 
-    `tables` were listed before the manifests were read. `manifests` has the number of each partition's manifest and the
-    files that it names. Files from later checkpoints and files of `skipped_partitions` are ignored.
+    `table_file_names` were listed before the manifests were read. `manifests` has, by partition, the number of the
+    audited manifest and the files that it lists. Files from later checkpoints and of `skipped_partitions` are ignored.
     """
-    named = {name for _, files in manifests.values() for name in files}  # a partition may inherit another's files
-    for name in tables:
+    listed_names = {
+        name for _, files in manifests.values() for name in files
+    }  # a partition may inherit another's files
+    for name in table_file_names:
         if "/_delta_log/" in name:  # written by `evidence export delta`
             continue
         report.count("foreign files", "table files")
         match = _TABLE_FILE.fullmatch(name)
         partition, seq = (int(match[1]), int(match[2])) if match else (-1, 0)
-        newest, _ = manifests.get(partition, (seq, frozenset()))
-        if partition not in skipped_partitions and seq <= newest and name not in named and storage.exists(name):
+        audited_seq, _ = manifests.get(partition, (seq, frozenset()))
+        was_audited = partition not in skipped_partitions and seq <= audited_seq
+        if was_audited and name not in listed_names and storage.exists(name):
             report.add_fault("foreign files", "in a table", name)

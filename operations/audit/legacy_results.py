@@ -16,15 +16,18 @@ from operations.audit.rows import ROUNDING, TableRow, fact_key, position
 def allow_drift(
     facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:
-    """Expect `route_drift` where a release before 0.2.0 set it for another spelling of the planned model."""
-    marked = {fact_key(row) for row in stored if "route_drift" in row["flags"]}
+    """Add the mark `route_drift` to each expected fact whose stored fact got it from a release before 0.2.0.
+
+    Those releases also set the mark if a call reported another spelling of the planned model.
+    """
+    stored_with_drift = {fact_key(row) for row in stored if "route_drift" in row["flags"]}
     for fact in facts:
-        if fact_key(fact) not in marked:
+        if fact_key(fact) not in stored_with_drift:
             continue
-        planned = contracts[fact["contract_version"]].variations[fact["variation"]].model_route
+        planned_model = contracts[fact["contract_version"]].variations[fact["variation"]].model_route
         window = (fact["variation"], fact["window_start"])
-        reported = {row["model_route"] for row in events if (row["variation"], row["window_start"]) == window}
-        if planned is not None and reported - {None, planned}:
+        reported_models = {row["model_route"] for row in events if (row["variation"], row["window_start"]) == window}
+        if planned_model is not None and reported_models - {None, planned_model}:
             fact["flags"] = sorted({*fact["flags"], "route_drift"}, key=MARKS.index)
             fact["clean"] = False
 
@@ -32,55 +35,69 @@ def allow_drift(
 def allow_order(
     facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:
-    """Expect the `first` or `last` value of releases before 0.3.0, which ordered simultaneous outcomes by bytes."""
+    """Change expected `first` and `last` metrics to the stored value, if a release before 0.3.0 computed that.
+
+    Those releases ordered simultaneous outcomes by their bytes.
+    """
     stored_metrics = {fact_key(row): row["metrics"] for row in stored}
     for fact in facts:
         stored_values = stored_metrics.get(fact_key(fact))
         if stored_values is None or stored_values == fact["metrics"]:
             continue
         for metric in contracts[fact["contract_version"]].fact_metrics:
-            if metric.aggregate not in {"first", "last"} or stored_values.get(metric.name) == fact["metrics"].get(
-                metric.name
-            ):
+            stored_value = stored_values.get(metric.name)
+            if metric.aggregate not in {"first", "last"} or stored_value == fact["metrics"].get(metric.name):
                 continue
             values = [row["values"][metric.field] for row in _outcomes(metric, fact, events)]
-            if values:
-                legacy_value = values[0] if metric.aggregate == "first" else values[-1]
-                if stored_values.get(metric.name) == (
-                    min(max(legacy_value, 0), 1) if metric.kind == "proportion" else legacy_value
-                ):
-                    fact["metrics"][metric.name] = stored_values[metric.name]
+            if not values:
+                continue
+
+            legacy_value = values[0] if metric.aggregate == "first" else values[-1]
+            if metric.kind == "proportion":
+                legacy_value = min(max(legacy_value, 0), 1)
+            if stored_value == legacy_value:
+                fact["metrics"][metric.name] = stored_value
 
 
 def allow_numbers(unit_rows: Mapping[str, Any]) -> None:
-    """Accept that a field with a numeric string, such as "1.10", is missing from an event's stored attributes.
+    """Remove from a unit's expected attributes the numeric strings, such as "1.10", that its stored rows lack.
 
-    Versions before 0.4.0 stored such a field only as a number.
+    Releases before 0.4.0 stored such a field only as a number, and not also as an attribute.
     """
-    spelled = {
+    events_with_numeric_text = {
         (event.topic, event.offset): event
         for event in unit_rows["records"]
         if event.attributes and not event.attributes.keys().isdisjoint(event.values)
     }
-    for row in chain(unit_rows["events"], unit_rows["unjoined"]) if spelled else ():
-        if event := spelled.get(position(row)):
-            lost = event.values.keys() - (row["attributes"] or {}).keys()
-            event.attributes = {name: text for name, text in event.attributes.items() if name not in lost}
+    if not events_with_numeric_text:
+        return
+    for row in chain(unit_rows["events"], unit_rows["unjoined"]):
+        if event := events_with_numeric_text.get(position(row)):
+            unstored_names = event.values.keys() - (row["attributes"] or {}).keys()
+            event.attributes = {name: text for name, text in event.attributes.items() if name not in unstored_names}
 
 
 def allow_shares(
     facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:
-    """Accept a per-call proportion as releases before 0.4.0 computed it, where a value of -1 cancelled a 1."""
+    """Change expected per-call proportions to the stored value, if a release before 0.4.0 computed that.
+
+    Those releases limited only the mean to the range 0 to 1, and not each value. So a -1 cancelled a 1.
+    """
     stored_metrics = {fact_key(row): row["metrics"] for row in stored}
     for fact in facts:
         stored_values = stored_metrics.get(fact_key(fact)) or {}
-        for metric in contracts[fact["contract_version"]].fact_metrics if stored_values != fact["metrics"] else ():
+        if stored_values == fact["metrics"]:
+            continue
+        for metric in contracts[fact["contract_version"]].fact_metrics:
             if not (metric.per_call and metric.kind == "proportion" and metric.name in stored_values):
                 continue
             outcomes = _outcomes(metric, fact, events)
             values = [row["values"][metric.field] for row in outcomes if _is_counted(metric, row)]
-            if values and abs(stored_values[metric.name] - min(max(sum(values) / len(values), 0), 1)) < ROUNDING:
+            if not values:
+                continue
+            legacy_value = min(max(sum(values) / len(values), 0), 1)
+            if abs(stored_values[metric.name] - legacy_value) < ROUNDING:
                 fact["metrics"][metric.name] = stored_values[metric.name]
 
 

@@ -46,23 +46,23 @@ SCHEMAS: Final = {
 """The tables that the audit of a partition stores."""
 
 
-def compare_offsets(check: str, rows: ScratchTables, partition: int, report: AuditReport) -> None:
+def compare_offsets(check: str, tables: ScratchTables, partition: int, report: AuditReport) -> None:
     """Run a check that compares offsets. Each such check has a view in offsets.sql."""
     view = f"check_{check.replace(' ', '_')}"
     query = f'SELECT topic, fault, sum(offsets), min("offset") FROM {view} GROUP BY ALL ORDER BY ALL'  # noqa: S608 - a name of ours
-    for topic, fault, count, first in rows.query(query):
+    for topic, fault, count, first_offset in tables.query(query):
         if fault is None:
             report.count(check, "compared", int(count))
         else:
-            report.add_fault(check, fault, f"{topic} [{partition}] offset {first}", int(count))
+            report.add_fault(check, fault, f"{topic} [{partition}] offset {first_offset}", int(count))
 
 
-def compare_totals(rows: ScratchTables, manifest: Manifest, report: AuditReport) -> None:
+def compare_totals(tables: ScratchTables, manifest: Manifest, report: AuditReport) -> None:
     """Compare the running totals of the manifest with the rows of the tables."""
-    counted = dict(rows.query("FROM totals"))
-    for fate in sorted({*counted, *manifest.totals}):
+    row_counts = dict(tables.query("FROM totals"))
+    for fate in sorted({*row_counts, *manifest.totals}):
         total = manifest.totals.get(fate, 0)
-        in_tables = int(counted.get(fate, 0))
+        in_tables = int(row_counts.get(fate, 0))
         report.count("totals", "totals")
         if total != in_tables:
             example = f"partition {manifest.partition}: {fate} is {total:,}, the tables have {in_tables:,}"
@@ -77,38 +77,40 @@ class ReroutedRecords:
 
     def __init__(self, rows: ScratchTables) -> None:
         """Store the records in `rows`, which must have the tables of `SCHEMAS`."""
-        self._rows = rows
-        self._ends: dict[tuple[str, int], int] = {}  # by topic and partition: the first offset that was not read
+        self._tables = rows
+        self._next_offsets: dict[
+            tuple[str, int], int
+        ] = {}  # by topic and partition: the first offset that was not read
         self._truncated_topics: set[str] = set()  # topics whose earliest records were not read
 
-    def find(self, records: Sequence[Record]) -> None:
-        """Remember which of these records are copies that a worker made of misplaced records."""
+    def add_copies(self, records: Sequence[Record]) -> None:
+        """Store the origin of each of these records that is a worker's copy of a misplaced record."""
         if origins := [(origin,) for origin in _origins(records)]:
-            self._rows.add("copied", origins)
+            self._tables.add("copied", origins)
 
-    def expect(self, manifest: Manifest, rows: ScratchTables) -> None:
-        """Remember a partition's misplaced records, each of which must have a copy.
-
-        `rows` has the partition's tables.
-        """
-        self._ends |= {(topic.name, manifest.partition): topic.next_offset for topic in manifest.topics.values()}
-        rerouted = rows.query(
+    def add_rerouted(self, manifest: Manifest, partition_tables: ScratchTables) -> None:
+        """Store a partition's rerouted records, each of which must have a copy."""
+        self._next_offsets |= {
+            (topic.name, manifest.partition): topic.next_offset for topic in manifest.topics.values()
+        }
+        rerouted = partition_tables.query(
             f"SELECT concat_ws('/', topic, {manifest.partition}, \"offset\") FROM refused JOIN starts USING (topic) "  # noqa: S608 - a number
             "WHERE reason = 'rerouted' AND \"offset\" >= start_offset"
         )
         truncated = "SELECT topic FROM topics JOIN starts USING (topic) WHERE start_offset > first_offset"
-        self._truncated_topics |= {topic for (topic,) in rows.query(truncated)}
-        self._rows.add("rerouted", rerouted)
+        self._truncated_topics |= {topic for (topic,) in partition_tables.query(truncated)}
+        self._tables.add("rerouted", rerouted)
 
     def compare(self, reader: TopicReader, report: AuditReport) -> None:
-        """Look for rerouted records without a copy, once all partitions are read."""
-        self._rows.define()
-        report.count("copies", "compared", self._rows.query("SELECT count(*) FROM rerouted")[0][0])
-        missing = {origin for (origin,) in self._rows.query("FROM rerouted ANTI JOIN copied USING (origin)")}
+        """Report each rerouted record that has no copy. Call it after all partitions are read."""
+        self._tables.define()
+        [(rerouted_count,)] = self._tables.query("SELECT count(*) FROM rerouted")
+        report.count("copies", "compared", rerouted_count)
+        missing = {origin for (origin,) in self._tables.query("FROM rerouted ANTI JOIN copied USING (origin)")}
         if missing:  # a copy may have arrived after its partition's last checkpoint, so read the newer records too
             spans = {
                 (topic, partition): OffsetSpan(first, reader.spans(topic)[partition].end)
-                for (topic, partition), first in self._ends.items()
+                for (topic, partition), first in self._next_offsets.items()
             }
             for _, _, records in reader.read(spans):
                 missing.difference_update(_origins(records))

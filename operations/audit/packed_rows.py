@@ -19,6 +19,7 @@ class PackedRows:
         self._rows: list[bytes] = []
 
     def append(self, row: TableRow) -> None:
+        """Add a row. The first row sets the columns, and later rows must have them in the same order."""
         self._columns = self._columns or tuple(row)
         # The encoder allocates more memory than it needs, so store a copy of the exact size.
         self._rows.append(bytes(memoryview(_encode([*row.values()]))))

@@ -67,18 +67,22 @@ class AuditCheck:
         return [reason for reason in self.undone if reason != EARLIER_GENERATIONS]
 
     def lines(self) -> Iterator[str]:
-        """Yield one line, and if something is wrong, examples and what to do."""
+        """Yield the check's line of the report: name, status and counts. Faults add lines with examples and the fix."""
         counts = [f"{count:,} {label}" for label, count in (*self.wrong.items(), *self.counts.items())]
         status = "not done" if self.obstacles else "ok"
-        yield f"{self.name:<13} {'WRONG' if self.wrong else status:<9} {', '.join(counts)}".rstrip()
         if self.wrong:
-            for line in (*self.examples, f"to fix it: {CHECKS[self.name][1]}"):
+            status = "WRONG"
+        yield f"{self.name:<13} {status:<9} {', '.join(counts)}".rstrip()
+        if self.wrong:
+            _, fix = CHECKS[self.name]
+            for line in (*self.examples, f"to fix it: {fix}"):
                 yield f"{'':<24}{line}"
 
     def as_json(self) -> dict[str, Any]:
+        claim, _ = CHECKS[self.name]
         return {
             "check": self.name,
-            "proves": CHECKS[self.name][0],
+            "proves": claim,
             "status": self.status,
             "counts": self.counts,
             "wrong": self.wrong,
@@ -149,7 +153,8 @@ class AuditReport:
             yield f"verdict: nothing wrong; not fully checked: {', '.join(undone)}"
         else:
             scope = " since the last change of topics" if has_changed_topics else ""
-            yield f"verdict: the lake matches its input{scope}{', except for the recorded gaps' if self.gaps else ''}"
+            exception = ", except for the recorded gaps" if self.gaps else ""
+            yield f"verdict: the lake matches its input{scope}{exception}"
 
     def as_json(self) -> dict[str, Any]:
         checks = [check.as_json() for check in self.checks]

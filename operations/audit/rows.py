@@ -56,13 +56,13 @@ class AuditedEvent:
     settings: str | None = None
 
 
-_DECODED: Final = (
+_COPIED_COLUMNS: Final = (
     *("flag_key", "unit_id", "kind", "topic", "offset", "event", "event_time", "variation"),
     *("model_route", "prompt_version", "retrieval_profile", "fallback_used", "failed"),
     *("guardrail", "severity", "confirmed", "contract_version"),
     *("event_id", "checksum", "assignment_unit", "cancelled", "trace_id", "settings"),
 )
-_decoded_cells: Final = attrgetter(*_DECODED)
+_copied_cells: Final = attrgetter(*_COPIED_COLUMNS)
 
 
 def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int, contract: Contract) -> TableRow:
@@ -137,14 +137,20 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
 
 
 def _event_columns(event: AuditedEvent) -> TableRow:
+    """Return the columns that the tables `events` and `unjoined` both copy from an event."""
     return {
-        **dict(zip(_DECODED, _decoded_cells(event), strict=True)),
+        **dict(zip(_COPIED_COLUMNS, _copied_cells(event), strict=True)),
         "values": dict(event.values),
         "segments": None if event.segments is None else list(event.segments),
     }
 
 
 def _kept_attributes(event: AuditedEvent, contract: Contract) -> dict[str, str]:
+    """Return the attributes of an event that the lake stores.
+
+    These are the attributes that the flag file lists, or all if it has no list. Outcomes and guardrails also keep the
+    fields that conditions name.
+    """
     attributes = event.attributes or {}
     if contract.attributes is None:
         return dict(attributes)
@@ -162,13 +168,13 @@ def _drifts(exposure: AuditedEvent, contract: Contract) -> bool:
     """Return whether a call ran another route than its variation's. Fallbacks and unanswered calls never drift."""
     if exposure.fallback_used or exposure.failed or exposure.cancelled:
         return False
+    models = (exposure.model_route, *step_models(exposure.settings))
     route = contract.variations[exposure.variation]
-    if any(
-        model and not route.accepts_model(model) for model in (exposure.model_route, *step_models(exposure.settings))
-    ):
+    if any(model and not route.accepts_model(model) for model in models):
         return True
     if any(route.settings.get(name, value) != value for name, value in read_settings(exposure.settings).items()):
         return True
+    # Two distinct values mean that both sides name a value, and that they differ.
     prompts = {route.prompt_version, exposure.prompt_version} - {None}
     profiles = {route.retrieval_profile, exposure.retrieval_profile} - {None}
     return len(prompts) > 1 or len(profiles) > 1
@@ -179,8 +185,9 @@ def _is_other_unit(exposure: AuditedEvent, contract: Contract) -> bool:
 
     `userId`, `user_id` and `user` count as equal.
     """
-    named = {exposure.assignment_unit, contract.assignment_unit} - {None}
-    return len({str(unit).removesuffix("_id").removesuffix("Id").lower() for unit in named}) > 1
+    unit_names = {exposure.assignment_unit, contract.assignment_unit} - {None}
+    normalized = {str(name).removesuffix("_id").removesuffix("Id").lower() for name in unit_names}
+    return len(normalized) > 1
 
 
 def _is_excluded(exposure: AuditedEvent, contract: Contract) -> bool:
@@ -217,6 +224,7 @@ def _is_read_by(metric: Metric, outcome: AuditedEvent, age: int) -> bool:
 
 
 def _aggregate(metric: Metric, events: Sequence[AuditedEvent]) -> float:  # noqa: C901 - a case for each aggregate
+    """Combine a metric's events, which are in time order, into one value. A proportion is limited to 0 to 1."""
     numbers = [1.0 if metric.field is None else event.values[metric.field] for event in events]
     if metric.per_call and metric.kind == "proportion":
         numbers = [min(max(number, 0.0), 1.0) for number in numbers]

@@ -25,7 +25,7 @@ class ScratchTables:
         """Create an empty table for each schema, below `parent` or else in the process's temporary directory."""
         self._temporary = TemporaryDirectory(prefix="evidence-verify-", dir=parent or process_directory())
         self._directory = Path(self._temporary.name)
-        self._files = 0
+        self._file_count = 0
         self._queries: dict[str, str] = {}
         self._database = duckdb.connect(config={"temp_directory": self._temporary.name})
         limit_memory(self._database, _MEMORY_LIMIT_MB)
@@ -87,8 +87,8 @@ class ScratchTables:
         The rows go through a file, because DuckDB holds up to its memory limit for each unfinished result.
         """
         result = self._database.sql(sql).to_arrow_reader(_BATCH_ROWS)
-        file = self._directory / f"{self._files}.ordered"
-        self._files += 1
+        file = self._directory / f"{self._file_count}.ordered"
+        self._file_count += 1
         with _open_writer(file, result.schema) as writer:
             for batch in result:
                 writer.write_batch(batch)
@@ -98,10 +98,11 @@ class ScratchTables:
         self._database.execute(f"CREATE OR REPLACE VIEW {table} AS {query}")
         self._queries[table] = query
 
-    def _new_file(self, table: str, name: str = ".parquet") -> Path:
+    def _new_file(self, table: str, suffix: str = ".parquet") -> Path:
+        """Return the path for a table's next file: a running number, followed by `suffix`."""
         (self._directory / table).mkdir(exist_ok=True)
-        self._files += 1
-        return self._directory / table / f"{self._files}{name}"
+        self._file_count += 1
+        return self._directory / table / f"{self._file_count}{suffix}"
 
 
 def _open_writer(file: Path, schema: pa.Schema) -> pq.ParquetWriter:

@@ -40,7 +40,7 @@ class AuditedTopics:
         self,
         manifest: Manifest,
         contracts: Mapping[str, Contract],
-        rows: ScratchTables,
+        tables: ScratchTables,
         copies: ReroutedRecords,
         progress: Callable[[int], None],
         report: AuditReport,
@@ -55,37 +55,24 @@ class AuditedTopics:
         try:
             for kind in KINDS:
                 topic = manifest.topics[kind]
-                start = starts[topic.name] = self._start(topic, partition)
+                start = starts[topic.name] = self._first_offset_to_read(topic, partition)
                 if start > topic.first_offset:
                     progress(start - topic.first_offset)
                     why = f"{topic.name} [{partition}] was read from offset {start} on, not from {topic.first_offset}"
                     report.mark_incomplete(f"{why}: units with earlier records are left out", *_CHECKS_OF_RECORDS)
                 reader = RecordReader(kind, manifest, contracts)
                 for records in self._read(topic.name, partition, start, topic.next_offset):
-                    events, refused, other_forms, unit_events = reader.read(records)
-                    rows.add_table("records", events)
-                    rows.add_table("unit_records", unit_events)
-                    read = [
-                        (
-                            topic.name,
-                            record.offset,
-                            refused.get(record.offset),
-                            _digest(record),
-                            record.offset in other_forms,
-                        )
-                        for record in records
-                    ]
-                    rows.add("read", read)
-                    copies.find(records)
+                    _store_records(topic.name, records, reader.read(records), tables)
+                    copies.add_copies(records)
                     progress(len(records))
-                has_letters = self._store_letters(manifest.log(topic.name), rows, report)
-                rows.add("starts", [(topic.name, start, has_letters)])
+                has_letters = self._store_letters(manifest.log(topic.name), tables, report)
+                tables.add("starts", [(topic.name, start, has_letters)])
         except OffsetsLost as error:
             report.mark_incomplete(str(error), *TOPIC_CHECKS)
             return None
         return starts
 
-    def _start(self, topic: TopicState, partition: int) -> int:
+    def _first_offset_to_read(self, topic: TopicState, partition: int) -> int:
         """Return the first offset to read. Raises OffsetsLost if the topic was deleted or created again."""
         topic_id = self.reader.topic_id(topic.name)
         if topic_id is None:
@@ -96,33 +83,46 @@ class AuditedTopics:
         first = max(topic.first_offset, available.first, self.starts.get((topic.name, partition), 0))
         return min(first, topic.next_offset)
 
-    def _store_letters(self, log: PartitionLog, rows: ScratchTables, report: AuditReport) -> bool:
+    def _store_letters(self, log: PartitionLog, tables: ScratchTables, report: AuditReport) -> bool:
         """Read the dead letters of a partition; return whether their topic still holds all of them."""
         _, topic, partition = log
-        name = topic + DLQ_SUFFIX
-        if self.reader.topic_id(name) is None:
-            report.mark_incomplete(f"topic {name} does not exist", "dead letters")
+        dlq_topic = topic + DLQ_SUFFIX
+        if self.reader.topic_id(dlq_topic) is None:
+            report.mark_incomplete(f"topic {dlq_topic} does not exist", "dead letters")
             return False
-        available = self.reader.spans(name).get(partition, OffsetSpan(0, 0))
-        for records in self._read(name, partition, *available):
+        available = self.reader.spans(dlq_topic).get(partition, OffsetSpan(0, 0))
+        for records in self._read(dlq_topic, partition, *available):
             letter_rows = []
             for record in records:
                 letter = DeadLetter.from_record(record.key, record.value, record.headers)
                 if letter is not None and (letter.generation, letter.topic, letter.partition) == log:
-                    digest = None if letter.cut else _digest(record)
+                    digest = None if letter.cut else _digest(record)  # a cut letter lacks bytes
                     letter_rows.append((topic, letter.offset, letter.reason, digest))
-            rows.add("letters", letter_rows)
+            tables.add("letters", letter_rows)
         if available.first > 0:
             report.mark_incomplete(
-                f"{name} [{partition}] begins at offset {available.first}: earlier dead letters were deleted",
+                f"{dlq_topic} [{partition}] begins at offset {available.first}: earlier dead letters were deleted",
                 "dead letters",
             )
         return available.first == 0
 
     def _read(self, topic: str, partition: int, first: int, end: int) -> Iterator[Sequence[Record]]:
+        """Yield the records of a partition from offset `first` up to `end`, in batches."""
         if first < end:
             for _, _, records in self.reader.read({(topic, partition): OffsetSpan(first, end)}):
                 yield records
+
+
+def _store_records(topic: str, records: Sequence[Record], decoded: "RereadRecords", tables: ScratchTables) -> None:
+    """Add the events of a batch to `records` and `unit_records`, and a row for each of its records to `read`."""
+    tables.add_table("records", decoded.events)
+    tables.add_table("unit_records", decoded.unit_events)
+    read_rows = []
+    for record in records:
+        refusal_reason = decoded.refused.get(record.offset)
+        has_other_form = record.offset in decoded.other_forms
+        read_rows.append((topic, record.offset, refusal_reason, _digest(record), has_other_form))
+    tables.add("read", read_rows)
 
 
 def _digest(record: Record) -> int:
@@ -150,40 +150,51 @@ class RecordReader:
         self._topic = manifest.topics[kind]
         self._partition = manifest.partition
         self._contracts = contracts
-        self._spans = sorted(
+        # The first offset, last offset and version of each contract that was in use in this topic.
+        self._contract_spans = sorted(
             (*use.offsets[self._topic.name], version)
             for version, use in manifest.contracts.items()
             if self._topic.name in use.offsets and version in contracts
         )
-        self._changes = sorted({offset for first, last, _ in self._spans for offset in (first, last + 1)})
+        self._contract_change_offsets = sorted(
+            {offset for first, last, _ in self._contract_spans for offset in (first, last + 1)}
+        )
         self._decoders: dict[tuple[str, ...], BatchDecoder] = {}
 
     def read(self, records: Sequence[Record]) -> RereadRecords:
+        """Decode each record under the contracts of its offset. Events of other partitions count as refused."""
         batches = []
-        for _, group in groupby(records, lambda record: bisect_right(self._changes, record.offset)):
-            part = [*group]
-            batches.append(self._decoder(part[0].offset).decode(self._kind, self._topic.name, part, MAX_TIME))
+        for _, group in groupby(records, lambda record: bisect_right(self._contract_change_offsets, record.offset)):
+            same_contracts = [*group]
+            decoder = self._decoder(same_contracts[0].offset)
+            batches.append(decoder.decode(self._kind, self._topic.name, same_contracts, MAX_TIME))
 
         refused = {refusal.record.offset: str(refusal.reason) for batch in batches for refusal in batch.refused}
         events = pa.Table.from_batches([batch.events for batch in batches], EVENT).cast(plain_schema(EVENT))
         unit_events = pa.Table.from_batches([batch.unit_events for batch in batches], EVENT).cast(plain_schema(EVENT))
 
-        other_forms = {*unit_events["offset"].to_pylist()}.union(*(batch.odd_fields for batch in batches))
-        if self._kind != "exposure":  # the first version refused a trace ID there
+        # Find the events that earlier versions refused; see `RereadRecords.other_forms`.
+        other_forms = set(unit_events["offset"].to_pylist())
+        for batch in batches:
+            other_forms.update(batch.odd_fields)
+        if self._kind == "exposure":
+            for dimension in ROUTE_DIMENSIONS:
+                other_forms.update(events["offset"].filter(events[dimension].is_null()).to_pylist())
+        else:  # the first version refused a trace ID in outcomes and guardrails
             other_forms.update(record.offset for record in records if b'"traceId"' in (record.value or b""))
-        for dimension in ROUTE_DIMENSIONS if self._kind == "exposure" else ():
-            other_forms.update(events["offset"].filter(events[dimension].is_null()).to_pylist())
+
         if self._topic.partitions > 1 and len(events):
             is_here = murmur2_partition(events["unit_id"].combine_chunks(), self._topic.partitions) == self._partition
             copies = {record.offset for record in records if any(name == ORIGIN_HEADER for name, _ in record.headers)}
             for offset in events["offset"].filter(pa.array(~is_here)).to_pylist():
-                refused[offset] = "misplaced" if offset in copies and offset >= self._topic.backlog_end else "rerouted"
+                is_new_copy = offset in copies and offset >= self._topic.backlog_end  # it is not rerouted again
+                refused[offset] = "misplaced" if is_new_copy else "rerouted"
             events = events.filter(pa.array(is_here))
         return RereadRecords(events, refused, other_forms, unit_events)
 
     def _decoder(self, offset: int) -> BatchDecoder:
         """Return a decoder with the contracts that were in force at the offset."""
-        versions = tuple(version for first, last, version in self._spans if first <= offset <= last)
+        versions = tuple(version for first, last, version in self._contract_spans if first <= offset <= last)
         if versions not in self._decoders:
             book = _merge_contracts(self._contracts[version] for version in versions)
             self._decoders[versions] = BatchDecoder(book, _ANY_SIZE, MAX_TIME)
@@ -200,6 +211,7 @@ def _merge_contracts(contracts: Iterable[Contract]) -> ContractBook:
     for contract in contracts:
         before = flags.get(contract.flag_key, contract)
         flags[contract.flag_key] = replace(contract, variations={**before.variations, **contract.variations})
+    # If several flags have the same experiment key, only the last flag keeps it.
     owners = {contract.experiment_key: contract.flag_key for contract in flags.values()}
     return ContractBook(
         contract if owners[contract.experiment_key] == contract.flag_key else replace(contract, experiment_key=None)

@@ -68,8 +68,8 @@ class PastCloses:
         windows = []
         for version, use in self._manifest.contracts.items():
             if use.flag_key == flag_key and use.offsets:
-                first = min(self.arrival(topic, first) for topic, (first, _) in use.offsets.items())
-                windows.append((first, self.contracts[version].window_us))
+                first_close = min(self.arrival(topic, first_offset) for topic, (first_offset, _) in use.offsets.items())
+                windows.append((first_close, self.contracts[version].window_us))
         inherited = self._manifest.inherited
         if inherited is None:
             return closes_of(self._closes, windows)
@@ -80,7 +80,7 @@ class PastCloses:
     def arrivals(
         self, events: Iterable[AuditedEvent], stored_versions: Mapping[tuple[str, int], str]
     ) -> dict[int, list[AuditedEvent]]:
-        """Return the events by the number of the first close that had read them.
+        """Return the events by the index of the first close that had read them.
 
         `stored_versions` has the contract version of each event in the lake, by topic and offset. If several versions
         were in use around an offset, the event gets the stored version.
@@ -98,23 +98,25 @@ class PastCloses:
 
 
 def compare_units(
-    rows: ScratchTables, partition: int, history: PastCloses, starts: Mapping[str, int], report: AuditReport
+    tables: ScratchTables, partition: int, history: PastCloses, start_offsets: Mapping[str, int], report: AuditReport
 ) -> None:
     """Join the events of each unit, and compare the result with the tables and segments.
 
-    `starts` are the offsets from which the topics were read. A unit is left out if the lake has earlier records of it,
-    or if some of its rows were removed.
+    `start_offsets` are the offsets from which the topics were read. A unit is left out if the lake has earlier records
+    of it, or if some of its rows were removed.
     """
-    for flag_key, units in groupby(_read_units(rows), key=lambda unit: unit[0]):
+    for flag_key, units in groupby(_read_units(tables), key=lambda unit: unit[0]):
         closes = history.closes_of(flag_key)
-        has_grown = len({close.longest_window for close in closes if close.longest_window}) > 1
+        have_windows_grown = len({close.longest_window for close in closes if close.longest_window}) > 1
         for _, unit_rows in units:
             stored_versions = {
                 position(row): intern(row["contract_version"])
                 for table in ("events", "unjoined", "segments")
                 for row in unit_rows[table]
             }
-            if unit_rows["removed_units"] or any(offset < starts.get(topic, 0) for topic, offset in stored_versions):
+            if unit_rows["removed_units"] or any(
+                offset < start_offsets.get(topic, 0) for topic, offset in stored_versions
+            ):
                 report.count("facts", "units left out")
                 continue
             legacy_results.allow_numbers(unit_rows)
@@ -123,17 +125,16 @@ def compare_units(
             )
             # The metric windows were made longer. By then the worker may have discarded its record of a closed window,
             # and so have given an unjoined event another reason than the audit does.
-            if has_grown:
-                joined.unjoined, unit_rows["unjoined"] = map(
-                    _as_outside_window, (joined.unjoined, unit_rows["unjoined"])
-                )
+            if have_windows_grown:
+                joined.unjoined = _as_outside_window(joined.unjoined)
+                unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
             legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], history.contracts)
             legacy_results.allow_order(joined.facts, joined.events, unit_rows["facts"], history.contracts)
             legacy_results.allow_shares(joined.facts, joined.events, unit_rows["facts"], history.contracts)
             for table in _KEYS:
                 expected = history.retained_rows(flag_key, table, getattr(joined, table))
                 stored = history.retained_rows(flag_key, table, unit_rows[table])
-                _compare(table, expected, stored, partition, report)
+                _compare_rows(table, expected, stored, partition, report)
             report.count("open", "compared", len(still_open))
             for event in still_open:
                 if (event.topic, event.offset) not in stored_versions:
@@ -141,6 +142,7 @@ def compare_units(
 
 
 def _as_outside_window(unjoined: RowList) -> PackedRows:
+    """Return the unjoined rows with the reason `no_exposure` replaced by `outside_window`."""
     rows = PackedRows()
     for row in unjoined:
         rows.append(row | {"reason": "outside_window"} if row["reason"] == "no_exposure" else row)
@@ -150,7 +152,8 @@ def _as_outside_window(unjoined: RowList) -> PackedRows:
 def _read_units(rows: ScratchTables) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield each unit's flag key, and its rows by table. The rows of `records` are `AuditedEvent` objects."""
     streams = [_read_sorted_by_unit(rows, table) for table in _QUERIES]
-    for (flag_key, _), unit_rows in groupby(merge(*streams, key=itemgetter(0)), key=itemgetter(0)):
+    sorted_rows = merge(*streams, key=itemgetter(0))  # item 0 is the pair of flag key and unit ID
+    for (flag_key, _), unit_rows in groupby(sorted_rows, key=itemgetter(0)):
         tables: dict[str, Any] = {table: [] if table in {"records", "facts"} else PackedRows() for table in _QUERIES}
         for _, table, row in unit_rows:
             tables[table].append(row)
@@ -163,16 +166,18 @@ def _read_sorted_by_unit(rows: ScratchTables, table: str) -> Iterator[tuple[tupl
         columns = {name: _to_python(batch.column(name)) for name in batch.schema.names}
         units = zip(columns["flag_key"], columns["unit_id"], strict=True)
         for unit, cells in zip(units, zip(*columns.values(), strict=True), strict=True):
-            yield unit, table, AuditedEvent(*cells) if table == "records" else dict(zip(columns, cells, strict=True))
+            row = AuditedEvent(*cells) if table == "records" else dict(zip(columns, cells, strict=True))
+            yield unit, table, row
 
 
 def _to_python(column: pa.Array) -> list[Any]:
-    """Return the values: times as µs, maps as dictionaries."""
+    """Convert an Arrow column to a list, with times as µs and maps as dictionaries."""
     if pa.types.is_timestamp(column.type):
         return column.cast(pa.int64()).to_pylist()  # type: ignore[no-any-return]
     if pa.types.is_string(column.type):  # equal strings share one object, to save memory
-        coded = column.dictionary_encode(null_encoding="encode")
-        return [*map(coded.dictionary.to_pylist().__getitem__, coded.indices.to_numpy().tolist())]
+        encoded = column.dictionary_encode(null_encoding="encode")
+        distinct_strings = encoded.dictionary.to_pylist()
+        return [distinct_strings[index] for index in encoded.indices.to_numpy().tolist()]
     if pa.types.is_map(column.type):  # several times as fast as its own `to_pylist`
         ends = column.offsets.to_pylist()
         keys = _to_python(column.keys)
@@ -181,25 +186,31 @@ def _to_python(column: pa.Array) -> list[Any]:
     return column.to_pylist()  # type: ignore[no-any-return]
 
 
-def _compare(table: str, expected: RowList, stored: Iterable[TableRow], partition: int, report: AuditReport) -> None:
-    """Compare the rows of one unit in one table."""
+def _compare_rows(
+    table: str, expected: RowList, stored: Iterable[TableRow], partition: int, report: AuditReport
+) -> None:
+    """Compare one unit's stored rows of a table with the expected rows; report extra, different and missing rows."""
     key_of = _KEYS[table]
-    missing = {key_of(row): index for index, row in enumerate(expected)}
-    seen = set()
-    report.count(table, "compared", len(missing))
+    unmatched_indexes = {key_of(row): index for index, row in enumerate(expected)}
+    seen_keys = set()
+    report.count(table, "compared", len(unmatched_indexes))
     for row in stored:
         key = key_of(row)
-        index = missing.pop(key, None)
+        index = unmatched_indexes.pop(key, None)
         if index is None:
-            report.add_fault(table, "doubled" if key in seen else "extra", _describe_key(key, partition))
+            report.add_fault(table, "doubled" if key in seen_keys else "extra", _describe_key(key, partition))
         elif row != (expected_row := expected[index]) and (differences := [*_differences(row, expected_row)]):
             report.add_fault(table, "different", f"{_describe_key(key, partition)}: {'; '.join(differences)}")
-        seen.add(key)
-    for key in missing:
+        seen_keys.add(key)
+    for key in unmatched_indexes:
         report.add_fault(table, "missing", _describe_key(key, partition))
 
 
 def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
+    """Describe each column in which a stored row differs from the expected row.
+
+    Rounding errors, pseudonyms of forgotten IDs, and known differences of earlier versions are ignored.
+    """
     for name, expected in expected_row.items():
         actual = row[name]
         if name in {"trace_id", "settings"} and actual is None:  # earlier versions ignored the field
@@ -224,8 +235,10 @@ def _abbreviate(value: object) -> str:
 
 
 def _describe_key(key: tuple[Any, ...], partition: int) -> str:
+    """Describe a row by its key: topic and offset for an event, or flag, unit, variation and start for a fact."""
     if len(key) == len(("topic", "offset")):
-        return f"{key[0]} [{partition}] offset {key[1]}"
+        topic, offset = key
+        return f"{topic} [{partition}] offset {offset}"
     flag_key, unit_id, variation, start = key
     return (
         f"partition {partition}: {flag_key}, unit {_abbreviate(unit_id)}, {variation}, window of {format_time(start)}"

@@ -1,4 +1,4 @@
-"""Finds the commands that settle a dead letter, and the others of its kind.
+"""Suggests the `evidence dlq` commands that replay or dismiss a dead letter, and all letters with the same problem.
 
 A correction is suggested only if the worker's own validator accepts the corrected record.
 """
@@ -48,7 +48,7 @@ class Advice(NamedTuple):
     command: str
 
 
-class _Step(NamedTuple):
+class _ReplayOption(NamedTuple):
     """One option of `evidence dlq replay`, and what it assumes."""
 
     option: str
@@ -57,7 +57,7 @@ class _Step(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Adviser:
+class DeadLetterAdviser:
     """Advises on the dead letters of one kind of event, by the current flag files."""
 
     settings: Settings
@@ -65,14 +65,20 @@ class Adviser:
     kind: Kind
 
     def advise(self, letter: DeadLetter) -> list[Advice]:
-        """Return at least one command, the most likely first."""
-        selection = _selection(letter)
+        """Return the commands that could resolve a dead letter and all like it, the most likely first.
+
+        These are replays with corrections that make the record valid, and a plain replay after a change of the flag
+        files or settings. If neither can help, the advice is to dismiss the letters.
+        """
+        selection = _selection_options(letter)
         if letter.reason in _NO_REPLAY:
             return [Advice(_NO_REPLAY[letter.reason], _command("dismiss", *selection))]
 
-        selection += ["--variation", str(letter.variation)] if _names_variation(letter) else []
+        if _selects_by_variation(letter):
+            selection += ["--variation", str(letter.variation)]
+        repairs = [] if letter.cut else [*self._repairs(letter, [])]  # a truncated record cannot be replayed
         advice = []
-        for steps in [] if letter.cut else [*self._repairs(letter, [])][:_MAX_ALTERNATIVES]:
+        for steps in repairs[:_MAX_ALTERNATIVES]:
             assumptions = " and ".join(step.assumption for step in steps)
             options = [word for step in steps for word in (step.option, step.value)]
             when = f"If {assumptions}" if steps else "The record is valid now. To replay all of its kind"
@@ -84,72 +90,85 @@ class Adviser:
             when = _REPLAY_FIRST[letter.reason].format(flag=letter.flag, variation=letter.variation)
             advice.append(Advice(when, _command("replay", *selection)))
         when = "Only the service can send these events again. After you have fixed it, hide them"
-        return advice or [Advice(when, _command("dismiss", *_selection(letter)))]
+        return advice or [Advice(when, _command("dismiss", *_selection_options(letter)))]
 
-    def _repairs(self, letter: DeadLetter, steps: list[_Step]) -> Iterator[list[_Step]]:
-        """Yield each way to continue `steps` until the record is valid."""
+    def _repairs(self, letter: DeadLetter, steps: list[_ReplayOption]) -> Iterator[list[_ReplayOption]]:
+        """Yield each list of corrections that begins with `steps` and makes the record valid.
+
+        The search is recursive: apply the corrections so far, validate the record, and try each fix for its first
+        fault.
+        """
         correction = self._correction(steps)
         corrected = correction.apply(letter, self.kind)
         record = Record(0, letter.timestamp_us // 1_000, 0, corrected.key, corrected.value, replay_headers(corrected))
         verdict = RecordValidator(self.book, self.settings.max_value_bytes, MAX_TIME).validate(self.kind, record, 0)
 
         if not isinstance(verdict, RecordRefusal):
-            ahead = (verdict.event.timestamp or letter.timestamp_us) - min(letter.timestamp_us, letter.failed_at_us)
+            event_time = verdict.event.timestamp or letter.timestamp_us
+            ahead = event_time - min(letter.timestamp_us, letter.failed_at_us)
             if letter.reason == "future_timestamp" or ahead > self.settings.max_future:
-                steps = [*steps, _Step("--shift", suggest_shift(ahead), "the service's clock was ahead by this much")]
+                steps = [
+                    *steps,
+                    _ReplayOption("--shift", suggest_shift(ahead), "the service's clock was ahead by this much"),
+                ]
             yield steps
         elif len(steps) < _MAX_CORRECTIONS:
             fields = RecordCorrection(book=self.book).fields_of(corrected, self.kind)
-            for step in self._steps(verdict, _Sent(fields, extract_names(record, self.book).unit, letter.timestamp_us)):
+            sent = _SentRecord(fields, extract_names(record, self.book).unit, letter.timestamp_us)
+            for step in self._fixes_for(verdict, sent):
                 if step not in steps:
                     yield from self._repairs(letter, [*steps, step])
 
-    def _correction(self, steps: list[_Step]) -> RecordCorrection:
+    def _correction(self, steps: list[_ReplayOption]) -> RecordCorrection:
+        """Return the correction that `evidence dlq replay` would make with these options."""
         values = {option: [step.value for step in steps if step.option == option] for option in ("--set", "--rename")}
         zone = next((step.value for step in steps if step.option == "--zone"), None)
         return RecordCorrection.parse(values["--set"], None, self.book, values["--rename"], zone)
 
-    def _steps(self, refusal: RecordRefusal, sent: "_Sent") -> Iterator[_Step]:
+    def _fixes_for(self, refusal: RecordRefusal, sent: "_SentRecord") -> Iterator[_ReplayOption]:
         """Yield the corrections that may remove a record's first fault."""
-        name = wrong_field(refusal.details)
-        if name is None and refusal.reason == "schema_violation":  # a rule between fields
-            name = "variation" if sent.text("flagKey") or sent.text("experimentKey") else "flagKey"
-        if not sent.fields or name is None or name not in FIELD_READERS[self.kind]:
+        field_name = wrong_field(refusal.details)
+        if field_name is None and refusal.reason == "schema_violation":  # a rule between fields
+            field_name = "variation" if sent.text("flagKey") or sent.text("experimentKey") else "flagKey"
+        if not sent.fields or field_name is None or field_name not in FIELD_READERS[self.kind]:
             return
-        value = sent.text(name)
+        value = sent.text(field_name)
 
-        if name == "timestamp":
-            yield _timestamp_step(value, sent.published_at)
-        elif not value and (old := sent.misnamed(name, self.kind)):
-            yield _Step("--rename", f"{old}={name}", f"{old} is the {name}")
-        elif choices := self._choices(name, value, sent):
-            yield from (_Step("--set", f"{name}={choice}", _means(name, value, choice)) for choice in choices)
-        elif _is_optional(self.kind, name) and read_problems(refusal.details)[0]["type"] != "missing":
-            yield _Step("--set", f"{name}=", f"{name} can be left out")
+        if field_name == "timestamp":
+            yield _timestamp_fix(value, sent.published_at)
+        elif not value and (sent_name := sent.find_misnamed_field(field_name, self.kind)):
+            yield _ReplayOption("--rename", f"{sent_name}={field_name}", f"{sent_name} is the {field_name}")
+        elif choices := self._likely_values(field_name, value, sent):
+            yield from (
+                _ReplayOption("--set", f"{field_name}={choice}", _describe_assumption(field_name, value, choice))
+                for choice in choices
+            )
+        elif _is_optional(self.kind, field_name) and read_problems(refusal.details)[0]["type"] != "missing":
+            yield _ReplayOption("--set", f"{field_name}=", f"{field_name} can be left out")
 
-    def _choices(self, name: str, value: str, sent: "_Sent") -> list[str]:
-        """Return the values that a wrong or missing field may stand for."""
+    def _likely_values(self, field_name: str, value: str, sent: "_SentRecord") -> list[str]:
+        """Return the likely right values for a field, from the flag files. `value` is empty if the field is missing."""
         contract = self.book.flags.get(sent.text("flagKey")) or self.book.experiments.get(sent.text("experimentKey"))
         choices: Sequence[str | None] = ()
-        if name == "flagKey" and value:
+        if field_name == "flagKey" and value:
             choices = [closest_name(value, self.book.flags)]
-        elif name == "flagKey":
-            choices = [key for key, other in self.book.flags.items() if sent.text("variation") in other.variations]
-        elif name == "experimentKey":
+        elif field_name == "flagKey":
+            choices = [key for key, flag in self.book.flags.items() if sent.text("variation") in flag.variations]
+        elif field_name == "experimentKey":
             choices = [contract.experiment_key if contract else closest_name(value, self.book.experiments)]
-        elif name == "variation" and contract and value:
+        elif field_name == "variation" and contract and value:
             choices = _variations_like(value, contract)
-        elif name == "assignmentUnit" and contract:
+        elif field_name == "assignmentUnit" and contract:
             choices = [contract.unit]
-        elif name == "event":
+        elif field_name == "event":
             choices = _events_like(sent.fields, self.kind, [contract] if contract else [*self.book])
-        elif name == "severity":
+        elif field_name == "severity":
             choices = ["warning", "severe", "info"]
         return [choice for choice in choices if choice]
 
 
-class _Sent(NamedTuple):
-    """What a refused record says."""
+class _SentRecord(NamedTuple):
+    """The content of a refused record, as the service sent it."""
 
     fields: Mapping[str, Any]
     unit: str | None
@@ -158,35 +177,53 @@ class _Sent(NamedTuple):
 
     def text(self, name: str) -> str:
         """Return a field as text, under any of its spellings; empty if it is absent."""
-        values = (value for other, value in self.fields.items() if other.replace("_", "").lower() == name.lower())
+        values = (
+            value for sent_name, value in self.fields.items() if sent_name.replace("_", "").lower() == name.lower()
+        )
         return next((str(value) for value in values if value is not None), "")
 
-    def misnamed(self, name: str, kind: Kind) -> str | None:
+    def find_misnamed_field(self, name: str, kind: Kind) -> str | None:
         """Return the custom field that seems to hold a missing field: by its name, or because it equals the key."""
-        others = {other: value for other, value in self.fields.items() if other not in FIELD_READERS[kind] and value}
-        as_key = (other for other, value in others.items() if name == "unitId" and str(value) == self.unit)
-        return next(as_key, None) or closest_name(name, others)
+        custom_fields = {
+            custom_name: value
+            for custom_name, value in self.fields.items()
+            if custom_name not in FIELD_READERS[kind] and value
+        }
+        equal_to_key = (
+            custom_name for custom_name, value in custom_fields.items() if name == "unitId" and str(value) == self.unit
+        )
+        return next(equal_to_key, None) or closest_name(name, custom_fields)
 
 
-def _timestamp_step(value: str, published_at: int) -> _Step:
-    """Use the time of publication, unless a time without a zone is earlier, and no zone explains the difference."""
+def _timestamp_fix(value: str, published_at: int) -> _ReplayOption:
+    """Return the correction for an invalid timestamp: usually, to drop it and use the time of publication.
+
+    If the timestamp only lacks its zone, and the event was published later than any zone explains, assume UTC instead.
+    For example, a delay of 2 hours and 1 minute looks like a time zone, but a delay of 20 hours does not.
+    """
     with suppress(ValueError, OverflowError):
         stated = datetime.fromisoformat(value)
         delay = published_at - to_microseconds(stated.replace(tzinfo=UTC))
-        is_live = delay <= _MAX_ZONE_OFFSET and (delay + _PUBLISH_DELAY) % _ZONE_STEP <= 2 * _PUBLISH_DELAY
-        if stated.tzinfo is None and delay > 0 and not is_live:
-            return _Step("--zone", "UTC", "the times are in UTC")
-    return _Step("--set", "timestamp=", "the events were published when they happened")
+        is_near_zone_offset = (delay + _PUBLISH_DELAY) % _ZONE_STEP <= 2 * _PUBLISH_DELAY
+        is_explained_by_zone = delay <= _MAX_ZONE_OFFSET and is_near_zone_offset
+        if stated.tzinfo is None and delay > 0 and not is_explained_by_zone:
+            return _ReplayOption("--zone", "UTC", "the times are in UTC")
+    return _ReplayOption("--set", "timestamp=", "the events were published when they happened")
 
 
 def _variations_like(value: str, contract: Contract) -> list[str]:
-    """Return the variation with this model or a similar name, or else all variations."""
-    by_model = [name for name, route in contract.variations.items() if route.model_route == value]
-    return by_model or [*filter(None, [closest_name(value, contract.variations)])] or [*contract.variations]
+    """Return the variations that an unknown name may mean: those with this model, or a similar name, or all."""
+    if by_model := [name for name, route in contract.variations.items() if route.model_route == value]:
+        return by_model
+    similar_name = closest_name(value, contract.variations)
+    return [similar_name] if similar_name else [*contract.variations]
 
 
 def _events_like(fields: Mapping[str, Any], kind: Kind, contracts: list[Contract]) -> list[str]:
-    """Return the names of the outcomes whose metrics read one of these fields. Other kinds can have any name."""
+    """Return likely names for an event without one: the outcomes whose metrics read any of its fields.
+
+    An exposure or a guardrail may have any name, so it gets the name of its kind.
+    """
     if kind != "outcome":
         return [kind]
     metrics = [metric for contract in contracts for metric in contract.all_metrics if isinstance(metric, Metric)]
@@ -199,16 +236,21 @@ def _is_optional(kind: Kind, name: str) -> bool:
     return name not in (required - {"fallbackUsed"}) | {"flagKey", "variation"}
 
 
-def _means(name: str, value: str, choice: str) -> str:
+def _describe_assumption(name: str, value: str, choice: str) -> str:
+    """Return what setting a field to `choice` assumes, such as "treatment means candidate"."""
     return f"{value[:60]} means {choice}" if value else f"{name} is always {choice}"
 
 
-def _names_variation(letter: DeadLetter) -> bool:
-    return letter.reason == "unknown_variation" and bool(letter.variation) and "--at" not in _selection(letter)
+def _selects_by_variation(letter: DeadLetter) -> bool:
+    """Return whether the commands for a letter should also select by `--variation`."""
+    return letter.reason == "unknown_variation" and bool(letter.variation) and "--at" not in _selection_options(letter)
 
 
-def _selection(letter: DeadLetter) -> list[str]:
-    """Return the options that select the letters of the same kind, or this letter if its names cannot be typed."""
+def _selection_options(letter: DeadLetter) -> list[str]:
+    """Return the options that select all letters with this letter's reason, flag and wrong field.
+
+    If one of these names has unprintable characters, select only this letter, by its position.
+    """
     field = wrong_field(letter.details) if letter.reason == "schema_violation" else None
     if not all(name.isprintable() for name in (letter.flag, letter.variation, field) if name):
         return ["--at", letter.origin]

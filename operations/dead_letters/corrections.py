@@ -49,23 +49,26 @@ class RecordCorrection:
         zone: str | None = None,
     ) -> Self:
         """Parse --set, --shift, --rename and --zone. Raises SettingsError for an unknown field or invalid syntax."""
-        known = _EVENT_FIELDS | {metric.field for contract in book for metric in contract.fact_metrics if metric.field}
+        known_fields = _EVENT_FIELDS | {
+            metric.field for contract in book for metric in contract.fact_metrics if metric.field
+        }
         fields = {}
         for assignment in assignments:
             name, equals, value = assignment.partition("=")
             if not equals:
                 raise SettingsError(f"--set {assignment[:80]!r} has no value; write it as --set flagKey=route")
-            fields[_validate_field("--set", name, known)] = value
+            fields[_validate_field("--set", name, known_fields)] = value
 
-        names = {}
+        new_names = {}
         for rename in renames:
             old, _, new = rename.rpartition("=")
             if not old or not new:
                 raise SettingsError(f"--rename {rename[:80]!r} needs two names; write --rename conversationId=unitId")
-            names[old] = _validate_field("--rename", new, known)
-        return cls(fields, None if shift is None else _parse_shift(shift), book, names, _parse_zone(zone))
+            new_names[old] = _validate_field("--rename", new, known_fields)
+        return cls(fields, None if shift is None else _parse_shift(shift), book, new_names, _parse_zone(zone))
 
     def __bool__(self) -> bool:
+        """Return whether the correction changes anything."""
         return bool(self.fields or self.shift or self.renames or self.zone)
 
     def as_json(self) -> dict[str, Any]:
@@ -86,16 +89,20 @@ class RecordCorrection:
         return opened[0] if opened else {}
 
     def apply(self, letter: DeadLetter, kind: Kind) -> DeadLetter:
-        """Return the letter with its record unwrapped and corrected; unchanged if the record is not a JSON object."""
+        """Return the letter with a corrected record: without its envelope, and with the new names, values and time.
+
+        A header records the changes. The letter is unchanged if there is nothing to correct, or no JSON object.
+        """
         opened = self._unwrap(letter, kind) if self else None
         if opened is None:
             return letter
 
         event, envelope = opened
-        if envelope.event_id is not None and not standardize(kind, event)[0].get("eventId"):
+        if envelope.event_id is not None and not _standard_fields(kind, event).get("eventId"):
             event["eventId"] = envelope.event_id
 
-        changes = {new: event.pop(old) for old, new in self.renames.items() if old in event} | dict(self.fields)
+        renamed = {new: event.pop(old) for old, new in self.renames.items() if old in event}
+        changes = renamed | dict(self.fields)
         event = {name: value for name, value in event.items() if not _is_other_spelling(kind, name, value, changes)}
         event |= changes
         if self.zone:
@@ -116,7 +123,8 @@ class RecordCorrection:
         opened = self._unwrap(letter, kind)
         if opened is None:
             return {}
-        fields = opened[0] | standardize(kind, opened[0])[0]
+        event, _ = opened
+        fields = event | _standard_fields(kind, event)
         return {name: to_json(fields.get(name), inf_nan_mode="strings").decode() for name in self.fields}
 
     def _unwrap(self, letter: DeadLetter, kind: Kind) -> tuple[dict[str, Any], EnvelopeContent] | None:
@@ -124,9 +132,8 @@ class RecordCorrection:
         if letter.value is None or letter.cut is not None:
             return None
         with suppress(InvalidRecord, ValueError):
-            envelope = open_envelope(kind, letter.value, letter.original_headers, self.book) or EnvelopeContent(
-                letter.value
-            )
+            envelope = open_envelope(kind, letter.value, letter.original_headers, self.book)
+            envelope = envelope or EnvelopeContent(letter.value)
             event = from_json(envelope.text)
             if isinstance(event, dict):
                 return event, envelope
@@ -141,8 +148,9 @@ class RecordCorrection:
             for name, value in letter.original_headers
             if name == TIMESTAMP_HEADER
         ]
-        body_time = standardize(kind, event)[0].get("timestamp")
-        time = body_time or envelope.time or (header_times[-1] if header_times else format_time(letter.timestamp_us))
+        body_time = _standard_fields(kind, event).get("timestamp")
+        record_time = header_times[-1] if header_times else format_time(letter.timestamp_us)
+        time = body_time or envelope.time or record_time
         try:
             return format_time(parse_time(str(time)) + (self.shift or 0), "microseconds")
         except ValueError:
@@ -161,17 +169,23 @@ def _validate_field(option: str, name: str, known: Collection[str]) -> str:
     return name
 
 
+def _standard_fields(kind: Kind, event: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an event's fields under their standard names, as the worker reads them."""
+    return standardize(kind, event)[0]
+
+
 def _is_other_spelling(kind: Kind, name: str, value: Any, changed: Collection[str]) -> bool:  # noqa: ANN401 - any JSON
     """Return whether a field is an alias of a changed field, as `flag_key` is of `flagKey`."""
     if name in _EVENT_FIELDS or name in changed:
         return False
-    alone = standardize(kind, {name: value})[0]
-    defaults = standardize(kind, {})[0]
-    return any(alone.get(target) != defaults.get(target) for target in changed)
+    # The field is an alias if an event with only this field gets a value in one of the changed fields.
+    with_field = _standard_fields(kind, {name: value})
+    without_field = _standard_fields(kind, {})
+    return any(with_field.get(target) != without_field.get(target) for target in changed)
 
 
 def _with_zone(event: Mapping[str, Any], zone: ZoneInfo) -> dict[str, str]:
-    """Return the event's timestamp with the zone, under the name that it was sent with; nothing if it has a zone."""
+    """Return `{field name: timestamp with the zone}` for a timestamp without a zone; otherwise an empty dict."""
     for name, value in event.items():
         with suppress(TypeError, ValueError):
             if name.lower() == "timestamp" and (time := datetime.fromisoformat(value)).tzinfo is None:

@@ -114,16 +114,20 @@ class ReplayJudge:
         """
         events = self._decode(letters, now)
         decisions = []
-        for number, (letter, fate) in enumerate(zip(letters, self._fates(letters), strict=True)):
+        for index, (letter, fate) in enumerate(zip(letters, self._fates(letters), strict=True)):
             decision = ReplayDecision("sent")
             if letter.origin not in sent:
-                decision = self._decide_by_lake(letter, fate) or self._decide_by_content(letter, events[number], now)
+                decision = self._decide_by_lake(letter, fate) or self._decide_by_content(letter, events[index], now)
             if fate in _UNJOINED_FATES and decision.code in {"send", "sent"}:
                 self.replaced.append(letter)
             decisions.append(decision)
         return decisions
 
     def _decide_by_lake(self, letter: DeadLetter, fate: str) -> ReplayDecision | None:
+        """Return the decision not to replay a letter, if the lake already has its event or has removed it; else None.
+
+        An unjoined event may still be replayed if there is a correction.
+        """
         if fate in _NEVER_SENT_FATES or (fate in _UNJOINED_FATES and not self._correction):
             return ReplayDecision(fate)
         if self._mentions_forgotten(letter):
@@ -131,6 +135,7 @@ class ReplayJudge:
         return None
 
     def _decide_by_content(self, letter: DeadLetter, event: _ValidEvent | RecordRefusal, now: int) -> ReplayDecision:
+        """Decide by the decoded record: send it, unless it is truncated, refused again, deleted or in the future."""
         if letter.cut is not None:
             return ReplayDecision("truncated")
         if isinstance(event, RecordRefusal):
@@ -158,6 +163,7 @@ class ReplayJudge:
         )
 
     def _fates(self, letters: Sequence[DeadLetter]) -> list[str]:
+        """Return what became of each letter's record in the lake, such as `joined` or `late`; see decisions.sql."""
         positions = {name: [getattr(letter, name) for letter in letters] for name in POSITION_COLUMNS}
 
         def query_fates(connection: duckdb.DuckDBPyConnection) -> list[str]:
@@ -171,9 +177,10 @@ class ReplayJudge:
         """Decode each letter's record as a worker would now. Return the results by the letter's index."""
         results: dict[int, _ValidEvent | RecordRefusal] = {}
         for topic, kind in self._kinds.items():
+            # The letter's index serves as the record's offset, so that the results can be matched to the letters.
             records = [
-                Record(number, _published_at(letter) // 1_000, 0, letter.key, letter.value, replay_headers(letter))
-                for number, letter in enumerate(letters)
+                Record(index, _published_at(letter) // 1_000, 0, letter.key, letter.value, replay_headers(letter))
+                for index, letter in enumerate(letters)
                 if letter.topic == topic
             ]
             decoded = self._decoder.decode(kind, topic, records, now)
@@ -182,13 +189,13 @@ class ReplayJudge:
             for events in (decoded.events, decoded.unit_events):
                 partitions = murmur2_partition(events["unit_id"], self._partitions)
                 are_deleted = self._suppression.are_forgotten(events) | self._suppression.are_expired(events)
-                valid = map(
+                valid_events = map(
                     _ValidEvent,
                     partitions.tolist(),
                     to_microseconds(events["event_time"]).tolist(),
                     are_deleted.tolist(),
                 )
-                results.update(zip(events["offset"].to_pylist(), valid, strict=True))
+                results.update(zip(events["offset"].to_pylist(), valid_events, strict=True))
         return results
 
 
@@ -205,11 +212,13 @@ def replay_headers(letter: DeadLetter) -> list[Header]:
 
 
 def suggest_shift(ahead: int) -> str:
-    """Return the shift that corrects a clock which is `ahead` µs fast. Most wrong clocks are off by whole hours."""
+    """Return the `--shift` that corrects a clock which is `ahead` µs fast: `-2h` for 119 minutes, `-7m` for 7."""
     minutes = max(1, round(ahead / 60_000_000))
     hours = round(minutes / 60)
-    return f"-{hours}h" if hours and abs(minutes - 60 * hours) <= _PUBLISH_DELAY_MINUTES else f"-{minutes}m"
+    is_whole_hours = hours > 0 and abs(minutes - 60 * hours) <= _PUBLISH_DELAY_MINUTES
+    return f"-{hours}h" if is_whole_hours else f"-{minutes}m"
 
 
 def _published_at(letter: DeadLetter) -> int:
+    """Return when the record was published: its Kafka timestamp, or its refusal if that is earlier."""
     return min(letter.timestamp_us, letter.failed_at_us)  # the producer's clock may be ahead

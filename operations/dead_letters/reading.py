@@ -44,6 +44,7 @@ class DeadLetterFilter:
                 raise SettingsError(f"{origin[:80]!r} is not the position of a record; write it as outcomes/5/17")
 
     def matches(self, letter: DeadLetter) -> bool:
+        """Return whether a letter meets every criterion that is set."""
         return (
             (not self.reasons or letter.reason in self.reasons)
             and (not self.flags or letter.flag in self.flags)
@@ -59,9 +60,9 @@ def parse_time_or_age(text: str | None, now: int) -> int | None:
     """Return a time in µs, given as RFC 3339 or as its age, such as `2h`; SettingsError for other text."""
     if text is None:
         return None
-    for read in (parse_time, lambda age: now - parse_duration(age)):
+    for parse in (parse_time, lambda age: now - parse_duration(age)):
         try:
-            return read(text)
+            return parse(text)
         except ValueError:
             continue
     raise SettingsError(f"{text[:80]!r} is not a time; write 2026-06-07T10:15:30Z, or an age such as 2h")
@@ -102,21 +103,21 @@ def read_letters(  # noqa: PLR0913 - what to read, and from where
             raise TopicsUnfit(f"the topic {topic} does not exist; run: evidence topics create")
         for partition, (first, end) in available.items():
             # A record from partition N has its dead letter in partition N of the dead-letter topic.
-            is_named = any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins)
-            if is_named or former or not chosen.origins:
+            has_chosen_origin = any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins)
+            if has_chosen_origin or former or not chosen.origins:
                 start = first if starts is None else max(first, starts.get((topic, partition), end))
                 spans[topic, partition] = OffsetSpan(start, end)
 
     done = 0
     total = sum(end - first for first, end in spans.values())
-    seen = set[str]()
+    seen_origins = set[str]()
     for topic, _, records in reader.read(spans):
         for record in records:
             letter = DeadLetter.from_record(record.key, record.value, record.headers)
-            if letter is None or letter.origin in seen:
+            if letter is None or letter.origin in seen_origins:
                 continue
             if letter.topic + DLQ_SUFFIX == topic or letter.topic in former:
-                seen.add(letter.origin)
+                seen_origins.add(letter.origin)
                 if chosen.matches(letter):
                     yield letter
         done += len(records)

@@ -81,24 +81,26 @@ class ReplayLedger:
         self._batch_number = 0
 
     def read_sent(self, find: Callable[[EndOffsets], AbstractSet[str]], *, settle: bool) -> set[str]:
-        """Return all letters that were ever sent.
+        """Load the ledger, and return the positions of all letters that were ever sent.
 
-        For an unfinished batch, `find` searches the topics from the given offsets for replayed records. With `settle`,
-        the result is written to the ledger. Raises DamagedFile if a ledger file was changed.
+        Also fills `entries` and `dismissed`. For an unfinished batch, `find` searches the topics from the given offsets
+        for replayed records. With `settle`, the result is written to the ledger. Raises DamagedFile if a ledger file
+        was changed.
         """
         names = self._storage.list("replays")
         sent = set[str]()
         for name in names:
             if not name.endswith(_BEGUN):
                 continue
-            done = name.removesuffix(_BEGUN) + _DONE
+            done_name = name.removesuffix(_BEGUN) + _DONE
             self._batch_number = int(name.removesuffix(_BEGUN).rpartition("/")[2])
             begun = self._read(name)
-            if done in names:
-                letters = set(self._read(done).letters)
+            if done_name in names:
+                letters = set(self._read(done_name).letters)
             else:
                 letters = set(begun.letters)
-                letters &= find(begun.ends or {}) if letters else letters
+                if letters:
+                    letters &= find(begun.ends or {})
                 if settle:
                     self.finish(letters)
             self.entries.append(LedgerEntry(begun.at, begun.action, len(letters), begun.changed))
@@ -129,8 +131,9 @@ class ReplayLedger:
         self._write(_BEGUN, _LedgerFile([], {}, self._replay_id, "restore" if undo else "dismiss", at))
         self.finish(letters)
 
-    def _write(self, step: str, content: _LedgerFile) -> None:
-        if not self._storage.create_once(f"replays/{self._batch_number:09d}{step}", msgspec.json.encode(content)):
+    def _write(self, suffix: str, content: _LedgerFile) -> None:
+        """Create the current batch's `begun` or `done` file. Raises EvidenceError if another replay was first."""
+        if not self._storage.create_once(f"replays/{self._batch_number:09d}{suffix}", msgspec.json.encode(content)):
             raise EvidenceError("another replay is running on this lake; run this again when it has ended")
 
     def _read(self, name: str) -> _LedgerFile:
@@ -151,6 +154,7 @@ class ReplaySummary:
         self._examples: dict[tuple[DecisionCode, str], str] = {}
 
     def add(self, letter: DeadLetter, decision: ReplayDecision) -> None:
+        """Count a decision, and keep an example. After 100 groups, new problems count as "other problems"."""
         key = decision.code, decision.problem
         if key not in self.letters and len(self.letters) >= _MAX_GROUPS:
             key = decision.code, "other problems"
@@ -163,6 +167,7 @@ class ReplaySummary:
         return any(code not in RESOLVED_CODES for code, _ in self.letters)
 
     def as_json(self, *, dry_run: bool) -> dict[str, Any]:
+        """Return the counts, ordered by decision and then by size."""
         order = [*DECISION_MEANINGS]
         groups = sorted(self.letters, key=lambda group: (order.index(group[0]), -self.letters[group]))
         decisions = [
@@ -187,14 +192,13 @@ class ReplaySummary:
         for group in self.as_json(dry_run=dry_run)["decisions"]:
             code = group["decision"]
             problem = group["problem"]
-            action = {"send": "would be sent" if dry_run else "sent"}.get(
-                code, "skipped" if code in RESOLVED_CODES else "not sent"
-            )
-            why = (
-                f"{DECISION_MEANINGS[code]}: {shorten(safe_text(problem), _MAX_PROBLEM_LENGTH)}"
-                if problem
-                else DECISION_MEANINGS[code]
-            )
+            if code == "send":
+                action = "would be sent" if dry_run else "sent"
+            else:
+                action = "skipped" if code in RESOLVED_CODES else "not sent"
+            why = DECISION_MEANINGS[code]
+            if problem:
+                why += f": {shorten(safe_text(problem), _MAX_PROBLEM_LENGTH)}"
             style = "" if code in RESOLVED_CODES else "bold"
             table.add_row(f"{group['letters']:,}", action, Text(why), Text(safe_text(group["example"])), style=style)
         return table
@@ -224,17 +228,17 @@ def replay_letters(  # noqa: PLR0913 - one argument for each step
         decisions = decide(batch, sent, clock())
         for letter, decision in zip(batch, decisions, strict=True):
             summary.add(letter, decision)
-        chosen = [pair for pair in zip(batch, decisions, strict=True) if pair[1].code == "send"]
-        if chosen and outbox is not None:
-            origins = [letter.origin for letter, _ in chosen]
+        to_send = [
+            (letter, decision) for letter, decision in zip(batch, decisions, strict=True) if decision.code == "send"
+        ]
+        if to_send and outbox is not None:
+            origins = [letter.origin for letter, _ in to_send]
             ledger.begin(origins, ends, clock(), changed)
-            now = clock() // 1_000
-            for letter, (_, _, partition) in chosen:
-                outbox.send(
-                    OutgoingRecord(
-                        successor(letter.topic), partition, letter.key, letter.value, replay_headers(letter), now
-                    )
-                )
+            now_ms = clock() // 1_000
+            for letter, decision in to_send:
+                topic = successor(letter.topic)
+                headers = replay_headers(letter)
+                outbox.send(OutgoingRecord(topic, decision.partition, letter.key, letter.value, headers, now_ms))
             deadline = time.monotonic() + _ACK_TIMEOUT_S
             outbox.flush(lambda: time.monotonic() >= deadline)  # noqa: B023 - it is called before the next batch
             ledger.finish(origins)
@@ -247,7 +251,8 @@ def find_replayed(reader: TopicReader, ends: EndOffsets) -> AbstractSet[str]:
     spans = {}
     for topic, by_partition in ends.items():
         for partition, (first, end) in reader.spans(topic).items():
-            spans[topic, partition] = OffsetSpan(min(max(first, by_partition.get(partition, first)), end), end)
+            start = max(first, by_partition.get(partition, first))
+            spans[topic, partition] = OffsetSpan(min(start, end), end)
     return {
         (value or b"").decode(errors="replace")
         for _, _, records in reader.read(spans)
@@ -258,6 +263,7 @@ def find_replayed(reader: TopicReader, ends: EndOffsets) -> AbstractSet[str]:
 
 
 def _batches(letters: Iterable[DeadLetter]) -> Iterator[Sequence[DeadLetter]]:
+    """Split the letters into batches of at most 10,000 letters, or about 64 MB."""
     batch: list[DeadLetter] = []
     size = 0
     for letter in letters:

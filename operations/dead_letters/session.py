@@ -98,6 +98,7 @@ class ReplaySession:
         return ReplayJudge(self._settings, self._correction.book, partitions, self._correction)
 
     def _letters_to_replay(self, ledger: ReplayLedger) -> Iterator[DeadLetter]:
+        """Yield the selected letters that are not dismissed, and to which the correction applies."""
         for letter in self._letters():
             if letter.origin not in ledger.dismissed and self._correction.applies_to(letter, self._kinds[letter.topic]):
                 yield letter
@@ -106,7 +107,7 @@ class ReplaySession:
         return self._correction.apply(letter, self._kinds[letter.topic])
 
     def _remove_originals(self, letters: Iterable[DeadLetter]) -> None:
-        """Remove the unjoined rows of records that were corrected."""
+        """Remove the unjoined rows of records that were replayed with a correction, so that no event counts twice."""
         offsets = defaultdict[PartitionLog, list[int]](list)
         for letter in letters:
             offsets[PartitionLog(letter.generation, letter.topic, letter.partition)].append(letter.offset)

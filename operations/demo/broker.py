@@ -44,8 +44,8 @@ def embedded_broker(log: Path | None = None, port: int = 0) -> Iterator[str]:
             finally:
                 process.kill()  # it has nothing to save
                 process.wait()
-        last = log.read_text(errors="replace").splitlines()[-1:] or ["no output"]
-        raise KafkaUnavailable(f"the embedded broker does not start: {last[0]}; {_USE_KAFKA}")
+        log_lines = log.read_text(errors="replace").splitlines() or ["no output"]
+        raise KafkaUnavailable(f"the embedded broker does not start: {log_lines[-1]}; {_USE_KAFKA}")
 
 
 def broker_program() -> str:
@@ -68,6 +68,7 @@ def free_port() -> int:
 
 
 def _await_ready(process: subprocess.Popen[bytes], bootstrap: str) -> bool:
+    """Wait until the broker answers. Return False if its process exits or the timeout passes first."""
     deadline = time.monotonic() + _START_TIMEOUT_S
     while process.poll() is None and time.monotonic() < deadline:
         with suppress(KafkaUnavailable):

@@ -105,7 +105,7 @@ class DemoReport:
 
 
 @dataclass(frozen=True, slots=True)
-class _Part:
+class _TrafficPart:
     """A version of the flag file, and the messages that a worker reads under it."""
 
     contract: Contract
@@ -157,7 +157,7 @@ def contract_for(example: str, today: date) -> str:
     return _DATE.sub(lambda match: (date.fromisoformat(match[1]) + shift).isoformat(), example)
 
 
-def _split_traffic(home: Path, now_us: int, traffic: PlantedTraffic) -> list[_Part]:
+def _split_traffic(home: Path, now_us: int, traffic: PlantedTraffic) -> list[_TrafficPart]:
     """Divide the traffic into three parts, each for one worker process.
 
     The second part begins when the flag file raises the candidate's share. The third part includes the late records.
@@ -168,9 +168,9 @@ def _split_traffic(home: Path, now_us: int, traffic: PlantedTraffic) -> list[_Pa
     before = [message for message in traffic.first if message.timestamp_ms * 1_000 < ramp]
     after = [message for message in traffic.first if message.timestamp_ms * 1_000 >= ramp]
     return [
-        _Part(at_start, INTERNAL.start(now_us), before),
-        _Part(ramped, ramp, after),
-        _Part(ramped, None, traffic.second, ("--close-windows",)),  # this option skips the rollback rules
+        _TrafficPart(at_start, INTERNAL.start(now_us), before),
+        _TrafficPart(ramped, ramp, after),
+        _TrafficPart(ramped, None, traffic.second, ("--close-windows",)),  # this option skips the rollback rules
     ]
 
 
@@ -196,10 +196,10 @@ def _show_readout(home: Path, flag_key: str, now: datetime) -> None:
     console.print(f"\nThe same as a page: {file}", soft_wrap=True)
 
 
-def _run_parts(home: Path, parts: Sequence[_Part]) -> None:
+def _run_parts(home: Path, parts: Sequence[_TrafficPart]) -> None:
     """For each part, edit the flag file, publish the messages, and run a worker."""
     with ExitStack() as running:
-        with _step("start a Kafka broker"):
+        with _progress_step("start a Kafka broker"):
             bootstrap = running.enter_context(embedded_broker(home / "broker.log"))
         settings = Settings(
             bootstrap_servers=bootstrap,
@@ -210,9 +210,9 @@ def _run_parts(home: Path, parts: Sequence[_Part]) -> None:
         for number, part in enumerate(parts, 1):
             if part.edited_at is not None:
                 _edit_flag_file(home / "lake", part.contract, part.edited_at)
-            with _step(f"publish part {number}: {len(part.messages):,} events"):
+            with _progress_step(f"publish part {number}: {len(part.messages):,} events"):
                 _publish(settings, part.messages)
-            with _step(f"run the worker on part {number}"):
+            with _progress_step(f"run the worker on part {number}"):
                 _run_worker(settings, f"demo-{number}", home / f"worker-{number}.log", part.worker_options)
 
 
@@ -276,7 +276,7 @@ def _run_worker(settings: Settings, group: str, log: Path, options: Sequence[str
 
 
 @contextmanager
-def _step(name: str) -> Iterator[None]:
+def _progress_step(name: str) -> Iterator[None]:
     """Show on a terminal what is running, and then how long it took."""
     console = Console(stderr=True, highlight=False)
     start = time.monotonic()
@@ -289,7 +289,7 @@ def _step(name: str) -> Iterator[None]:
 
 
 def compare_with_planted(lake: Path, flag_key: str, planted: PlantedCounts) -> DemoReport:
-    """Compare the lake with what was planted."""
+    """Query the lake's facts, record fates and resolved shares, and return them beside the planted counts."""
     with closing(connect(lake)) as connection:
 
         def counts(query: str) -> Counter[tuple[str, str]]:
@@ -305,7 +305,7 @@ def compare_with_planted(lake: Path, flag_key: str, planted: PlantedCounts) -> D
 
 
 def render(report: DemoReport, lake: Path) -> None:
-    """Print the report in at most 100 columns."""
+    """Print the demo's report: the resolved shares, and the facts and records found beside those planted."""
     console = Console(highlight=False, soft_wrap=True)
 
     def print_line(name: str, numbers: Iterable[str], note: str = "", style: str = "none") -> None:
@@ -325,8 +325,9 @@ def render(report: DemoReport, lake: Path) -> None:
     )
     print_line("Resolved conversations", variations, style="bold")
     print_line("  true share", (f"{RESOLVED[name]:.1%}" for name in variations))
-    print_line("  all units, as assigned", (f"{report.resolved[name][0]:.1%}" for name in variations))
-    print_line("  clean units only", (f"{report.resolved[name][1]:.1%}" for name in variations), "misleading")
+    assigned_shares, clean_shares = zip(*(report.resolved[name] for name in variations), strict=True)
+    print_line("  all units, as assigned", (f"{share:.1%}" for share in assigned_shares))
+    print_line("  clean units only", (f"{share:.1%}" for share in clean_shares), "misleading")
     console.print(
         "\nThe candidate's model times out on hard conversations, and control's model answers. These units are\n"
         "not clean. Without them the worse variation seems to win, so compare all units as they were assigned.\n"
@@ -336,7 +337,8 @@ def render(report: DemoReport, lake: Path) -> None:
         actual = [report.actual.facts[name, mark] for name in variations]
         print_counts(mark, actual, sum(planted.facts[name, mark] for name in variations), _MEANINGS[mark])
     print_line("\nRecords", ("found", "planted"), style="bold")
-    for (fate, name), number in sorted(planted.records.items(), key=lambda entry: (entry[0][0], -entry[1])):
+    for fate, name in sorted(planted.records, key=lambda key: (key[0], -planted.records[key])):  # by fate, then size
+        number = planted.records[fate, name]
         note = _MEANINGS.get("by_unit" if fate == "by_unit" else name, "")
         print_counts(f"{fate.replace('_', ' '):<9} {name}", [report.actual.records[fate, name]], number, note)
     console.print(f'\nQuery the lake:\n  export EVIDENCE_LAKE={lake}\n  {_command_path()} query "{_QUERY}"\n')

@@ -27,6 +27,9 @@ ARTICLE_UNIT: Final = "conv_98271"
 _SECOND: Final = 1_000_000
 _SECOND_PART: Final = 6 * HOUR  # the traffic is published in two parts; the second part covers these last hours
 _MAX_DURATION: Final = 5 * HOUR  # the maximum time from a conversation's start to its outcome
+_FOLLOW_UP_SHARE: Final = 0.35  # of questions that are followed by another question
+_OUTCOME_SHARE: Final = 0.9  # of conversations that have an outcome
+_GUARDRAIL_SHARE: Final = 0.04  # of conversations that have a guardrail event
 _JITTER: Final = 30 * _SECOND
 
 
@@ -60,7 +63,7 @@ def generate_traffic(
     `contract` is the example flag: variations `control` and `candidate`, one outcome event, windows of 24 h.
     """
     script = _Script(rng, now_us, contract, partitions)
-    _article(script)
+    _manual_example(script)
     for share, story in STORIES:
         for _ in range(max(1, round(share * events))):
             story(script)
@@ -94,7 +97,7 @@ class _Script:
 
     def __init__(self, rng: random.Random, now_us: int, contract: Contract, partitions: int) -> None:
         self.rng = rng
-        self.bodies = EventFactory(rng, contract, WORSE)
+        self.factory = EventFactory(rng, contract, WORSE)
         self.now = now_us
         self.begin = CANARY.start(now_us)  # before the canary, only employees are exposed
         self.second_part = now_us - _SECOND_PART
@@ -112,7 +115,7 @@ class _Script:
         """
         while True:
             unit = f"conv_{self.rng.randrange(100_000, 1_000_000)}"
-            if unit not in self._units and (any_unit or not self.bodies.fallback(unit, "candidate")):
+            if unit not in self._units and (any_unit or not self.factory.fallback(unit, "candidate")):
                 self._units.add(unit)
                 return unit
 
@@ -121,35 +124,44 @@ class _Script:
         return "candidate" if self.rng.random() < share_at(at, self.now) else "control"
 
     def time_between(self, start: int, end: int) -> int:
+        """Return a random time in this range, in whole milliseconds."""
         return self.rng.randrange(start, end) // 1_000 * 1_000
 
     def time_after(self, at: int, minutes: float) -> int:
         """Return a random time after `at`. The delay has a median of `minutes`, and is at most three hours."""
-        spread = min(self.rng.lognormvariate(math.log(minutes), 0.7), 180.0)
-        return at + max(1_000, int(spread * MINUTE) // 1_000 * 1_000)
+        delay_minutes = min(self.rng.lognormvariate(math.log(minutes), 0.7), 180.0)
+        return at + max(1_000, int(delay_minutes * MINUTE) // 1_000 * 1_000)
 
     def expect_fact(self, variation: str, *marks: str) -> None:
+        """Count one more expected fact of a variation, with these marks."""
         self._facts.update((variation, mark) for mark in ("facts", *marks))
 
     def start_conversation(
         self, *marks: str, latest: int | None = None, any_unit: bool = False, **changes: object
     ) -> _Conversation:
-        """Send the exposures of a new unit, the first with `changes`, and expect a fact with these marks."""
-        start = self.time_between(self.begin, self.end - _MAX_DURATION if latest is None else latest)
-        return self.expose(
-            _Conversation(self.new_unit(any_unit=any_unit), self.draw_variation(start), start), *marks, **changes
-        )
+        """Send the exposures of a new unit at a random time up to `latest`, and expect a fact with these marks.
+
+        `changes` overrides fields of the first exposure.
+        """
+        if latest is None:
+            latest = self.end - _MAX_DURATION
+        start = self.time_between(self.begin, latest)
+        conversation = _Conversation(self.new_unit(any_unit=any_unit), self.draw_variation(start), start)
+        return self.expose(conversation, *marks, **changes)
 
     def expose(self, conversation: _Conversation, *marks: str, **changes: object) -> _Conversation:
-        """Send exposures of a given conversation, as `start_conversation` does for a new unit."""
-        fallback = self.bodies.fallback(conversation.unit, conversation.variation)
+        """Send one or more exposures of a conversation, and expect a fact with these marks.
+
+        `changes` overrides fields of the first exposure. Returns the conversation with the time of its last exposure.
+        """
+        fallback = self.factory.fallback(conversation.unit, conversation.variation)
         next_at = conversation.at
         while True:
-            body = self.bodies.exposure(conversation.unit, conversation.variation, next_at)
+            body = self.factory.exposure(conversation.unit, conversation.variation, next_at)
             self.send("exposure", conversation.unit, body | fallback | changes, next_at)
             at = min(next_at, self.end)
             changes = {}
-            if self.rng.random() > 0.35:  # noqa: PLR2004  # the probability of another question
+            if self.rng.random() > _FOLLOW_UP_SHARE:
                 break
             next_at = at + self.time_between(30 * _SECOND, 10 * MINUTE)
         self.expect_fact(conversation.variation, *marks, *(["fallback_contaminated"] if fallback else []))
@@ -158,12 +170,15 @@ class _Script:
 
     def finish(self, conversation: _Conversation) -> None:
         """Send what follows the exposures: usually an outcome, rarely a guardrail event."""
-        if self.rng.random() < 0.9:  # noqa: PLR2004
+        if self.rng.random() < _OUTCOME_SHARE:
             self.send_outcome(conversation)
-        if self.rng.random() < 0.04:  # noqa: PLR2004
+        if self.rng.random() < _GUARDRAIL_SHARE:
             at = self.time_after(conversation.at, 1)
             self.send(
-                "guardrail", conversation.unit, self.bodies.guardrail(conversation.unit, conversation.variation, at), at
+                "guardrail",
+                conversation.unit,
+                self.factory.guardrail(conversation.unit, conversation.variation, at),
+                at,
             )
 
     def send_outcome(
@@ -176,16 +191,19 @@ class _Script:
         partition: int = ANY_PARTITION,
         **changes: object,
     ) -> None:
-        """Send an outcome, some minutes later unless `at` is given."""
+        """Send an outcome with its expected fate, some minutes after the last exposure unless `at` is given.
+
+        `held_back` delays it until the second part of the traffic. `changes` overrides its fields.
+        """
         at = self.time_after(conversation.at, 6) if at is None else at
-        body = self.bodies.outcome(conversation.unit, conversation.variation, at) | changes
+        body = self.factory.outcome(conversation.unit, conversation.variation, at) | changes
         self.send("outcome", conversation.unit, body, at, fate, held_back=held_back, partition=partition)
 
     def send_lone_exposure(self, fate: str, **changes: object) -> None:
         """Send an exposure of a unit that has no other event."""
         unit = self.new_unit()
         at = self.time_between(self.begin, self.end)
-        self.send("exposure", unit, self.bodies.exposure(unit, self.draw_variation(at), at) | changes, at, fate)
+        self.send("exposure", unit, self.factory.exposure(unit, self.draw_variation(at), at) | changes, at, fate)
 
     def send(  # noqa: PLR0913  # one argument per field of the message
         self,
@@ -198,7 +216,7 @@ class _Script:
         held_back: bool = False,
         partition: int = ANY_PARTITION,
     ) -> None:
-        """Send a message, unless its time is in the future."""
+        """Add a message with its expected fate and a slightly delayed arrival, unless its time is in the future."""
         if at > self.end:
             return
         value = body if body is None or isinstance(body, bytes) else encode(body)
@@ -222,31 +240,33 @@ class _Script:
         return PlantedTraffic(first, second, PlantedCounts(self._facts, records))
 
 
-def _article(script: _Script) -> None:
-    # The example conversation in the manual. Its outcome has no timestamp, so the Kafka record's time is used.
+def _manual_example(script: _Script) -> None:
+    """Send the manual's example conversation. Its outcome has no timestamp, so the Kafka record's time is used."""
     at = (script.end - 40 * HOUR) // _SECOND * _SECOND
-    script.send("exposure", ARTICLE_UNIT, script.bodies.exposure(ARTICLE_UNIT, "candidate", at), at)
+    script.send("exposure", ARTICLE_UNIT, script.factory.exposure(ARTICLE_UNIT, "candidate", at), at)
     values = {"resolvedWithoutEscalation": True, "humanCorrection": False, "latencyMs": 1840, "estimatedCost": 0.014}
-    outcome = script.bodies.outcome(ARTICLE_UNIT, "candidate", at) | values
+    outcome = script.factory.outcome(ARTICLE_UNIT, "candidate", at) | values
     del outcome["timestamp"]
     script.send("outcome", ARTICLE_UNIT, outcome, at + 4 * MINUTE)
     script.expect_fact("candidate")
 
 
 def _tickets(script: _Script) -> None:
-    # The ticket system reports which conversations were opened again. It does not know the flag.
+    """Send the ticket system's events for the conversations that were opened again. They name no flag."""
     for conversation in script.conversations.values():
         at = script.time_after(conversation.at, 90)
-        if (reopened := script.bodies.ticket_event(conversation.unit, conversation.variation, at)) is not None:
+        if (reopened := script.factory.ticket_event(conversation.unit, conversation.variation, at)) is not None:
             script.send("outcome", conversation.unit, reopened, at, "by_unit")
 
 
 def _employee(script: _Script) -> None:
+    """Send an employee's conversation from before the canary."""
     at = script.time_between(INTERNAL.start(script.now), script.begin - _MAX_DURATION)
     script.finish(script.expose(_Conversation(script.new_unit(), script.draw_variation(at), at)))
 
 
 def _returning(script: _Script) -> None:
+    """Send two conversations of one unit, more than a day apart, so that they get a metric window each."""
     conversation = script.start_conversation(latest=script.end - 2 * DAY)
     script.finish(conversation)
     again = conversation.at + script.time_between(DAY + MINUTE, 2 * DAY - 2 * _MAX_DURATION)
@@ -254,28 +274,33 @@ def _returning(script: _Script) -> None:
 
 
 def _truncated_json(script: _Script) -> None:
+    """Send a conversation whose outcome is cut off in the middle."""
     conversation = script.start_conversation()
     at = script.time_after(conversation.at, 6)
-    whole = encode(script.bodies.outcome(conversation.unit, conversation.variation, at))
+    whole = encode(script.factory.outcome(conversation.unit, conversation.variation, at))
     script.send("outcome", conversation.unit, whole[: len(whole) // 2], at, "not_json")
 
 
 def _tombstone(script: _Script) -> None:
+    """Send a conversation whose outcome has a key but no value."""
     conversation = script.start_conversation()
     script.send("outcome", conversation.unit, None, script.time_after(conversation.at, 6), "tombstone")
 
 
 def _future_timestamp(script: _Script) -> None:
+    """Send a conversation whose outcome is dated a year ahead."""
     conversation = script.start_conversation()
     script.send_outcome(conversation, "future_timestamp", timestamp=format_time(conversation.at + 365 * DAY))
 
 
 def _variation_mismatch(script: _Script) -> None:
+    """Send a conversation whose outcome names the other variation."""
     conversation = script.start_conversation("variation_mismatch")
     script.send_outcome(conversation, variation=_other_variation(conversation.variation))
 
 
 def _crossover(script: _Script) -> None:
+    """Expose one unit to both variations, about an hour apart."""
     conversation = script.start_conversation("crossover", latest=script.end - 2 * _MAX_DURATION)
     later = _Conversation(
         conversation.unit, _other_variation(conversation.variation), script.time_after(conversation.at, 60)
@@ -284,15 +309,17 @@ def _crossover(script: _Script) -> None:
 
 
 def _late(script: _Script) -> None:
+    """Send an old conversation, and hold back its outcome until its metric window has closed."""
     script.send_outcome(
         script.start_conversation(latest=script.second_part - DAY - 2 * _MAX_DURATION), "late", held_back=True
     )
 
 
 def _duplicate(script: _Script) -> None:
+    """Send a conversation's outcome twice; half of the time without an event ID."""
     conversation = script.start_conversation()
     at = script.time_after(conversation.at, 6)
-    body = script.bodies.outcome(conversation.unit, conversation.variation, at)
+    body = script.factory.outcome(conversation.unit, conversation.variation, at)
     if script.rng.random() < 0.5:  # noqa: PLR2004
         del body["eventId"]
     script.send("outcome", conversation.unit, body, at)
@@ -300,11 +327,13 @@ def _duplicate(script: _Script) -> None:
 
 
 def _no_exposure(script: _Script) -> None:
+    """Send an outcome of a unit that was never exposed."""
     at = script.time_between(script.begin, script.end - _MAX_DURATION)
     script.send_outcome(_Conversation(script.new_unit(), script.draw_variation(at), at), "no_exposure", at=at)
 
 
 def _outside_window(script: _Script) -> None:
+    """Send a conversation whose outcome happens after its metric window of one day."""
     conversation = script.start_conversation(latest=script.end - DAY - 2 * _MAX_DURATION)
     script.send_outcome(
         conversation, "outside_window", at=conversation.at + DAY + script.time_between(MINUTE, _MAX_DURATION)
@@ -312,15 +341,16 @@ def _outside_window(script: _Script) -> None:
 
 
 def _wrong_partition(script: _Script) -> None:
+    """Send a conversation whose outcome is in the partition that CRC32 chooses, instead of murmur2."""
     while True:
         unit = script.new_unit()
-        wrong = crc32_partition(unit.encode(), script.partitions)
-        if wrong != murmur2_partition([unit], script.partitions)[0]:
+        wrong_partition = crc32_partition(unit.encode(), script.partitions)
+        if wrong_partition != murmur2_partition([unit], script.partitions)[0]:
             break
     # Use a recent conversation, so that its metric window is still open when the rerouted outcome is read.
     start = script.time_between(script.second_part - 20 * HOUR, script.second_part - _MAX_DURATION)
     script.send_outcome(
-        script.expose(_Conversation(unit, script.draw_variation(start), start)), "rerouted", partition=wrong
+        script.expose(_Conversation(unit, script.draw_variation(start), start)), "rerouted", partition=wrong_partition
     )
 
 

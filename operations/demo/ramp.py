@@ -19,6 +19,7 @@ class RampStage:
     """The candidate's share of the units."""
 
     def start(self, now_us: int) -> int:
+        """Return when the stage began, in µs."""
         return now_us - self.hours_ago * HOUR
 
 
@@ -39,5 +40,6 @@ def with_ramp(flag_file: str, now_us: int, share: float) -> str:
     """Return the example flag's text with the times of these stages, and `share` as the candidate's allocation."""
     for stage in INTERNAL, CANARY, TEST:
         start = f"{to_datetime(stage.start(now_us)):%Y-%m-%dT%H:%M:%SZ}"
+        # Replace the time in a line such as `{state: ab, from: 2026-06-01T00:00:00Z}`.
         flag_file = re.sub(rf"(?<=state: {stage.state}, from: )[^}}]+", start, flag_file)
     return re.sub(r"(?<=allocation: ).+", f"{{control: {1 - share:g}, candidate: {share:g}}}", flag_file)

@@ -62,6 +62,11 @@ _UNSAFE_SHARE: Final = 0.01
 _LATENCY_FACTOR: Final = 3
 _HARMED_SEGMENT: Final = ("plan", "enterprise")
 _COST_FACTOR: Final = 1.5
+_MISHAP_SHARE: Final = 0.11  # the value of a proportion that should decrease, such as corrections by a person
+_OUTCOME_SHARE: Final = 0.8  # of live exposures that are followed by an outcome or a guardrail event
+_GUARDRAIL_SHARE: Final = 0.04  # of these events that are guardrail events
+_FAULT_SHARE: Final = 0.01  # of live events that have a fault
+_DUPLICATE_SHARE: Final = 0.002  # of live events that are published twice
 _POORLY_RESOLVED: Final = 0.3
 
 ANY_PARTITION: Final = -1
@@ -84,7 +89,7 @@ class EventFactory:
     """Builds the JSON bodies of one flag's events, with plausible values for its metrics."""
 
     def __init__(self, rng: random.Random, contract: Contract, candidate_quality: AnswerQuality = GOOD) -> None:
-        """Use the names and routes of the contract; `candidate_quality` applies to all variations but control."""
+        """Use the contract's names and routes. `candidate_quality` applies to all variations but control."""
         self._rng = rng
         self._candidate_quality = candidate_quality
         self.contract = contract
@@ -137,7 +142,12 @@ class EventFactory:
         return [self._outcome(event, unit, variation, at_us) for event in self._metrics]
 
     def _outcome(self, event: str, unit: str, variation: str, at_us: int) -> dict[str, Any]:
-        values = {m.field: self._value(m, unit, variation) for m in self._metrics.get(event, ()) if m.field}
+        """Return an outcome of this name, with a random value for each metric that reads it."""
+        values = {
+            metric.field: self._value(metric, unit, variation)
+            for metric in self._metrics.get(event, ())
+            if metric.field
+        }
         return self._event(event, unit, variation, at_us) | values
 
     def ticket_event(self, unit: str, variation: str, at_us: int) -> dict[str, Any] | None:
@@ -157,6 +167,7 @@ class EventFactory:
         return self._event("ai_guardrail", unit, variation, at_us) | issue
 
     def _event(self, event: str, unit: str, variation: str, at_us: int) -> dict[str, Any]:
+        """Return the fields that all events of the flag have."""
         return {
             "event": event,
             "eventId": f"{self._rng.getrandbits(64):016x}",
@@ -170,12 +181,13 @@ class EventFactory:
         return GOOD if variation == self.contract.control else self._candidate_quality
 
     def _value(self, metric: Metric, unit: str, variation: str) -> bool | float:
+        """Return a random value that suits the metric: a success, a rare mishap, a latency or a cost."""
         rng = self._rng
         quality = self._quality(variation)
         if metric.kind != "quantile" and metric.goal == "increase":
             return rng.random() < (_HARD_RESOLVED if _traits(unit).is_hard else quality.easy_resolved)
         if metric.kind == "proportion":
-            return rng.random() < 0.11  # noqa: PLR2004
+            return rng.random() < _MISHAP_SHARE
         if metric.kind == "quantile" or metric.measured_in == "ms":
             return round(rng.lognormvariate(math.log(quality.latency_ms), 0.4))
         return round(rng.lognormvariate(math.log(quality.cost), 0.3), 4)
@@ -191,6 +203,7 @@ class _UnitTraits(NamedTuple):
 
 
 def _traits(unit: str) -> _UnitTraits:
+    """Return a unit's random properties. They are seeded by its ID, so they are the same in each call."""
     stable = random.Random(unit)  # noqa: S311  # not a secret
     locale = stable.choice(("en-GB", "en-US", "de-DE", "fr-FR", "ja-JP"))
     plan = stable.choice(("team", "team", "business", "enterprise"))
@@ -220,9 +233,11 @@ class LiveTraffic:
     def __init__(self, rng: random.Random, contracts: Iterable[Contract], harm: PlantedHarm | None = None) -> None:
         """Draw everything but the times from `rng`."""
         self._rng = rng
-        self._bodies = [EventFactory(rng, contract) for contract in contracts]
+        self._factories = [EventFactory(rng, contract) for contract in contracts]
         self._harm = harm
-        self._due: list[tuple[int, int, EventFactory, str, str]] = []  # time, tie-breaker, factory, unit, variation
+        self._planned_follow_ups: list[
+            tuple[int, int, EventFactory, str, str]
+        ] = []  # time, tie-breaker, factory, unit, variation
         self._count = 0
 
     def messages_at(self, now_us: int) -> Iterator[SyntheticMessage]:
@@ -232,73 +247,84 @@ class LiveTraffic:
         reopened ticket.
         """
         self._count += 1
-        if self._due and self._due[0][0] <= now_us:
-            _, _, bodies, unit, variation = heapq.heappop(self._due)
-            kind, body = self._result(bodies, unit, variation, now_us)
+        if self._planned_follow_ups and self._planned_follow_ups[0][0] <= now_us:
+            _, _, factory, unit, variation = heapq.heappop(self._planned_follow_ups)
+            kind, body = self._follow_up_event(factory, unit, variation, now_us)
         else:
-            bodies = self._rng.choice(self._bodies)
-            unit = f"{bodies.unit_name[:4]}_{self._rng.getrandbits(40):010x}"
-            variation = bodies.variation(unit)
+            factory = self._rng.choice(self._factories)
+            unit = f"{factory.unit_name[:4]}_{self._rng.getrandbits(40):010x}"
+            variation = factory.variation(unit)
             kind = "exposure"
-            body = self._exposure(bodies, unit, variation, now_us)
+            body = self._exposure(factory, unit, variation, now_us)
 
-        if self._harm_to(bodies, variation, now_us) == "silence":
+        if self._harm_to(factory, variation, now_us) == "silence":
             return
-        value = self._encode_with_fault(body, bodies) if self._rng.random() < 0.01 else encode(body)  # noqa: PLR2004
+        has_fault = self._rng.random() < _FAULT_SHARE
+        value = self._encode_with_fault(body, factory) if has_fault else encode(body)
         message = SyntheticMessage(kind, unit.encode(), value, now_us // 1_000)
         yield message
-        if self._rng.random() < 0.002:  # noqa: PLR2004
+        if self._rng.random() < _DUPLICATE_SHARE:
             yield message
-        if kind == "outcome" and (reopened := bodies.ticket_event(unit, variation, now_us)) is not None:
+        if kind == "outcome" and (reopened := factory.ticket_event(unit, variation, now_us)) is not None:
             yield SyntheticMessage(kind, unit.encode(), encode(reopened), now_us // 1_000)
 
-    def _harm_to(self, bodies: EventFactory, variation: str, at_us: int) -> HarmName | None:
+    def _harm_to(self, factory: EventFactory, variation: str, at_us: int) -> HarmName | None:
+        """Return the planted harm that affects a variation at this time, if any."""
         harm = self._harm
-        return harm.name if harm and variation != bodies.contract.control and at_us >= harm.begins_us else None
+        return harm.name if harm and variation != factory.contract.control and at_us >= harm.begins_us else None
 
-    def _exposure(self, bodies: EventFactory, unit: str, variation: str, now_us: int) -> dict[str, Any]:
+    def _exposure(self, factory: EventFactory, unit: str, variation: str, now_us: int) -> dict[str, Any]:
         """Return an exposure, and plan an outcome for most units whose call does not fail."""
-        harm = self._harm_to(bodies, variation, now_us)
-        body = bodies.exposure(unit, variation, now_us)
+        harm = self._harm_to(factory, variation, now_us)
+        body = factory.exposure(unit, variation, now_us)
         body["traceId"] = hashlib.blake2b(unit.encode(), digest_size=16).hexdigest()
         if harm == "failures" and self._rng.random() < _HARMED_SHARE:
             return body | {"failed": True}
         if harm == "fallbacks" and self._rng.random() < _HARMED_SHARE:
-            body |= bodies.fallback_fields()
-        if self._rng.random() < 0.8:  # noqa: PLR2004
-            due_at = now_us + int(min(self._rng.lognormvariate(math.log(20), 0.7), 300.0) * 1_000_000)
-            heapq.heappush(self._due, (due_at, self._count, bodies, unit, variation))
+            body |= factory.fallback_fields()
+        if self._rng.random() < _OUTCOME_SHARE:
+            delay_s = min(self._rng.lognormvariate(math.log(20), 0.7), 300.0)  # the median is 20 s
+            due_at = now_us + int(delay_s * 1_000_000)
+            heapq.heappush(self._planned_follow_ups, (due_at, self._count, factory, unit, variation))
         return body
 
-    def _result(self, bodies: EventFactory, unit: str, variation: str, now_us: int) -> tuple[str, dict[str, Any]]:
-        """Return an outcome, or rarely a guardrail event."""
-        harm = self._harm_to(bodies, variation, now_us)
+    def _follow_up_event(
+        self, factory: EventFactory, unit: str, variation: str, now_us: int
+    ) -> tuple[str, dict[str, Any]]:
+        """Return the kind and body of the event that follows an exposure: an outcome, or rarely a guardrail event.
+
+        Planted harm makes the outcome slower, dearer or worse, or adds severe guardrail events.
+        """
+        harm = self._harm_to(factory, variation, now_us)
         if harm == "unsafe" and self._rng.random() < _UNSAFE_SHARE:
-            severe = {"guardrail": _watched_guardrail(bodies.contract), "severity": "severe", "confirmed": True}
-            return "guardrail", bodies.guardrail(unit, variation, now_us) | severe
-        if self._rng.random() < 0.04:  # noqa: PLR2004
-            return "guardrail", bodies.guardrail(unit, variation, now_us)
-        body = bodies.outcome(unit, variation, now_us)
-        metrics = [(metric.field, metric) for metric in bodies.contract.fact_metrics if metric.field]
+            severe = {"guardrail": _watched_guardrail(factory.contract), "severity": "severe", "confirmed": True}
+            return "guardrail", factory.guardrail(unit, variation, now_us) | severe
+        if self._rng.random() < _GUARDRAIL_SHARE:
+            return "guardrail", factory.guardrail(unit, variation, now_us)
+        body = factory.outcome(unit, variation, now_us)
+        metrics = [(metric.field, metric) for metric in factory.contract.fact_metrics if metric.field]
         metrics = [(field, metric) for field, metric in metrics if field in body]
         if harm == "latency":
             body |= {field: _LATENCY_FACTOR * body[field] for field, metric in metrics if metric.kind == "quantile"}
         if harm == "cost":
             costs = [field for field, metric in metrics if metric.kind == "mean" and metric.goal == "decrease"]
             body |= {field: round(_COST_FACTOR * body[field], 4) for field in costs}
-        if harm == "quality" or (
-            harm == "segment" and _traits(unit).attributes[_HARMED_SEGMENT[0]] == _HARMED_SEGMENT[1]
-        ):
-            good = [field for field, metric in metrics if metric.kind == "proportion" and metric.goal == "increase"]
-            body |= {field: self._rng.random() < _POORLY_RESOLVED for field in good}
+        attribute, harmed_value = _HARMED_SEGMENT
+        is_in_harmed_segment = harm == "segment" and _traits(unit).attributes[attribute] == harmed_value
+        if harm == "quality" or is_in_harmed_segment:
+            success_fields = [
+                field for field, metric in metrics if metric.kind == "proportion" and metric.goal == "increase"
+            ]
+            body |= {field: self._rng.random() < _POORLY_RESOLVED for field in success_fields}
         return "outcome", body
 
-    def _encode_with_fault(self, body: dict[str, Any], bodies: EventFactory) -> bytes:
+    def _encode_with_fault(self, body: dict[str, Any], factory: EventFactory) -> bytes:
+        """Return the event's JSON with one random fault: a wrong field, or cut off in the middle."""
         faults: tuple[dict[str, Any], ...] = (
             {"timestamp": "yesterday"},
             {"flagKey": body["flagKey"] + "_typo"},
             {"variation": "unheard_of"},
-            {"variation": self._rng.choice(bodies.assigned)},  # may differ from the assigned variation
+            {"variation": self._rng.choice(factory.assigned)},  # may differ from the assigned variation
             {"promptVersion": "next"} if "promptVersion" in body else {"value": "much"},
             {"fallbackUsed": True} if "fallbackUsed" in body else {"unitId": ""},
             {},

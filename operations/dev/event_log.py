@@ -39,7 +39,7 @@ class EventLog:
         """Yield a line for each new kind of event. A repeated refusal gets another line at 10, 100, … records."""
         batch = self._decoder.decode(kind, kind, records, now)
         for event in [*batch.events.to_pylist(), *batch.unit_events.to_pylist()]:
-            line = self._describe_exposure(event) if kind == "exposure" else self._describe_reading(kind, event)
+            line = self._describe_exposure(event) if kind == "exposure" else self._describe_metric_event(kind, event)
             if line not in self._described and event["event"] != HEARTBEAT_EVENT:
                 self._described.add(line)
                 yield line
@@ -47,11 +47,12 @@ class EventLog:
         for refusal in batch.refused:
             self._refusals[kind, refusal.message] += 1
             count = self._refusals[kind, refusal.message]
-            if str(count).rstrip("0") == "1":
+            if str(count).rstrip("0") == "1":  # 1, 10, 100, …
                 records_text = f"{count:,} {kind}{'s' if count > 1 else ''}"
                 yield f"Refused {records_text} ({refusal.reason}): {refusal.message}. {_FIXES[refusal.reason]}"
 
     def _describe_exposure(self, event: Mapping[str, Any]) -> str:
+        """Return a line about an exposure: its variation, and which model answered or why none did."""
         subject = f"{event['flag_key']}: exposures of {event['variation']}"
         if event["failed"] or event["cancelled"]:
             return f"{subject}, {'failed' if event['failed'] else 'cancelled'}."
@@ -64,7 +65,8 @@ class EventLog:
             return f"{subject}, answered by {model}. The flag file expects {route.model_route}."
         return f"{subject}, answered by {model or 'an unnamed model'}."
 
-    def _describe_reading(self, kind: Kind, event: Mapping[str, Any]) -> str:
+    def _describe_metric_event(self, kind: Kind, event: Mapping[str, Any]) -> str:
+        """Return a line about an outcome or guardrail: which metrics read it, and which of their fields it lacks."""
         name = event["guardrail"] or event["event"]
         subject = f"{event['flag_key'] or 'Without a flag'}: {kind} {name}"
         metrics = [metric for metric in self._metrics_of(event["flag_key"]) if metric.reads == kind]
@@ -77,11 +79,11 @@ class EventLog:
         # example, has no cost.
         fields = self._fields[subject]
         fields.update(dict(event["values"] or ()))
-        served = [metric.name for metric in readers if metric.field in fields]
+        metrics_with_value = [metric.name for metric in readers if metric.field in fields]
         lacking = [
             f"the field {metric.field} of the metric {metric.name}" for metric in readers if metric.field not in fields
         ]
-        line = f"{subject}, read by {join_names(served or ['no metric'])}."
+        line = f"{subject}, read by {join_names(metrics_with_value or ['no metric'])}."
         return f"{line} It lacks {join_names(lacking)}." if lacking else line
 
     def _metrics_of(self, flag_key: str) -> Iterator[Metric]:

@@ -28,6 +28,7 @@ class SampleRelease:
     """A service whose flag is in a flagd file of its own, so that the responder can really change it."""
 
     def __init__(self, contract: Contract, flagd_file: Path) -> None:
+        """Write the flagd file. Without a release plan it has the flag file's split; with a plan it serves control."""
         self._contract = contract
         self.flagd_file = flagd_file
         self._events = EventFactory(random.Random(), contract, _CANDIDATE)  # noqa: S311 - synthetic
@@ -45,7 +46,7 @@ class SampleRelease:
         self, clock: Callable[[], int], stop: threading.Event, show: Callable[[str], None]
     ) -> Iterator[SyntheticMessage]:
         """Yield the messages in real time, until stopped."""
-        for number, is_outage in enumerate(self._script(show)):
+        for number, is_outage in enumerate(self._outage_schedule(show)):
             if stop.wait(1 / _REQUESTS_PER_S):
                 return
             yield from self.request(f"sample_{number}", clock(), is_outage=is_outage)
@@ -65,7 +66,7 @@ class SampleRelease:
             for outcome in self._events.all_outcomes(unit, variation, now):
                 yield message("outcome", outcome)
 
-    def _script(self, show: Callable[[str], None]) -> Iterator[bool]:
+    def _outage_schedule(self, show: Callable[[str], None]) -> Iterator[bool]:
         """Yield for each request whether the candidates are down."""
         candidates = " and ".join(self._contract.candidates)
         if self._contract.plan is None:
@@ -91,24 +92,31 @@ class SampleRelease:
 
     @property
     def _test_share(self) -> float:
+        """The candidates' share of the units during the A/B test."""
         return round(1 - self._events.allocation[self._control], SHARE_DIGITS)
 
     def _internal_attribute(self, unit: str) -> dict[str, str | None]:
+        """Return the attribute that marks an internal user, for one unit in ten; otherwise an empty dict."""
         internal = self._contract.plan.internal_users if self._contract.plan else ()
         is_internal = random.Random(f"internal {unit}").random() < _INTERNAL_SHARE  # noqa: S311 - synthetic
         return {segment.attribute: segment.value for segment in internal[:1] if is_internal}
 
     def _candidate_share(self) -> float:
+        """Return the share of ordinary users to whom the flagd file now serves a candidate."""
         weights = self._weights({})
         candidate_weight = sum(weight for name, weight in weights if name != self._control)
         return candidate_weight / sum(weight for _, weight in weights)
 
     def _evaluate_flag(self, unit: str, attributes: Mapping[str, str]) -> str:
+        """Return the variation that the flagd file now gives a unit. The same split always gives the same result."""
         names, weights = zip(*self._weights(attributes), strict=True)
         return str(random.Random(f"bucket {unit}").choices(names, weights)[0])  # noqa: S311 - an assignment
 
     def _weights(self, attributes: Mapping[str, str]) -> list[tuple[str, int]]:
-        """Evaluate the targeting that the responder writes: rules by attribute, and then a split."""
+        """Return the variations, with weights, that the flagd file serves to a user with these attributes.
+
+        It understands only the targeting that the responder writes: rules by attribute, and then a split.
+        """
         flag = json.loads(self.flagd_file.read_bytes())["flags"][self._contract.flag_key]
         targeting = flag.get("targeting") or {"fractional": [(flag["defaultVariant"], 1)]}
         *rules, split = targeting.get("if", [targeting])

@@ -79,6 +79,7 @@ class DevSession:
                 self.stop.set()
 
     def _start(self) -> Settings:
+        """Start the broker, a worker, the pages and the responder, print their addresses, and return their settings."""
         home = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="evidence-dev-")))
         flags, book = self._find_flags(home)
         broker = self._cleanup.enter_context(
@@ -142,12 +143,14 @@ class DevSession:
         return home / "flags", ContractBook([_SAMPLE_FLAG.save(home / "flags", datetime.now(UTC))])
 
     def _play(self, sample: SampleRelease, settings: Settings) -> None:
+        """Publish the sample release's traffic in a background thread."""
         messages = sample.play(Clock().now, self.stop, self.show)
         topics: dict[str, str] = dict(zip(KINDS, settings.topics, strict=True))
         # Use a daemon thread. After Ctrl-C has stopped the broker, unsent messages would otherwise block the exit.
         threading.Thread(target=publish, args=(settings.librdkafka(), topics, messages), daemon=True).start()
 
     def _start_command(self, arguments: Sequence[str], variables: dict[str, str]) -> None:
+        """Start an `evidence` command as a child process, show its output, and kill it when the session ends."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(_FOREIGN_VARIABLES)}
         process = subprocess.Popen(  # noqa: S603 - our own command
             [sys.executable, "-P", "-m", "evidence_pipeline", *arguments],
@@ -163,6 +166,7 @@ class DevSession:
         self._outputs[arguments[0]] = self._threads.submit(self._forward_output, arguments[0], process.stdout or ())
 
     def _forward_output(self, command: str, lines: Iterable[str]) -> None:
+        """Show each line of a child process, prefixed with its command, unless the session is stopping."""
         for line in lines:
             if not self.stop.wait(WAIT_S):  # Ctrl-C also reaches the commands, which then complain about the broker
                 self.show(f"{command}: {line.rstrip()}")
@@ -195,6 +199,7 @@ def _to_record(message: Message) -> Record:
 
 
 def _has_page(port: int, path: str) -> bool:
+    """Return whether the local server answers this path with 200."""
     with closing(HTTPConnection("127.0.0.1", port, timeout=5)) as connection, suppress(OSError):
         connection.request("HEAD", path)
         return connection.getresponse().status == HTTPStatus.OK

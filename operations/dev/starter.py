@@ -82,7 +82,8 @@ class StarterFlag:
         """Write the flag file. Raises SettingsError if the flag already has a file."""
         file = directory / f"{quote(self.key, safe='').lstrip('.')}.yaml"
         contract = load_contract(self._text(now), str(file), is_new=True)
-        if existing := file if file.exists() else _find_flag_file(directory, self.key):
+        existing = file if file.exists() else _find_flag_file(directory, self.key)
+        if existing:
             raise SettingsError(f"{existing} already exists for this flag; edit it, or choose another flag key")
         save_flag_file(contract, overwrite=False)
         return contract
@@ -95,6 +96,7 @@ class StarterFlag:
         return Template(_SNIPPETS[language]).substitute(literals)
 
     def _text(self, now: datetime) -> str:
+        """Return the YAML of the flag file, with default metrics and rollback rules, and comments that explain them."""
         flag = {
             "key": self.key,
             "type": "string",
@@ -139,11 +141,13 @@ class StarterFlag:
 
 
 def _metric(event: str, field: str, **options: object) -> dict[str, Any]:
+    """Return a metric's entry for the flag file; by default, a mean that should decrease."""
     defaults = {"kind": "mean", "aggregate": "mean", "goal": "decrease"}
     return {"event": event, "field": field, **defaults, **options}
 
 
 def _find_flag_file(directory: Path, flag_key: str) -> str | None:
+    """Return the path of the file in the directory that defines this flag, if any."""
     with suppress(SettingsError, KeyError):
         return read_flag_files(directory).contracts.flags[flag_key].file
     return None

@@ -2,7 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -39,106 +39,143 @@ _TITLES: Final = {
 }
 
 
+class _ClockError(NamedTuple):
+    """A cause of wrong event times in one topic."""
+
+    finding_id: str
+    is_affected: Booleans
+    """For each event: whether this cause explains its time."""
+    problem: str
+
+
 def check_clocks(sample: TopicsSample) -> Iterator[CheckResult]:
-    """Compare event times with record times, and record times with this machine's clock."""
-    exposed = {(event.flag, unit): event.time for flag in sample.flags for unit, event in flag.first_exposures.items()}
+    """Report wrong clocks and time zones, by comparing event times with Kafka's timestamps and with our clock.
+
+    If the clocks are right, also check that outcomes come after their exposures.
+    """
+    exposure_times = {
+        (event.flag, unit): event.time for flag in sample.flags for unit, event in flag.first_exposures.items()
+    }
     details_by_finding = defaultdict[str, list[FindingDetail]](list)
     for topic in sample.topics:
-        for finding, detail in _wrong_clocks(topic, exposed, sample.now):
+        for finding, detail in _wrong_clocks(topic, exposure_times, sample.now):
             details_by_finding[finding].append(detail)
     for finding, details in details_by_finding.items():
         yield DoctorFinding(finding, _TITLES[finding], details)
     if not details_by_finding:
         for flag in sample.flags:
             yield from _check_order(flag)
-        if total := sum(len(topic.accepted) for topic in sample.topics):
+        if event_count := sum(len(topic.accepted) for topic in sample.topics):
             yield PassedCheck(
-                f"event times agree with the clocks of Kafka and of this machine ({count_of(total, 'event')})"
+                f"event times agree with the clocks of Kafka and of this machine ({count_of(event_count, 'event')})"
             )
 
 
 def _wrong_clocks(
-    topic: SampledTopic, exposed: Mapping[tuple[str, str], int], now: int
+    topic: SampledTopic, exposure_times: Mapping[tuple[str, str], int], now: int
 ) -> Iterator[tuple[str, FindingDetail]]:
     """Yield a finding ID and a detail for each time zone or wrong clock that explains errors in the event times."""
     # Skip records whose Kafka timestamp has the wrong time unit, since event times cannot be compared with it.
     events = [event for event in topic.accepted if _time_unit(event.sent) == "microseconds"]
     if not events:
         return
-    offset = _clock_offsets(events, None if topic.kind == "exposure" else exposed, now)
+    offsets = _clock_offsets(events, None if topic.kind == "exposure" else exposure_times, now)
 
-    def share_of(chosen: Booleans) -> SampleShare:
-        return SampleShare(int(chosen.sum()), len(events))
+    stuck_clock = _find_stuck_clock(events)
+    errors = [stuck_clock] if stuck_clock else [*_find_shifted_clocks(offsets)]
 
-    def describe(finding: str, chosen: Booleans, problem: str) -> tuple[str, FindingDetail]:
-        return finding, FindingDetail(
-            f"{topic.name}: {share_of(chosen)} events are {problem}", events[chosen.argmax()].position
-        )
+    for finding, is_affected, problem in errors:
+        text = f"{topic.name}: {_share_of(is_affected)} events are {problem}"
+        yield finding, FindingDetail(text, events[is_affected.argmax()].position)
 
-    # Look for many events with the same timestamp. Events without a flag are exempt, since a daily export may give them
-    # all the same time.
+
+def _find_stuck_clock(events: Sequence[SampledEvent]) -> _ClockError | None:
+    """Return an error if most events have the same event time, although they were sent minutes apart.
+
+    Events without a flag cannot cause it, since a daily export may give them all the same time.
+    """
     [(moment, count)] = Counter(event.time for event in events if event.flag).most_common(1) or [(0, 0)]
-    sent = [event.sent for event in events if event.time == moment]
-    if count >= max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * len(events)) and max(sent) - min(sent) > ZONE_TOLERANCE:
-        stuck = np.array([event.time == moment for event in events])
-        yield describe(
-            "clock_skew", stuck, f"dated at the same moment, {format_time(moment)}, but were sent one after the other"
-        )
-        return
-
-    half_hours = np.rint(offset / HALF_HOUR).astype(np.int64)
-    is_near = np.abs(offset - half_hours * HALF_HOUR) <= ZONE_TOLERANCE
-    unexplained = np.ones(len(events), np.bool_)
-    for zone in sorted(_ZONES.intersection(half_hours[is_near].tolist())):
-        in_zone = half_hours == zone
-        exact = share_of(in_zone & is_near)
-        if (
-            exact.matters
-            and exact.part >= MIN_AGREEING_SHARE * in_zone.sum()
-            and (zone > 0 or exact.part >= MIN_AGREEING_EVENTS)
-        ):
-            name = f"UTC{'+' if zone > 0 else '-'}{abs(zone) // 2}{':30' if zone % 2 else ''}"
-            yield describe(
-                "local_time_as_utc", in_zone & is_near, f"{_describe_offset(zone * HALF_HOUR)}: local time of {name}"
-            )
-            unexplained &= ~in_zone
-
-    ahead = unexplained & (offset > MAX_AHEAD)
-    behind = unexplained & (offset < -MAX_BEHIND)
-    if share_of(ahead).matters:
-        yield describe("clock_skew", ahead, _describe_offset(float(np.median(offset[ahead]))))
-    if behind.any():
-        steady = behind & (np.abs(offset - np.median(offset[behind])) <= MAX_SKEW_SPREAD)
-        if share_of(steady).matters and steady.sum() >= max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * behind.sum()):
-            yield describe("clock_skew", steady, f"always {_describe_offset(float(np.median(offset[steady])))}")
+    if count < max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * len(events)):
+        return None
+    sent_times = [event.sent for event in events if event.time == moment]
+    if max(sent_times) - min(sent_times) <= ZONE_TOLERANCE:
+        return None
+    is_stuck = np.array([event.time == moment for event in events])
+    problem = f"dated at the same moment, {format_time(moment)}, but were sent one after the other"
+    return _ClockError("clock_skew", is_stuck, problem)
 
 
-def _clock_offsets(events: Sequence[SampledEvent], exposed: Mapping[tuple[str, str], int] | None, now: int) -> Integers:
+def _find_shifted_clocks(offsets: Integers) -> Iterator[_ClockError]:
+    """Yield the errors that explain how far event times are ahead: first time zones, then fast and slow clocks.
+
+    For example, events that are 2 hours ahead, give or take 2 minutes, have the local time of UTC+2.
+    """
+    half_hours = np.rint(offsets / HALF_HOUR).astype(np.int64)
+    is_near_zone = np.abs(offsets - half_hours * HALF_HOUR) <= ZONE_TOLERANCE
+    is_unexplained = np.ones(len(offsets), np.bool_)
+    for zone in sorted(_ZONES.intersection(half_hours[is_near_zone].tolist())):
+        is_in_zone = half_hours == zone
+        exact = _share_of(is_in_zone & is_near_zone)
+        is_consistent = exact.part >= MIN_AGREEING_SHARE * is_in_zone.sum()
+        has_enough_events = zone > 0 or exact.part >= MIN_AGREEING_EVENTS  # a few events may just be delayed
+        if exact.matters and is_consistent and has_enough_events:
+            problem = f"{_describe_offset(zone * HALF_HOUR)}: local time of {_zone_name(zone)}"
+            yield _ClockError("local_time_as_utc", is_in_zone & is_near_zone, problem)
+            is_unexplained &= ~is_in_zone
+
+    is_ahead = is_unexplained & (offsets > MAX_AHEAD)
+    if _share_of(is_ahead).matters:
+        yield _ClockError("clock_skew", is_ahead, _describe_offset(float(np.median(offsets[is_ahead]))))
+
+    is_behind = is_unexplained & (offsets < -MAX_BEHIND)
+    if is_behind.any():
+        is_steady = is_behind & (np.abs(offsets - np.median(offsets[is_behind])) <= MAX_SKEW_SPREAD)
+        needed = max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * is_behind.sum())
+        if _share_of(is_steady).matters and is_steady.sum() >= needed:
+            problem = f"always {_describe_offset(float(np.median(offsets[is_steady])))}"
+            yield _ClockError("clock_skew", is_steady, problem)
+
+
+def _share_of(is_affected: Booleans) -> SampleShare:
+    return SampleShare(int(is_affected.sum()), len(is_affected))
+
+
+def _zone_name(half_hours: int) -> str:
+    """Return the name of a time zone, such as `UTC+5:30` for 11 half hours."""
+    sign = "+" if half_hours > 0 else "-"
+    minutes = ":30" if half_hours % 2 else ""
+    return f"UTC{sign}{abs(half_hours) // 2}{minutes}"
+
+
+def _clock_offsets(
+    events: Sequence[SampledEvent], exposure_times: Mapping[tuple[str, str], int] | None, now: int
+) -> Integers:
     """Estimate how far each event's timestamp is ahead of the true time, in µs.
 
     Exposures are published at once, but outcomes may be published hours later on purpose. So an outcome's timestamp
-    counts as too early only if it precedes the unit's exposure. `exposed` has the times of these exposures.
+    counts as too early only if it precedes the unit's exposure. `exposure_times` has the times of these exposures.
     """
-    time, sent = (np.array([getattr(event, name) for event in events]) for name in ("time", "sent"))
-    offset: Integers = time - sent
+    event_times = np.array([event.time for event in events])
+    record_times = np.array([event.sent for event in events])
+    offset: Integers = event_times - record_times
     # A Kafka timestamp in the future is itself from a fast clock. Estimate that clock's error from the newest record.
-    offset[sent > now + MAX_AHEAD] += sent.max() - now
-    if exposed is not None:
-        follows = time >= [exposed.get((event.flag, event.unit), 0) for event in events]
-        offset[follows] = offset[follows].clip(0)
+    offset[record_times > now + MAX_AHEAD] += record_times.max() - now
+    if exposure_times is not None:
+        is_after_exposure = event_times >= [exposure_times.get((event.flag, event.unit), 0) for event in events]
+        offset[is_after_exposure] = offset[is_after_exposure].clip(0)
     return offset
 
 
 def _check_order(flag: FlagSample) -> Iterator[CheckResult]:
-    """Check that units are exposed before their outcomes."""
+    """Report outcomes whose event time is before their unit's first exposure."""
     outcomes = [event for event in flag.outcomes if event.unit in flag.first_exposures]
     early = [event for event in outcomes if event.time < flag.first_exposures[event.unit].time - ALLOWED_EARLINESS]
     # Before the sample, the unit may have had another exposure, to which the outcome belongs.
     known_since = flag.topics.exposures.begins + flag.contract.window_us
     share = SampleShare(len(early), len(outcomes))
-    if share.matters and (
-        share.part >= MIN_AGREEING_SHARE * share.total or all(event.time >= known_since for event in early)
-    ):
+    are_most_early = share.part >= MIN_AGREEING_SHARE * share.total
+    are_certainly_early = all(event.time >= known_since for event in early)
+    if share.matters and (are_most_early or are_certainly_early):
         ahead = float(np.median([flag.first_exposures[event.unit].time - event.time for event in early]))
         summary = f"{flag.contract.flag_key}: {share} outcomes are from before their exposure."
         yield DoctorFinding(
@@ -147,7 +184,7 @@ def _check_order(flag: FlagSample) -> Iterator[CheckResult]:
 
 
 def wrong_time_unit(refused: SampledRefusal) -> str | None:
-    """Return what is wrong with the time of a refused record if it is in the wrong unit."""
+    """Describe the problem if a refused record's time is in the wrong unit, such as seconds; otherwise None."""
     if refused.timestamp is None:
         unit = _time_unit(refused.sent)
         return None if unit in {None, "milliseconds"} else f"the time of the Kafka record is in {unit}"

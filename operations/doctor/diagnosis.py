@@ -76,15 +76,18 @@ def diagnose(settings: Settings, records: int | None, since: str | None, seconds
     reader = KafkaReader(settings)
     with gc_disabled():
         starts = {} if start is None else offsets_since(settings, settings.topics, start)
-        extent = SampleLimits(records or DEFAULT_RECORDS, start, starts, seconds)
-        sample = take_sample(reader, settings, files.contracts, extent, now)
+        limits = SampleLimits(records or DEFAULT_RECORDS, start, starts, seconds)
+        sample = take_sample(reader, settings, files.contracts, limits, now)
         with suppress(KafkaError):  # the sample has the topics that cannot be read
             sample = replace(sample, lossy_settings=lossy_settings(settings, files.contracts))
         return run_checks(sample, files.errors)
 
 
 def run_checks(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) -> DoctorReport:
-    """Run every check. `wrong_files` has the errors of invalid flag files."""
+    """Run the checks of the topics, then those of each flag. `wrong_files` has the errors of invalid flag files.
+
+    A flag's results begin with its key. What one check has passed for a flag is joined into one line.
+    """
     results: list[CheckResult] = []
     if wrong_files:
         details = [FindingDetail(str(error)) for error in wrong_files]

@@ -26,7 +26,7 @@ _MAX_SHOWN: Final = 3
 
 
 def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
-    """Compare exposures with the flag file."""
+    """Report a flag's exposures that are excluded from the comparison, ran another route, or lack attributes."""
     contract = flag.contract
     exposures = filter_by_kind(flag.rows, "exposure")
     if not len(exposures):
@@ -53,19 +53,19 @@ def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
 
 def _exposures_by_mark(contract: Contract, exposures: pa.Table) -> Mapping[str, pa.Table]:
     """Group exposures by the marks, such as `route_drift`, that a fact with only that exposure would get."""
+    # Let the worker's own code build one fact from each exposure.
     indices = np.arange(len(exposures))
-    start = to_microseconds(exposures["event_time"])
+    window_starts = to_microseconds(exposures["event_time"])
     all_false = np.zeros(len(exposures), np.bool_)
-    facts = FactBuilder(
-        DictionaryColumn(np.zeros_like(indices), [contract]), start, start + contract.window_us, all_false
-    )
+    contracts = DictionaryColumn(np.zeros_like(indices), [contract])
+    facts = FactBuilder(contracts, window_starts, window_starts + contract.window_us, all_false)
     facts.add(exposures, indices, indices, all_false)
-    flags = facts.rows(slice(None), exposures, 0, 0)["flags"].combine_chunks()
+    marks_by_fact = facts.rows(slice(None), exposures, 0, 0)["flags"].combine_chunks()
 
-    row = pc.list_parent_indices(flags)
-    names = flags.flatten()
-    marks = ("assignment_unit_mismatch", "excluded_unit", "route_drift")
-    return {mark: exposures.take(row.filter(pc.equal(names, mark))) for mark in marks}
+    all_marks = marks_by_fact.flatten()
+    exposure_of_mark = pc.list_parent_indices(marks_by_fact)
+    wanted_marks = ("assignment_unit_mismatch", "excluded_unit", "route_drift")
+    return {mark: exposures.take(exposure_of_mark.filter(pc.equal(all_marks, mark))) for mark in wanted_marks}
 
 
 def _check_routes(contract: Contract, exposures: pa.Table, drifted: pa.Table) -> Iterator[DoctorFinding]:
@@ -98,23 +98,25 @@ def _answers_by_model(exposures: pa.Table, variation: str) -> Counter[str]:
 
 def _describe_drift(contract: Contract, drifted: pa.Table) -> Iterator[FindingDetail]:
     """Yield the routes that ran instead of the flag file's route, the most frequent first."""
-    ran = zip(*(drifted[name].to_pylist() for name in ("variation", *ROUTE_COLUMNS)), strict=True)
-    for (variation, *route), count in Counter[tuple[Any, ...]](ran).most_common(_MAX_SHOWN):
-        planned = contract.variations[variation]
+    routes = zip(*(drifted[name].to_pylist() for name in ("variation", *ROUTE_COLUMNS)), strict=True)
+    for (variation, *route), count in Counter[tuple[Any, ...]](routes).most_common(_MAX_SHOWN):
+        model, *_, settings = route
         reported = Route.reported(*route).parts
-        reported["model_route"] = ", ".join(filter(None, [route[0], *step_models(route[-1])]))
-        differing = [
-            f"{ROUTE_DIMENSIONS.get(name, name)} {reported[name]} in place of "
-            f"{planned.parts.get(name, ', '.join(planned.models))}"
-            for name in planned.drift(*route)
-        ]
-        yield FindingDetail(f"{variation}, {count_of(count, 'exposure')}: {', '.join(differing)}")
+        reported["model_route"] = ", ".join(filter(None, [model, *step_models(settings)]))
+
+        planned = contract.variations[variation]
+        differences = []
+        for part in planned.drift(*route):
+            planned_value = planned.parts.get(part, ", ".join(planned.models))
+            differences.append(f"{ROUTE_DIMENSIONS.get(part, part)} {reported[part]} in place of {planned_value}")
+        yield FindingDetail(f"{variation}, {count_of(count, 'exposure')}: {', '.join(differences)}")
 
 
 def _missing_attributes(contract: Contract, exposures: pa.Table) -> Iterator[FindingDetail]:
     """Yield the attributes of the flag file that no exposure has."""
-    known = {name for pairs in exposures["attributes"].drop_null().to_pylist() for name, _ in pairs}
+    sent_names = {name for pairs in exposures["attributes"].drop_null().to_pylist() for name, _ in pairs}
     for name in contract.attributes or ():
-        if name not in known:
-            alike = closest_name(name, known.difference(contract.attributes or ()))
-            yield FindingDetail(f"no exposure has {name}{f', but some have {alike}' if alike else ''}")
+        if name not in sent_names:
+            similar_name = closest_name(name, sent_names.difference(contract.attributes or ()))
+            hint = f", but some have {similar_name}" if similar_name else ""
+            yield FindingDetail(f"no exposure has {name}{hint}")

@@ -78,6 +78,7 @@ class SampleShare(NamedTuple):
 
     @property
     def complement(self) -> "SampleShare":
+        """The rest of the total: 988 of 1,000 for 12 of 1,000."""
         return SampleShare(self.total - self.part, self.total)
 
     @property
@@ -113,7 +114,8 @@ class DoctorReport:
         findings = [result for result in self.results if isinstance(result, DoctorFinding)]
         return sorted(findings, key=lambda finding: finding.explanation.severity)
 
-    def seen(self, kind: type[PassedCheck | NotChecked]) -> list[str]:
+    def texts_of(self, kind: type[PassedCheck | NotChecked]) -> list[str]:
+        """Return the texts of the checks that have passed, or of those that could not be decided."""
         return [result.seen for result in self.results if isinstance(result, kind)]
 
     def lines(self, width: int) -> Iterator[Text]:
@@ -121,7 +123,7 @@ class DoctorReport:
         yield from _wrap("read", "dim", _describe_sample(self.sample), width)
         yield Text()
         for label, style, kind in (("ok", "green", PassedCheck), ("unknown", "yellow", NotChecked)):
-            for seen in self.seen(kind):
+            for seen in self.texts_of(kind):
                 yield from _wrap(label, style, seen, width)
         for finding in self.findings:
             severity, why, fix = finding.explanation
@@ -136,10 +138,11 @@ class DoctorReport:
         severities = [finding.explanation.severity for finding in self.findings]
         if severities:
             counts = {severity: severities.count(severity) for severity in dict.fromkeys(severities)}
-            verdict = ", ".join(f"{count} {severity}{'s' * (count > 1)}" for severity, count in counts.items())
+            verdict = ", ".join(f"{count} {severity}{'s' if count > 1 else ''}" for severity, count in counts.items())
             yield Text(verdict, _STYLES[severities[0]])
         else:
-            yield Text(f"No problems found{' in what could be checked' * any(self.seen(NotChecked))}.", "green")
+            scope = " in what could be checked" if any(self.texts_of(NotChecked)) else ""
+            yield Text(f"No problems found{scope}.", "green")
 
     def as_json(self) -> Mapping[str, Any]:
         topics = [
@@ -161,12 +164,13 @@ class DoctorReport:
             "fine": not findings,
             "topics": topics,
             "findings": findings,
-            "ok": self.seen(PassedCheck),
-            "unknown": self.seen(NotChecked),
+            "ok": self.texts_of(PassedCheck),
+            "unknown": self.texts_of(NotChecked),
         }
 
 
 def _describe_sample(sample: TopicsSample) -> str:
+    """Return the number of records of each topic, and the time span in which they were sent, to the minute."""
     counts = ", ".join(f"{topic.records:,} {topic.name}" for topic in sample.topics)
     sent = [event.sent for topic in sample.topics for event in topic.events]
     if not sent:
@@ -178,4 +182,5 @@ def _describe_sample(sample: TopicsSample) -> str:
 def _wrap(label: str, style: str, text: str, width: int, text_style: str = "") -> Iterator[Text]:
     """Yield the text in indented lines of this width. The first line starts with the label."""
     for number, line in enumerate(textwrap.wrap(safe_text(text), width - _LABEL_WIDTH, break_on_hyphens=False)):
-        yield Text.assemble((("" if number else label).ljust(_LABEL_WIDTH), style), (line, text_style))
+        margin = label if number == 0 else ""
+        yield Text.assemble((margin.ljust(_LABEL_WIDTH), style), (line, text_style))

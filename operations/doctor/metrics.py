@@ -34,38 +34,43 @@ _MAX_SHOWN: Final = 3
 
 
 def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
-    """Check the metrics of a flag that has outcomes."""
+    """Check that the sampled events give each metric of a flag a value. Metrics from tables are skipped.
+
+    Only a metric's first problem is reported. A metric without any value is a problem only if its window has passed and
+    its event is not rare by nature.
+    """
     has_outcomes = flag.outcomes or (flag.exposures and flag.topics.outcomes.unit_events)
     if not has_outcomes or not flag.contract.all_metrics:
         return
-    age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
-    delays = _delays(flag)
+    sample_age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
+    delays = _outcome_delays(flag)
     details: list[FindingDetail] = []
-    unknown: list[str] = []
+    unchecked: list[str] = []
     for metric in flag.metrics:
         if metric.table:
             continue
         events = _events_for(metric, flag)
         problem = _check_flagless(metric, flag) or _check_conditions(metric, events)
-        events = [event for event in events if event.name != metric.event or _meets(metric, event)]
+        events = [event for event in events if event.name != metric.event or _meets_conditions(metric, event)]
         problem = problem or _check_ignored_field(metric, events) or _check_event_and_field(metric, events, flag)
-        values = [event for event in events if event.name == metric.event and metric.field in {None, *event.values}]
-        if not problem and values:
-            problem = _check_values(metric, values, delays)
+        events_with_value = [
+            event for event in events if event.name == metric.event and metric.field in {None, *event.values}
+        ]
+        if not problem and events_with_value:
+            problem = _check_values(metric, events_with_value, delays)
         elif not problem:
-            has = f" has {metric.field}" if metric.field else ""
-            is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None
-            is_rare |= bool(metric.where)
-            if age >= metric.window_us and not is_rare:
-                problem = f"no {metric.event}{has}"
+            has_field = f" has {metric.field}" if metric.field else ""
+            is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None or metric.where
+            if sample_age >= metric.window_us and not is_rare:
+                problem = f"no {metric.event}{has_field}"
             else:
-                unknown.append(f"whether {metric.name} can be read, as no {metric.event}{has or ' came'} yet")
+                unchecked.append(f"whether {metric.name} can be read, as no {metric.event}{has_field or ' came'} yet")
         if problem:
             details.append(FindingDetail(f"{metric.name}: {problem}"))
     if details:
         yield DoctorFinding("metrics_without_values", "metrics lack values.", details)
-    yield from map(NotChecked, unknown)
-    if not details and not unknown:
+    yield from map(NotChecked, unchecked)
+    if not details and not unchecked:
         yield PassedCheck("outcomes have the values of all metrics, in all variations alike")
 
 
@@ -84,66 +89,75 @@ def _check_flagless(metric: Metric, flag: FlagSample) -> str | None:
     return f"every {metric.event} names the flag, but a metric by {metric.unit} reads only events without a flag"
 
 
-def _conditions(metric: Metric) -> list[Condition]:
+def _custom_conditions(metric: Metric) -> list[Condition]:
     """Return a metric's conditions on custom fields."""
     if metric.reads != "guardrail":
         return [*metric.where]
     return [condition for condition in metric.where if condition.field not in GUARDRAIL_CONDITION_FIELDS]
 
 
-def _meets(metric: Metric, event: SampledEvent) -> bool:
-    return all(condition.holds(event.attributes, event.values) for condition in _conditions(metric))
+def _meets_conditions(metric: Metric, event: SampledEvent) -> bool:
+    """Return whether an event meets the metric's conditions on custom fields."""
+    return all(condition.holds(event.attributes, event.values) for condition in _custom_conditions(metric))
 
 
 def _check_conditions(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     """Return a problem if `where` names a field that no event has, or a value that events spell differently."""
-    named = [event for event in events if event.name == metric.event]
-    for condition in _conditions(metric) if len(named) >= MIN_FAULTY_RECORDS else ():
+    metric_events = [event for event in events if event.name == metric.event]
+    if len(metric_events) < MIN_FAULTY_RECORDS:
+        return None
+    for condition in _custom_conditions(metric):
         field = condition.field
-        texts = {event.attributes[field] for event in named if field in event.attributes}
-        if condition.needs_field and not texts and not any(field in event.values for event in named):
-            others = {name for event in named for name in event.values}
-            others |= {odd.name for event in named for odd in event.odd}
-            alike = closest_name(field, others)
-            hint = f"; did you mean {alike}?" if alike else ""
+        sent_values = {event.attributes[field] for event in metric_events if field in event.attributes}
+        if condition.needs_field and not sent_values and not any(field in event.values for event in metric_events):
+            sent_fields = {name for event in metric_events for name in event.values}
+            sent_fields |= {odd.name for event in metric_events for odd in event.odd}
+            similar_name = closest_name(field, sent_fields)
+            hint = f"; did you mean {similar_name}?" if similar_name else ""
             return f"no {metric.event} has {field}, which the metric's where condition needs{hint}"
-        for wanted in sorted({*condition.texts} - texts):
-            if alike := closest_name(wanted, texts - {*condition.texts}):
-                return f"{field} is never {wanted}, which the metric's where condition names; did you mean {alike}?"
+        for wanted in sorted({*condition.texts} - sent_values):
+            if similar_name := closest_name(wanted, sent_values - {*condition.texts}):
+                return (
+                    f"{field} is never {wanted}, which the metric's where condition names; did you mean {similar_name}?"
+                )
     return None
 
 
 def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     """Return why workers ignore the field of a metric, if they often do."""
-    named = [event for event in events if event.name == metric.event]
-    reasons = [odd.why for event in named for odd in event.odd if odd.name == metric.field]
-    share = SampleShare(len(reasons), len(named))
+    metric_events = [event for event in events if event.name == metric.event]
+    reasons = [odd.why for event in metric_events for odd in event.odd if odd.name == metric.field]
+    share = SampleShare(len(reasons), len(metric_events))
     return f"{metric.field} is {reasons[0]} in {share} outcomes" if share.matters else None
 
 
 def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """Return a problem if the metric's event or field is misspelt, or the field is missing from some events."""
     used_fields = {(other.event, other.field) for other in flag.metrics}
-    named = [event for event in events if event.name == metric.event]
-    if not named:
+    metric_events = [event for event in events if event.name == metric.event]
+    if not metric_events:
         used_events = {other_metric.event for other in flag.topics.flags for other_metric in other.metrics}
-        names = {event.name for event in events if event.flag or event.name not in used_events}
-        alike = closest_name(metric.event, names - {name for name, _ in used_fields})
-        count = sum(event.name == alike for event in events)
-        return f"no {metric.reads} is named {metric.event}, but {count:,} are named {alike}" if alike else None
+        candidate_names = {event.name for event in events if event.flag or event.name not in used_events}
+        similar_name = closest_name(metric.event, candidate_names - {name for name, _ in used_fields})
+        count = sum(event.name == similar_name for event in events)
+        return (
+            f"no {metric.reads} is named {metric.event}, but {count:,} are named {similar_name}"
+            if similar_name
+            else None
+        )
     if (field := metric.field) is None:
         return None
-    lacking = [event for event in named if field not in event.values]
+    lacking = [event for event in metric_events if field not in event.values]
     unused_fields = {name for event in lacking for name in event.values if (metric.event, name) not in used_fields}
-    if alike := closest_name(field, unused_fields):
-        renamed = SampleShare(sum(alike in event.values for event in lacking), len(named))
+    if similar_name := closest_name(field, unused_fields):
+        renamed = SampleShare(sum(similar_name in event.values for event in lacking), len(metric_events))
         if renamed.matters:
-            return f"{renamed} {metric.event} have {alike} in place of {field}"
-    if lacking and len(lacking) < len(named):
+            return f"{renamed} {metric.event} have {similar_name} in place of {field}"
+    if lacking and len(lacking) < len(metric_events):
         return (
-            _check_disappearance(field, named)
-            or _check_field_balance(field, named, flag)
-            or _check_omitted_false(metric, field, named)
+            _check_disappearance(field, metric_events)
+            or _check_field_balance(field, metric_events, flag)
+            or _check_omitted_false(metric, field, metric_events)
         )
     return None
 
@@ -154,16 +168,17 @@ def _check_disappearance(field: str, events: Sequence[SampledEvent]) -> str | No
     If a share p of events had the field, n in a row lack it with probability (1 - p)^n. With p = 50%, that is below
     e^-20 from 29 events on.
     """
-    having = [index for index, event in enumerate(events) if field in event.values]
-    before = events[: having[-1] + 1]
-    after = events[having[-1] + 1 :]
-    share = len(having) / (len(before) + 1)
-    if -len(after) * math.log1p(-share) < MIN_LOG_ODDS:
+    indexes_with_field = [index for index, event in enumerate(events) if field in event.values]
+    before = events[: indexes_with_field[-1] + 1]
+    after = events[indexes_with_field[-1] + 1 :]
+    share = len(indexes_with_field) / (len(before) + 1)
+    log_chance_of_absence = len(after) * math.log1p(-share)
+    if -log_chance_of_absence < MIN_LOG_ODDS:
         return None
     since = format_time(before[-1].time)[:16].replace("T", " ")
     later_fields = {name for event in after for name in event.values}
-    appeared = later_fields.difference(*(event.values for event in before))
-    instead = f"; since then they have {', '.join(sorted(appeared)[:_MAX_SHOWN])}" if appeared else ""
+    new_fields = later_fields.difference(*(event.values for event in before))
+    instead = f"; since then they have {', '.join(sorted(new_fields)[:_MAX_SHOWN])}" if new_fields else ""
     return (
         f"none of the last {len(after):,} {after[0].name} has {field}, which {share:.0%} had until {since} UTC{instead}"
     )
@@ -197,23 +212,23 @@ def _check_values(metric: Metric, events: Sequence[SampledEvent], delays: Mappin
         [(value, count)] = non_booleans.most_common(1)
         share = SampleShare(count, len(events))
         return f"{metric.field} is {value:g} in {share} outcomes, and a proportion needs true or false"
-    known = [delays[event.position] for event in events if event.position in delays]
-    late = SampleShare(sum(delay >= metric.window_us for delay in known), len(known))
+    known_delays = [delays[event.position] for event in events if event.position in delays]
+    late = SampleShare(sum(delay >= metric.window_us for delay in known_delays), len(known_delays))
     if late.part < max(MIN_FAULTY_RECORDS, late.total / 2):
         return None
     problem = f"{late} outcomes with {metric.field} come after its window has ended"
-    return f"{problem}; half of them take {duration(median(known))} or more"
+    return f"{problem}; half of them take {duration(median(known_delays))} or more"
 
 
-def _delays(flag: FlagSample) -> Mapping[str, int]:
+def _outcome_delays(flag: FlagSample) -> Mapping[str, int]:
     """Return how long after the last exposure of its unit each outcome came, by the outcome's position."""
-    exposed = defaultdict[str, list[tuple[int, float]]](list)
+    exposure_times = defaultdict[str, list[tuple[int, float]]](list)
     for event in flag.exposures:
-        exposed[event.unit].append((event.time, event.sent))
+        exposure_times[event.unit].append((event.time, event.sent))
     delays = {}
     for event in (*flag.outcomes, *flag.topics.without_flag["outcome"]):
-        if number := bisect_right(exposed[event.unit], (event.time, math.inf)):
-            time, sent = exposed[event.unit][number - 1]
+        if earlier_count := bisect_right(exposure_times[event.unit], (event.time, math.inf)):
+            exposed_at, exposure_sent_at = exposure_times[event.unit][earlier_count - 1]
             # A wrong clock can inflate the delay in event time or in Kafka record time, so use the smaller delay.
-            delays[event.position] = int(min(event.time - time, event.sent - sent))
+            delays[event.position] = int(min(event.time - exposed_at, event.sent - exposure_sent_at))
     return delays

@@ -71,15 +71,19 @@ def check_partitioners(sample: TopicsSample) -> Iterator[CheckResult]:
     total = wrong = 0
     details_by_partitioner = defaultdict[str, list[FindingDetail]](list)
     for topic in sample.topics:
-        places = {(event.key, event.partition): event.position for event in topic.events if event.key}
-        chosen = _murmur2((key for key, _ in places), topic.partitions)
-        misplaced = [at for at, partition in zip(places, chosen, strict=True) if at[1] != partition]
-        share = SampleShare(len(misplaced), len(places))
+        positions = {(event.key, event.partition): event.position for event in topic.events if event.key}
+        expected_partitions = _java_partitions((key for key, _ in positions), topic.partitions)
+        misplaced = [
+            (key, actual)
+            for (key, actual), expected in zip(positions, expected_partitions, strict=True)
+            if actual != expected
+        ]
+        share = SampleShare(len(misplaced), len(positions))
         total += share.total
         wrong += share.part
         if share.matters:
-            seen = FindingDetail(f"{topic.name}: {share} keys are in the wrong partition", places[misplaced[0]])
-            details_by_partitioner[_identify_partitioner(misplaced, topic.partitions)].append(seen)
+            detail = FindingDetail(f"{topic.name}: {share} keys are in the wrong partition", positions[misplaced[0]])
+            details_by_partitioner[_identify_partitioner(misplaced, topic.partitions)].append(detail)
     for partitioner, details in details_by_partitioner.items():
         yield DoctorFinding("wrong_partitioner", f"Keys are placed by {partitioner}.", details)
     if total and not details_by_partitioner:
@@ -87,24 +91,25 @@ def check_partitioners(sample: TopicsSample) -> Iterator[CheckResult]:
 
 
 def _identify_partitioner(misplaced: Sequence[tuple[bytes | None, int]], partitions: int) -> str:
-    """Describe the partitioner that explains the misplaced keys."""
+    """Name the partitioner that explains the misplaced keys, which are pairs of key and actual partition."""
     keys = [key or b"" for key, _ in misplaced]
 
-    def explained_by(places: Iterable[int]) -> bool:
-        right = sum(at == place for (_, at), place in zip(misplaced, places, strict=True))
-        return right >= MIN_EXPLAINED_SHARE * len(misplaced)
+    def explained_by(predictions: Iterable[int]) -> bool:
+        """Return whether a partitioner's predictions match nearly all actual partitions."""
+        correct_count = sum(actual == predicted for (_, actual), predicted in zip(misplaced, predictions, strict=True))
+        return correct_count >= MIN_EXPLAINED_SHARE * len(misplaced)
 
     if explained_by(crc32_partition(key, partitions) for key in keys):
         return "CRC32, the default of librdkafka (clients for Python, Go, .NET, Node, PHP, Ruby)"
     if explained_by(fnv1a_partition(key, partitions) for key in keys):
         return "FNV-1a, the default of Sarama (Go)"
     for fewer in range(partitions - 1, 1, -1):
-        if explained_by(_murmur2(keys, fewer)):
+        if explained_by(_java_partitions(keys, fewer)):
             return f"murmur2 over {fewer} partitions, as before the topic had {partitions}"
     return "no known partitioner: at random, round-robin, or manually"
 
 
-def _murmur2(keys: Iterable[bytes | None], partitions: int) -> list[int]:
+def _java_partitions(keys: Iterable[bytes | None], partitions: int) -> list[int]:
     """Return the partitions that Java chooses. Keys need not be UTF-8: only their bytes are hashed."""
     return [*map(int, murmur2_partition(pa.array(keys, pa.binary()).view(pa.string()), partitions))]
 
@@ -133,83 +138,88 @@ def check_keys(sample: TopicsSample) -> Iterator[CheckResult]:
 
 def check_refusals(sample: TopicsSample) -> Iterator[CheckResult]:
     """Check which records workers refuse, and why."""
-    routes = {route.model_route for contract in sample.book for route in contract.variations.values()}
-    routes |= {refused.route for refused in sample.exposures.refused}
-    causes = [cause for topic in sample.topics for cause in _causes(topic, sample.book, routes)]
+    model_routes = {route.model_route for contract in sample.book for route in contract.variations.values()}
+    model_routes |= {refused.route for refused in sample.exposures.refused}
+    causes = [cause for topic in sample.topics for cause in _refusal_causes(topic, sample.book, model_routes)]
+    # A cause is a tuple of finding ID, record count and detail. Show the most frequent cause first.
     causes.sort(key=itemgetter(1), reverse=True)
     total = sum(topic.records for topic in sample.topics)
-    for finding, seen in _REFUSALS.items():
+    for finding, template in _REFUSALS.items():
         if counts := [count for finding_id, count, _ in causes if finding_id == finding]:
             details = [detail for finding_id, _, detail in causes if finding_id == finding]
             if len(details) > _MAX_SHOWN:
                 details[_MAX_SHOWN:] = [FindingDetail(f"and {len(details) - _MAX_SHOWN} more causes")]
-            yield DoctorFinding(finding, seen.format(SampleShare(sum(counts), total)), details)
+            yield DoctorFinding(finding, template.format(SampleShare(sum(counts), total)), details)
     if total and not causes:
         accepted = SampleShare(sum(len(topic.accepted) for topic in sample.topics), total)
         yield PassedCheck(f"{accepted} records are accepted by workers")
 
 
-def _causes(
+def _refusal_causes(
     topic: SampledTopic, book: ContractBook, routes: Collection[str | None]
 ) -> Iterator[tuple[str, int, FindingDetail]]:
     """Yield finding ID, record count and detail for each cause of refusals, for the flags with many refusals."""
-    valid = Counter(event.flag for event in topic.events)
-    refusals = Counter(refused.flag for refused in topic.refused)
-    causes = defaultdict[tuple[str, str, str], list[SampledRefusal]](list)
+    valid_counts = Counter(event.flag for event in topic.events)
+    refusal_counts = Counter(refused.flag for refused in topic.refused)
+    records_by_cause = defaultdict[tuple[str, str, str], list[SampledRefusal]](list)
     for refused in topic.refused:
-        causes[refused.flag, *_cause(refused, book, routes)].append(refused)
-    for (flag, finding, problem), records in causes.items():
+        records_by_cause[refused.flag, *_classify_refusal(refused, book, routes)].append(refused)
+    for (flag, finding, problem), records in records_by_cause.items():
         contract = book.flags.get(flag)
-        total = valid[flag] + refusals[flag] if contract else topic.records
-        if SampleShare(refusals[flag], total).matters:
-            named = Counter(refused.variation for refused in records)
-            counts = [f"{name} {named[name]:,}" for name in (contract.variations if contract else ()) if named[name]]
-            seen = (
-                f"{topic.name}{f', {flag}' if contract else ''}: {SampleShare(len(records), total)} records: {problem}"
-            )
+        total = valid_counts[flag] + refusal_counts[flag] if contract else topic.records
+        if SampleShare(refusal_counts[flag], total).matters:
+            variation_counts = Counter(refused.variation for refused in records)
+            variations = contract.variations if contract else ()
+            counts = [f"{name} {variation_counts[name]:,}" for name in variations if variation_counts[name]]
             by_variation = f"; by variation: {', '.join(counts)}" if counts else ""
-            yield finding, len(records), FindingDetail(seen + by_variation, records[0].position)
+            subject = f"{topic.name}, {flag}" if contract else topic.name
+            text = f"{subject}: {SampleShare(len(records), total)} records: {problem}{by_variation}"
+            yield finding, len(records), FindingDetail(text, records[0].position)
 
 
-def _cause(refused: SampledRefusal, book: ContractBook, routes: Collection[str | None]) -> tuple[str, str]:
+def _classify_refusal(refused: SampledRefusal, book: ContractBook, routes: Collection[str | None]) -> tuple[str, str]:
     """Return which finding a refused record belongs to, and what is wrong with it."""
-    if (wrong := wrong_time_unit(refused)) is not None:
-        return "wrong_time_unit", wrong
+    if (time_problem := wrong_time_unit(refused)) is not None:
+        return "wrong_time_unit", time_problem
     if refused.reason == "unknown_variation" and refused.variation is not None and refused.variation in routes:
         return "route_as_variation", f"{refused.variation} is a model route"
     contract = book.flags.get(refused.flag)
-    alike = None
+    similar_name = None
     if refused.reason == "unknown_variation" and refused.variation and contract:
-        alike = closest_name(refused.variation, contract.variations)
+        similar_name = closest_name(refused.variation, contract.variations)
     elif refused.reason == "unknown_flag":
-        alike = closest_name(refused.flag, book.flags)
-    return "refused_records", f"{refused.reason}, {refused.problem}{f'; did you mean {alike}?' if alike else ''}"
+        similar_name = closest_name(refused.flag, book.flags)
+    hint = f"; did you mean {similar_name}?" if similar_name else ""
+    return "refused_records", f"{refused.reason}, {refused.problem}{hint}"
 
 
 def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
-    """Check that no ignored field is a misspelt or malformed standard field."""
+    """Report the fields that workers ignore, if they are misspelt or malformed standard fields.
+
+    Other ignored fields are the user's own, and are only listed.
+    """
     metric_fields = {metric.field for flag in sample.flags for metric in flag.metrics if metric.table is None}
     details: list[FindingDetail] = []
     custom_fields: list[str] = []
     for topic in sample.topics:
-        counts = Counter(odd for event in topic.accepted for odd in event.odd)
-        known = {str(field.alias) for field in MODELS[topic.kind].model_fields.values()}
+        counts = Counter(odd_field for event in topic.accepted for odd_field in event.odd)
+        standard_fields = {str(field.alias) for field in MODELS[topic.kind].model_fields.values()}
         absent = _absent_fields(topic) if counts else set()
-        for odd, count in counts.most_common():
+        for odd_field, count in counts.most_common():
             share = SampleShare(count, len(topic.accepted))
-            if odd.name == _FALLBACK:
+            if odd_field.name == _FALLBACK:
                 yield NotChecked(f"whether calls fall back: {share} exposures lack {_FALLBACK}")
             # `check_metrics` reports the fields that metrics read.
-            elif share.matters and not (topic.kind == "outcome" and odd.name in metric_fields):
-                is_known = odd.name.partition(".")[0] in known
-                meant = None if is_known else closest_name(odd.name, absent)
-                if meant or is_known:
-                    hint = f"; did you mean {meant}?" if meant else ""
-                    example = next(event.position for event in topic.accepted if odd in event.odd)
-                    seen = f"{topic.name}: {odd.name} is {odd.why} in {share} events{hint}"
-                    details.append(FindingDetail(seen, example))
+            elif share.matters and not (topic.kind == "outcome" and odd_field.name in metric_fields):
+                is_standard = odd_field.name.partition(".")[0] in standard_fields
+                similar_name = None if is_standard else closest_name(odd_field.name, absent)
+                if similar_name or is_standard:
+                    hint = f"; did you mean {similar_name}?" if similar_name else ""
+                    example = next(event.position for event in topic.accepted if odd_field in event.odd)
+                    text = f"{topic.name}: {odd_field.name} is {odd_field.why} in {share} events{hint}"
+                    details.append(FindingDetail(text, example))
                 else:
-                    custom_fields.append(f"{odd.name} of {topic.name}")
+                    custom_fields.append(f"{odd_field.name} of {topic.name}")
     if details:
         yield DoctorFinding("ignored_fields", "Workers ignore fields that should count.", details)
     if custom_fields:
@@ -229,4 +239,6 @@ def _absent_fields(topic: SampledTopic) -> set[str]:
             values = (value for batch in batches for value in batch[name].to_pylist())
             if all(value is None or value == [] for value in values):
                 absent.add(str(field.alias))
-    return absent if any(event.time != event.sent for event in topic.accepted) else absent | {"timestamp"}
+    if all(event.time == event.sent for event in topic.accepted):  # without `timestamp`, the record's time is used
+        absent.add("timestamp")
+    return absent

@@ -45,6 +45,7 @@ _MIN_UNITS_FOR_SEGMENTS: Final = 1_000
 
 
 def check_rules(flag: FlagSample) -> Iterator[CheckResult]:
+    """Check that each rollback rule of a flag can fire with its traffic, and does not already fire for control."""
     detectors = detectors_of(flag.contract)
     details = [FindingDetail(problem) for detector in detectors for problem in _find_problems(detector, flag)]
     unseen = [*_unseen_by_rules(flag)]
@@ -56,6 +57,7 @@ def check_rules(flag: FlagSample) -> Iterator[CheckResult]:
 
 
 def _find_problems(detector: AnyDetector, flag: FlagSample) -> Iterator[str]:
+    """Yield the problems of one rule. Rules that count units are checked only if the sample has enough units."""
     has_enough_units = len(flag.first_exposures) >= _MIN_UNITS
     match detector:
         case SevereIssueDetector():
@@ -77,31 +79,34 @@ def _check_guardrails(detector: SevereIssueDetector, flag: FlagSample) -> Iterat
     reported = Counter(flag.rows["guardrail"].drop_null().to_pylist())
     watched = {name for rule in flag.contract.rollback_rules.values() for name in getattr(rule, "guardrails", ())}
     for guardrail in detector.rule.guardrails:
-        if guardrail not in reported and (alike := closest_name(guardrail, reported.keys() - watched)):
-            yield f"{detector.name}: no guardrail event is named {guardrail}, but {reported[alike]:,} are named {alike}"
+        if guardrail not in reported and (similar_name := closest_name(guardrail, reported.keys() - watched)):
+            count = reported[similar_name]
+            yield f"{detector.name}: no guardrail event is named {guardrail}, but {count:,} are named {similar_name}"
 
 
 def _check_segments(detector: SegmentHarmDetector, flag: FlagSample) -> Iterator[str]:
     """Yield a problem for each segment that no exposure has, if the sample is large or has a similar segment."""
     rule = detector.rule
     exposures = filter_by_kind(flag.rows, "exposure")
-    known = {*map_lookup(exposures["attributes"], rule.attribute).drop_null().to_pylist()}
+    sent_values = {*map_lookup(exposures["attributes"], rule.attribute).drop_null().to_pylist()}
     for segment in rule.segments:
-        alike = closest_name(segment, known.difference(rule.segments))
-        if segment not in known and (alike or len(flag.first_exposures) >= _MIN_UNITS_FOR_SEGMENTS):
-            instead = f", but some have {alike}" if alike else ""
+        similar_name = closest_name(segment, sent_values.difference(rule.segments))
+        if segment not in sent_values and (similar_name or len(flag.first_exposures) >= _MIN_UNITS_FOR_SEGMENTS):
+            instead = f", but some have {similar_name}" if similar_name else ""
             yield f"{detector.name}: no unit has the {rule.attribute} {segment}{instead}"
 
 
 def _check_silence(detector: MissingTelemetryDetector, observations: EventArrays) -> Iterator[str]:
     """Yield a problem if traffic is too low for the rule to notice that exposures or outcomes have stopped."""
     span = detector.rule.for_
-    usual_units = math.inf
+    usual_units = math.inf  # per span, in the kind of event that has the fewest
     for kind in np.unique(observations.label):
         events = observations.at(observations.label == kind)
-        if np.ptp(events.time) >= span:
-            units = len(np.unique(events.time // span * UNIT_HASH_COUNT + events.unit))  # a unit counts once per span
-            usual_units = min(usual_units, units * span / np.ptp(events.time))
+        sample_length = np.ptp(events.time)
+        if sample_length >= span:
+            span_numbers = events.time // span
+            units = len(np.unique(span_numbers * UNIT_HASH_COUNT + events.unit))  # a unit counts once per span
+            usual_units = min(usual_units, units * span / sample_length)
 
     if not has_stopped(usual_units):
         # Suggest a duration with twice the required number of units, because traffic varies.
@@ -122,7 +127,7 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays
     contract = detector.contract
     begin = int(observations.time.min()) // STEP * STEP
     end = (int(observations.time.max()) // STEP + 1) * STEP
-    windows = (end - begin) / rule.window
+    window_count = (end - begin) / rule.window
 
     # Test the whole sample as one long sliding window. Workers count a unit once per sliding window, so give the unit a
     # separate ID in each interval of that length.
@@ -130,17 +135,17 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays
         observations, unit=hash_rows(observations.unit, observations.time // rule.window) % UNIT_HASH_COUNT
     )
     until = math.ceil(end / SLOW_STEP) * SLOW_STEP  # means are tested only at multiples of SLOW_STEP
-    whole = detector.with_rule(window=until - begin, minimum_units=1)
+    whole_sample_detector = detector.with_rule(window=until - begin, minimum_units=1)
 
-    for watch in whole.watch(observations, TimeRange(until - STEP, until)):
-        units = watch.units[0] / max(windows, 1)
-        if not units or (contract.allocation and watch.variation not in contract.allocation):
+    for watch in whole_sample_detector.watch(observations, TimeRange(until - STEP, until)):
+        units_per_window = watch.units[0] / max(window_count, 1)
+        if not units_per_window or (contract.allocation and watch.variation not in contract.allocation):
             continue
-        if windows >= 1 and units < rule.minimum_units > 1:
-            longer = math.ceil(rule.minimum_units / units * rule.window / HOUR)
+        if window_count >= 1 and rule.minimum_units > 1 and units_per_window < rule.minimum_units:
+            hours = math.ceil(rule.minimum_units / units_per_window * rule.window / HOUR)
             yield (
-                f"{detector.name} needs {rule.minimum_units:,} units, {watch.variation} has about {units:.0f} in a "
-                f"window; with window: {longer}h it would have enough"
+                f"{detector.name} needs {rule.minimum_units:,} units, {watch.variation} has about "
+                f"{units_per_window:.0f} in a window; with window: {hours}h it would have enough"
             )
         if watch.variation == contract.control and watch.fires[0]:
             yield f"{detector.name} already fires for {watch.variation}: {watch.signal(0).summary}"
@@ -154,23 +159,23 @@ def _without_outliers(observations: EventArrays) -> EventArrays:
 
 def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
     """Yield the rules that cannot see their events, because these events are missing or name no flag or variation."""
-    unseen = {
+    only_without_flag = {
         event.name
         for events in flag.topics.without_flag.values()
         for event in events
         if event.unit in flag.first_exposures
     }
-    unseen -= {event.name for event in (*flag.outcomes, *flag.guardrails)}
-    outcomes = {event.name for event in flag.outcomes}
+    only_without_flag -= {event.name for event in (*flag.outcomes, *flag.guardrails)}
+    outcome_names = {event.name for event in flag.outcomes}
     for name, rule in flag.contract.rollback_rules.items():
         match rule:
             case GrossHarmRule():
-                if flag.first_exposures and rule.event not in outcomes:
+                if flag.first_exposures and rule.event not in outcome_names:
                     yield NotChecked(
                         f"{name}, which sees only failed requests because no outcome is named {rule.event}"
                     )
             case GuardrailRule():
-                for event in sorted(unseen.intersection(rule.guardrails)):
+                for event in sorted(only_without_flag.intersection(rule.guardrails)):
                     yield NotChecked(
                         f"{name}, which does not see {event} because that event lacks flagKey and variation"
                     )

@@ -219,6 +219,7 @@ class FlagSample:
 
 
 def _by_flag(events: Iterable[SampledEvent]) -> defaultdict[str, list[SampledEvent]]:
+    """Group events by flag key, in order of event time, without duplicates."""
     flags = defaultdict[str, list[SampledEvent]](list)
     for event in sorted(events, key=attrgetter("time")):
         if not event.is_duplicate:
@@ -237,7 +238,7 @@ class SampleLimits:
 
 
 def take_sample(
-    reader: TopicReader, settings: Settings, book: ContractBook, extent: SampleLimits, now: int
+    reader: TopicReader, settings: Settings, book: ContractBook, limits: SampleLimits, now: int
 ) -> TopicsSample:
     """Read a sample of the three input topics; `now` is the current time in µs.
 
@@ -247,16 +248,17 @@ def take_sample(
     topics = [SampledTopic(kind, name) for kind, name in zip(KINDS, settings.topics, strict=True)]
     # Fetch the end offsets of the exposures topic last. Otherwise the sample could include a new outcome but miss its
     # exposure.
-    spans = {topic.name: _spans_to_read(reader, topic, extent) for topic in reversed(topics)}
+    spans = {topic.name: _spans_to_read(reader, topic, limits) for topic in reversed(topics)}
     decoder = BatchDecoder(book, settings.max_value_bytes, ANY_FUTURE_US)
     for number, topic in enumerate(topics, 1):
-        deadline = began + extent.seconds * number / len(topics)
+        # Each topic gets a third of the time, and what the earlier topics have left.
+        deadline = began + limits.seconds * number / len(topics)
         try:
             _read_topic(reader, topic, spans[topic.name], decoder, now, deadline)
         except KafkaError as error:
             topic.error = str(error)
-        if extent.since is not None and topic.begins > -math.inf:
-            topic.begins = extent.since
+        if limits.since is not None and topic.begins > -math.inf:
+            topic.begins = limits.since
     _mark_join_results(topics, book)
     exposures, outcomes, guardrails = topics
     return TopicsSample(exposures, outcomes, guardrails, book, now)
@@ -283,8 +285,9 @@ def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> No
 
 
 def _spans_to_read(
-    reader: TopicReader, topic: SampledTopic, extent: SampleLimits
+    reader: TopicReader, topic: SampledTopic, limits: SampleLimits
 ) -> Mapping[tuple[str, int], OffsetSpan]:
+    """Return the offsets to sample in each partition. Also set the topic's partition count, or its error."""
     try:
         available = reader.spans(topic.name)
     except KafkaError as error:
@@ -293,7 +296,7 @@ def _spans_to_read(
     topic.partitions = len(available)
     spans = {}
     for partition, (first, end) in available.items():
-        start = end - extent.newest if extent.since is None else extent.starts.get((topic.name, partition), end)
+        start = end - limits.newest if limits.since is None else limits.starts.get((topic.name, partition), end)
         spans[topic.name, partition] = OffsetSpan(max(first, start), end)
     return spans
 
@@ -306,52 +309,59 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
     now: int,
     deadline: float,
 ) -> None:
-    """Read one topic until the deadline."""
-    sent: dict[int, list[int]] = {partition: [] for (_, partition), span in spans.items() if span.first > 0}
+    """Decode the records in `spans` into the topic's events and refusals, until the deadline or the size limit.
+
+    Also sets `topic.begins`, the time from which the sample is complete.
+    """
+    # Record times are needed only for the partitions that are not read from their first offset.
+    record_times: dict[int, list[int]] = {partition: [] for (_, partition), span in spans.items() if span.first > 0}
     for _, partition, records in reader.read(spans):
-        if partition in sent:
-            sent[partition] += [record.timestamp * 1_000 for record in records]
+        if partition in record_times:
+            record_times[partition] += [record.timestamp * 1_000 for record in records]
         originals = {
             record.offset: record for record in records if not any(name in _COPY_HEADERS for name, _ in record.headers)
         }
         decoded = decoder.decode(topic.kind, topic.name, [*originals.values()], now)
-        topic.events += _events(topic, partition, originals, decoded.odd_fields, decoded.events)
-        topic.unit_events += _events(topic, partition, originals, decoded.odd_fields, decoded.unit_events)
+        topic.events += _sampled_events(topic, partition, originals, decoded.odd_fields, decoded.events)
+        topic.unit_events += _sampled_events(topic, partition, originals, decoded.odd_fields, decoded.unit_events)
         topic.refused += [_sampled_refusal(topic, partition, refusal, decoder.book) for refusal in decoded.refused]
         topic.columns.append(decoded.events.drop_columns(_RAW_COLUMNS))
         topic.unit_columns.append(decoded.unit_events.drop_columns(_RAW_COLUMNS))
         if time.monotonic() > deadline or topic.records >= MAX_TOPIC_RECORDS:
             topic.stopped = True
             break
-    beginnings = (max(times[: len(times) // _LEADING_DIVISOR + 1]) for times in sent.values() if times)
+    beginnings = (max(times[: len(times) // _LEADING_DIVISOR + 1]) for times in record_times.values() if times)
     topic.begins = max(beginnings, default=-math.inf)
 
 
-def _events(
+def _sampled_events(
     topic: SampledTopic,
     partition: int,
     records: Mapping[int, Record],
-    odd: Mapping[int, tuple[OddField, ...]],
+    odd_fields: Mapping[int, tuple[OddField, ...]],
     rows: pa.RecordBatch,
 ) -> Iterator[SampledEvent]:
-    """Yield a `SampledEvent` for each row.
+    """Yield a `SampledEvent` for each decoded row.
 
-    `records` has the Kafka records, and `odd` has each event's ignored or missing fields. Both are keyed by offset.
+    `records` has the Kafka records, and `odd_fields` has each event's ignored or missing fields, both by offset.
     """
-    name = "guardrail" if topic.kind == "guardrail" else "event"
+    name_column = "guardrail" if topic.kind == "guardrail" else "event"
     columns = [
         rows["offset"],
         rows["event_time"].cast("int64"),
-        *(rows[column] for column in (name, *_SCALAR_COLUMNS, *_MAP_COLUMNS)),
+        *(rows[column] for column in (name_column, *_SCALAR_COLUMNS, *_MAP_COLUMNS)),
     ]
     for offset, *cells, values, attributes in zip(*(column.to_pylist() for column in columns), strict=True):
-        place = f"{topic.name}/{partition}/{offset}"
+        position = f"{topic.name}/{partition}/{offset}"
         record = records[offset]
-        record_fields = place, partition, record.key, record.timestamp * 1_000, odd.get(offset, ())
-        yield SampledEvent(*(*record_fields, *cells, dict(values or ()), dict(attributes or ())))
+        record_fields = position, partition, record.key, record.timestamp * 1_000, odd_fields.get(offset, ())
+        # `cells` are in the order of the fields from `time` to `checksum`.
+        event_fields = *cells, dict(values or ()), dict(attributes or ())
+        yield SampledEvent(*(*record_fields, *event_fields))
 
 
 def _sampled_refusal(topic: SampledTopic, partition: int, refusal: RecordRefusal, book: ContractBook) -> SampledRefusal:
+    """Describe a refused record by its reason, and by the fields that can still be read from it."""
     record = refusal.record
     fields = extract_fields(record, book)
     texts = {name: text for name, text in fields.items() if isinstance(text, str)}

@@ -20,19 +20,19 @@ def check_canary_traffic(flag: FlagSample) -> Iterator[CheckResult]:
     if contract.state_at(now) != "canary" or not topic.complete:
         return
 
-    began = max(since for _, since in contract.states if since <= now)
-    served = [event.time for event in flag.exposures if event.variation in contract.candidates]
-    last = max([began, *served])
-    if now - last < MAX_PAUSE:
+    canary_began_at = max(since for _, since in contract.states if since <= now)
+    candidate_times = [event.time for event in flag.exposures if event.variation in contract.candidates]
+    last_unit_at = max([canary_began_at, *candidate_times])
+    if now - last_unit_at < MAX_PAUSE:
         return
 
-    quiet_since = max(last, topic.begins)  # the sample says nothing about the time before it
+    quiet_since = max(last_unit_at, topic.begins)  # the sample says nothing about the time before it
     if now - quiet_since < MAX_PAUSE:
         yield NotChecked("whether its canary gets units, as the sample has none; run: evidence doctor --since 25h")
         return
-    at_least = "at least " if quiet_since > last else ""
-    others = len({event.unit for event in flag.exposures if event.time > quiet_since})
-    meanwhile = f"the other variations had {others:,}" if others else "nor has any other variation"
+    at_least = "at least " if quiet_since > last_unit_at else ""
+    other_units = len({event.unit for event in flag.exposures if event.time > quiet_since})
+    meanwhile = f"the other variations had {other_units:,}" if other_units else "nor has any other variation"
     yield DoctorFinding(
         "stalled_canary", f"the canary has had no unit for {at_least}{duration(now - quiet_since)}; {meanwhile}."
     )

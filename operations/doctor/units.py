@@ -29,11 +29,11 @@ _LONG_ID_LENGTH: Final = 16  # characters of an ID that stays unique without its
 
 def check_shared_ids(flag: FlagSample) -> Iterator[CheckResult]:
     """Check that no unit ID, such as `unknown`, is shared by many units."""
-    if (shared := shared_id(flag.exposures)) is not None:
-        places = [event.position for event in flag.exposures if event.unit == shared]
-        seen = f"{SampleShare(len(places), len(flag.exposures))} exposures have the same unit ID."
+    if (unit_id := shared_id(flag.exposures)) is not None:
+        positions = [event.position for event in flag.exposures if event.unit == unit_id]
+        summary = f"{SampleShare(len(positions), len(flag.exposures))} exposures have the same unit ID."
         yield DoctorFinding(
-            "shared_unit_id", seen, [FindingDetail(f"its ID is {shorten(shared, _MAX_SHOWN_LENGTH)}", places[0])]
+            "shared_unit_id", summary, [FindingDetail(f"its ID is {shorten(unit_id, _MAX_SHOWN_LENGTH)}", positions[0])]
         )
 
 
@@ -44,13 +44,17 @@ def shared_id(exposures: Sequence[SampledEvent]) -> str | None:
 
 
 def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
-    """Check that the events of a unit differ in their IDs."""
+    """Report events that the join drops as duplicates because of their ID, although their content differs."""
     details = []
     for topic in sample.topics:
         events = [event for event in topic.accepted if event.event_id is not None]
-        counted = {content for event in events if not event.is_duplicate for content in _fingerprints(event)}
-        reused = sum(event.is_duplicate and counted.isdisjoint(_fingerprints(event)) for event in events)
-        if (share := SampleShare(reused, len(events))).matters:
+        original_fingerprints = {
+            fingerprint for event in events if not event.is_duplicate for fingerprint in _fingerprints(event)
+        }
+        reused_count = sum(
+            event.is_duplicate and original_fingerprints.isdisjoint(_fingerprints(event)) for event in events
+        )
+        if (share := SampleShare(reused_count, len(events))).matters:
             details.append(FindingDetail(f"{topic.name}: {share} events have the ID of an earlier event"))
     if details:
         yield DoctorFinding("reused_event_id", "Different events of a unit have the same eventId.", details)
@@ -63,10 +67,10 @@ def _fingerprints(event: SampledEvent) -> tuple[object, object]:
 
 def check_unit_events(sample: TopicsSample) -> Iterator[CheckResult]:
     """Name the events without a flag that no metric reads."""
-    read = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.metrics}
-    sent = {(topic.kind, event.name) for topic in sample.topics for event in topic.unit_events}
-    sent.discard(("outcome", HEARTBEAT_EVENT))
-    if unread := sorted(name for _, name in sent - read):
+    read_by_metrics = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.metrics}
+    sent_events = {(topic.kind, event.name) for topic in sample.topics for event in topic.unit_events}
+    sent_events.discard(("outcome", HEARTBEAT_EVENT))
+    if unread := sorted(name for _, name in sent_events - read_by_metrics):
         yield PassedCheck(f"some events name no flag, and no metric reads them: {', '.join(unread)}")
 
 
@@ -76,29 +80,35 @@ def check_sources(flag: FlagSample) -> Iterator[CheckResult]:
     One match is enough, because such events may also cover many units that are not in the experiment.
     """
     sources = {(metric.reads, metric.event, metric.unit): metric for metric in flag.metrics if metric.table is None}
-    for metric in sources.values() if flag.exposures else ():
+    if not flag.exposures:
+        return
+    for metric in sources.values():
         if units := {event.unit for event in flag.without_flag(metric) if event.name == metric.event}:
             yield _check_source(flag, metric, units)
 
 
 def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> CheckResult:
-    exposed = flag.ids_of(metric)
-    seen = f"{len(units):,} units have {metric.event} without a flag"
-    if known := units & exposed:
-        return PassedCheck(f"{seen}, {len(known):,} of them were exposed")
+    """Check that some of `units`, which have the metric's event without a flag, were exposed to this flag.
 
-    unmatched = f"{seen}, and none of them is the {metric.unit or 'unitId'} of an exposure."
+    No match is a finding only if the IDs differ just in their format, or if the sample has all exposures.
+    """
+    exposed = flag.ids_of(metric)
+    summary = f"{len(units):,} units have {metric.event} without a flag"
+    if matched := units & exposed:
+        return PassedCheck(f"{summary}, {len(matched):,} of them were exposed")
+
+    no_match_summary = f"{summary}, and none of them is the {metric.unit or 'unitId'} of an exposure."
     if any(units & other.ids_of(metric) for other in flag.topics.flags):
         return NotChecked(f"whether {metric.event} joins, as all of its units were exposed to other flags")
-    if renamed := match_id_variants(units, exposed):
-        unit, other_form = min(renamed.items())
+    if id_variants := match_id_variants(units, exposed):
+        unit, other_form = min(id_variants.items())
         return DoctorFinding(
-            "unknown_units", unmatched, [FindingDetail(f"such as {unit}; exposures have {other_form}")]
+            "unknown_units", no_match_summary, [FindingDetail(f"such as {unit}; exposures have {other_form}")]
         )
     exposures = flag.topics.exposures
     if len(units) >= MIN_FAULTY_RECORDS and exposures.complete and exposures.begins < 0:
         return DoctorFinding(
-            "unknown_units", unmatched, [FindingDetail(f"such as {shorten(min(units), _MAX_SHOWN_LENGTH)}")]
+            "unknown_units", no_match_summary, [FindingDetail(f"such as {shorten(min(units), _MAX_SHOWN_LENGTH)}")]
         )
     return NotChecked(f"whether units of {metric.event} were exposed, perhaps before this sample")
 
@@ -106,15 +116,15 @@ def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> CheckRes
 def match_id_variants(units: Collection[str], known: Collection[str]) -> dict[str, str]:
     """Map each unit ID to the known ID of which it is another form, such as `1` to `conv_1`, or without hyphens."""
     by_full_id = {_normalized_suffixes(unit)[0]: unit for unit in known}
-    by_suffix = {ending: unit for unit in known for ending in _normalized_suffixes(unit)}
+    by_suffix = {suffix: unit for unit in known for suffix in _normalized_suffixes(unit)}
     matches = {}
     for unit in units:
-        endings = _normalized_suffixes(unit)
-        other = by_suffix.get(endings[0]) or next(
-            (by_full_id[ending] for ending in endings if ending in by_full_id), None
-        )
-        if other is not None:
-            matches[unit] = other
+        suffixes = _normalized_suffixes(unit)
+        longer_id = by_suffix.get(suffixes[0])  # this ID is the end of a known ID
+        shorter_id = next((by_full_id[suffix] for suffix in suffixes if suffix in by_full_id), None)
+        known_id = longer_id or shorter_id
+        if known_id is not None:
+            matches[unit] = known_id
     return matches
 
 

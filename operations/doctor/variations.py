@@ -54,31 +54,31 @@ SharesByVariation = Mapping[str, SampleShare]
 
 def check_variations(flag: FlagSample) -> Iterator[CheckResult]:
     """Run the checks that compare a flag's variations. Skip a check if it would only repeat an earlier finding."""
-    exposures = _check_exposures(flag) if flag.outcomes else None
-    if exposures is not None:
-        yield exposures
+    exposures_result = _check_exposures(flag) if flag.outcomes else None
+    if exposures_result is not None:
+        yield exposures_result
     if flag.first_exposures and shared_id(flag.exposures) is None:
         yield _check_switches(flag)
-    refused = sum(refused.flag == flag.contract.flag_key for refused in flag.topics.exposures.refused)
-    is_missing = isinstance(exposures, DoctorFinding)
-    is_lost = is_missing or SampleShare(refused, len(flag.exposures)).matters
-    single = None if is_lost else _check_single_variation(flag)
-    if single is not None:
-        yield single
+    refused_count = sum(refusal.flag == flag.contract.flag_key for refusal in flag.topics.exposures.refused)
+    are_exposures_missing = isinstance(exposures_result, DoctorFinding)
+    are_exposures_lost = are_exposures_missing or SampleShare(refused_count, len(flag.exposures)).matters
+    single_variation_result = None if are_exposures_lost else _check_single_variation(flag)
+    if single_variation_result is not None:
+        yield single_variation_result
     if len(flag.first_exposures) < MIN_UNITS:
         yield NotChecked(
             f"whether its variations differ: {len(flag.first_exposures)} units were exposed, {MIN_UNITS} are needed"
         )
         return
     outcomes = flag.topics.outcomes
-    by_unit = outcomes.unit_events and not flag.outcomes  # all outcomes may come without a flag
-    never_match = is_missing and usual_delay(flag) == math.inf
-    if flag.contract.fact_metrics and outcomes.records and not by_unit and not never_match:
+    are_outcomes_flagless = outcomes.unit_events and not flag.outcomes  # all outcomes may come without a flag
+    outcomes_never_match = are_exposures_missing and usual_delay(flag) == math.inf
+    if flag.contract.fact_metrics and outcomes.records and not are_outcomes_flagless and not outcomes_never_match:
         yield _check_outcomes(flag)
     yield _check_failures(flag)
-    if is_lost:
+    if are_exposures_lost:
         yield NotChecked("how its units are split, as exposures are missing or refused")
-    elif len(flag.allocation) > 1 and single is None:
+    elif len(flag.allocation) > 1 and single_variation_result is None:
         yield _check_split(flag)
 
 
@@ -95,40 +95,48 @@ def check_early_traffic(flag: FlagSample) -> Iterator[CheckResult]:
 
 
 def _check_exposures(flag: FlagSample) -> CheckResult:
-    """Check that units with outcomes have exposures."""
+    """Check that units with outcomes have exposures.
+
+    It is a finding if the two kinds of event write IDs differently, if many units certainly lack an exposure, or if the
+    variations differ in that share.
+    """
     topic = flag.topics.exposures
-    missing = (
+    unexposed_units = (
         {event.unit for event in flag.outcomes}
         - flag.first_exposures.keys()
         - {refused.unit for refused in topic.refused}
     )
     # An outcome is assumed to be sent within two metric windows of its exposure.
     certain_since = topic.begins + 2 * flag.contract.window_us if topic.complete else math.inf
-    shares = shares_by_variation(flag, (event for event in flag.outcomes if event.sent >= certain_since), missing)
-    total = _total(shares)
-    renamed = match_id_variants(missing, flag.first_exposures.keys())
+    shares = shares_by_variation(
+        flag, (event for event in flag.outcomes if event.sent >= certain_since), unexposed_units
+    )
+    total = _sum_of_shares(shares)
+    id_variants = match_id_variants(unexposed_units, flag.first_exposures.keys())
     likely_since = topic.begins + usual_delay(flag)
-    compared = shares_by_variation(flag, (event for event in flag.outcomes if event.sent >= likely_since), missing)
-    if len(renamed) >= max(MIN_RENAMED_UNITS, len(missing) / 2):
-        unit, other = next(iter(renamed.items()))
-        seen = f"units have other IDs in outcomes than in exposures, such as {unit} and {other}."
+    likely_shares = shares_by_variation(
+        flag, (event for event in flag.outcomes if event.sent >= likely_since), unexposed_units
+    )
+    if len(id_variants) >= max(MIN_RENAMED_UNITS, len(unexposed_units) / 2):
+        unit, exposed_id = next(iter(id_variants.items()))
+        summary = f"units have other IDs in outcomes than in exposures, such as {unit} and {exposed_id}."
     elif 0 < total.part == total.total or total.part >= max(10, MIN_UNEXPOSED_SHARE * total.total):
-        seen = f"{total} units with outcomes have no exposure."
-    elif are_uneven(compared):
-        shares = compared
-        seen = "the variations differ in how many units with outcomes have no exposure."
+        summary = f"{total} units with outcomes have no exposure."
+    elif are_uneven(likely_shares):
+        shares = likely_shares
+        summary = "the variations differ in how many units with outcomes have no exposure."
     elif total.total:
         return PassedCheck(f"{total.complement} units with outcomes have an exposure")
     else:
         hours = 2 * flag.contract.window_us // HOUR + 1
         return NotChecked(f"whether all outcomes have an exposure; run: evidence doctor --since {hours}h")
-    return DoctorFinding("outcomes_without_exposures", seen, _details(shares))
+    return DoctorFinding("outcomes_without_exposures", summary, _share_details(shares))
 
 
 def _check_outcomes(flag: FlagSample) -> CheckResult:
     """Check that exposed units have outcomes, in all variations alike."""
     topic = flag.topics.outcomes
-    silent = (
+    units_without_outcome = (
         flag.first_exposures.keys()
         - {event.unit for event in flag.outcomes}
         - {refused.unit for refused in topic.refused}
@@ -138,21 +146,29 @@ def _check_outcomes(flag: FlagSample) -> CheckResult:
     exposures = [
         event for event in flag.first_exposures.values() if event.sent >= topic.begins and event.unit in answered
     ]
-    ended = [event for event in exposures if event.time + flag.contract.window_us <= flag.topics.now]
+    ended_windows = [event for event in exposures if event.time + flag.contract.window_us <= flag.topics.now]
     # Leave out units that were exposed near the end of the sample, since their outcomes may be still to come.
-    settled = max((event.sent for event in topic.events), default=0) - usual_delay(flag)
-    shares = shares_by_variation(flag, (event for event in exposures if event.sent <= settled), silent)
-    if topic.complete and len(ended) >= MIN_SILENT_UNITS and silent.issuperset(event.unit for event in ended):
-        shares = shares_by_variation(flag, ended, silent)
-        seen = f"none of {len(ended):,} exposed units has an outcome."
+    settled_until = max((event.sent for event in topic.events), default=0) - usual_delay(flag)
+    shares = shares_by_variation(
+        flag, (event for event in exposures if event.sent <= settled_until), units_without_outcome
+    )
+    if (
+        topic.complete
+        and len(ended_windows) >= MIN_SILENT_UNITS
+        and units_without_outcome.issuperset(event.unit for event in ended_windows)
+    ):
+        shares = shares_by_variation(flag, ended_windows, units_without_outcome)
+        summary = f"none of {len(ended_windows):,} exposed units has an outcome."
     elif are_uneven(shares):
-        seen = "the variations differ in how many exposed units have no outcome."
+        summary = "the variations differ in how many exposed units have no outcome."
     elif shares:
-        return PassedCheck(f"outcomes were sent for {_total(shares).complement} exposed units, in all variations alike")
+        return PassedCheck(
+            f"outcomes were sent for {_sum_of_shares(shares).complement} exposed units, in all variations alike"
+        )
     else:
         hours = flag.contract.window_us // HOUR + 1
         return NotChecked(f"whether exposed units have outcomes; run: evidence doctor --since {hours}h")
-    return DoctorFinding("exposures_without_outcomes", seen, _details(shares))
+    return DoctorFinding("exposures_without_outcomes", summary, _share_details(shares))
 
 
 def usual_delay(flag: FlagSample) -> float:
@@ -169,8 +185,8 @@ def _check_failures(flag: FlagSample) -> CheckResult:
     shares = shares_by_variation(flag, flag.exposures, failed)
     if are_uneven(shares):
         summary = "the variations differ in how many units had a failed call or a fallback."
-        return DoctorFinding("failures_differ", summary, _details(shares))
-    total = _total(shares)
+        return DoctorFinding("failures_differ", summary, _share_details(shares))
+    total = _sum_of_shares(shares)
     return PassedCheck(
         f"{total} units had a failed call or a fallback{', in all variations alike' if total.part else ''}"
     )
@@ -179,27 +195,33 @@ def _check_failures(flag: FlagSample) -> CheckResult:
 def _check_switches(flag: FlagSample) -> CheckResult:
     """Check that units keep their variation."""
     crossed = {event.unit: event.position for event in flag.exposures if event.crosses}  # an example by unit
-    renamed = {event.unit: event.position for event in flag.outcomes if event.is_mismatched}
-    switched = SampleShare(len(crossed | renamed), len(flag.first_exposures))
+    mismatched = {event.unit: event.position for event in flag.outcomes if event.is_mismatched}
+    switched = SampleShare(len(crossed | mismatched), len(flag.first_exposures))
     if not switched.matters:
         return PassedCheck(f"{switched.complement} units keep their variation")
-    seen = {"were exposed to two variations": crossed, "have an outcome that names another variation": renamed}
+    examples_by_problem = {
+        "were exposed to two variations": crossed,
+        "have an outcome that names another variation": mismatched,
+    }
     details = [
         FindingDetail(f"{len(units):,} {problem}", next(iter(units.values())))
-        for problem, units in seen.items()
+        for problem, units in examples_by_problem.items()
         if units
     ]
     return DoctorFinding("switched_variation", f"{switched} units change their variation.", details)
 
 
 def _check_single_variation(flag: FlagSample) -> CheckResult | None:
-    """Check that the test exposes more than one variation."""
+    """Report a test in which all units have the same variation, if chance cannot explain that; otherwise None.
+
+    With a 50% split, 20 units in one variation have a chance below one in a million.
+    """
     entry_times = _test_entry_times(flag)
     if len(entry_times) != 1 or not flag.contract.fact_metrics:
         return None
     [(name, times)] = entry_times.items()
-    expected = flag.allocation.get(name, 0) / sum(flag.allocation.values()) if flag.allocation else 0.5
-    if expected ** len(times) > SIGNIFICANCE_LEVEL:
+    expected_share = flag.allocation.get(name, 0) / sum(flag.allocation.values()) if flag.allocation else 0.5
+    if expected_share ** len(times) > SIGNIFICANCE_LEVEL:
         return None
     if not _has_whole_topic(flag):
         return NotChecked(f"how its units are split: the sample has only {name}, as after a rollback or a full rollout")
@@ -228,6 +250,7 @@ def _check_split(flag: FlagSample) -> CheckResult:
 
 
 def _describe_split(flag: FlagSample, units: Mapping[str, int]) -> list[FindingDetail]:
+    """Return a line for each variation, with its actual and its planned share of the units."""
     allocated = sum(flag.allocation[name] for name in units)
     details = []
     for name, count in units.items():
@@ -237,6 +260,7 @@ def _describe_split(flag: FlagSample, units: Mapping[str, int]) -> list[FindingD
 
 
 def _has_whole_topic(flag: FlagSample) -> bool:
+    """Return whether the sample has all records of the exposures topic, from its beginning."""
     exposures = flag.topics.exposures
     return exposures.complete and exposures.begins < 0
 
@@ -278,9 +302,9 @@ def are_uneven(shares: SharesByVariation) -> bool:
     return proportions_differ(counts, totals, SIGNIFICANCE_LEVEL)
 
 
-def _total(shares: SharesByVariation) -> SampleShare:
+def _sum_of_shares(shares: SharesByVariation) -> SampleShare:
     return SampleShare(sum(share.part for share in shares.values()), sum(share.total for share in shares.values()))
 
 
-def _details(shares: SharesByVariation) -> list[FindingDetail]:
+def _share_details(shares: SharesByVariation) -> list[FindingDetail]:
     return [FindingDetail(f"{name}: {share} units") for name, share in shares.items()]

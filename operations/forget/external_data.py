@@ -65,7 +65,8 @@ def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> s
         if not unread:
             return relay_problem
         if time.monotonic() - changed_at >= timeout_s:
-            where = f"partition{'s' * (len(unread) > 1)} {', '.join(map(str, unread))}"
+            noun = "partitions" if len(unread) > 1 else "partition"
+            where = f"{noun} {', '.join(map(str, unread))}"
             return f"no worker reads {where}, which may have records of the units: start a worker, then run this again"
         time.sleep(_POLL_INTERVAL_S)
 
@@ -82,7 +83,7 @@ def _await_relays(settings: Settings) -> str:
     """Wait until relays have caught up with their sources. Return an empty string, or the reason for giving up."""
     began = Clock().now()
     admin = await_brokers(settings.librdkafka())
-    behind: dict[str, int] = {}
+    previous_lagging: dict[str, int] = {}
     changed_at = time.monotonic()
     while time.monotonic() - changed_at < _RELAY_TIMEOUT_S:
         try:
@@ -90,14 +91,15 @@ def _await_relays(settings: Settings) -> str:
         except NotPermitted as error:
             return f"{error}, and run this again: a relay may still read records of the units"
         sources = relayed.sources if relayed else ()
-        marks = {source.topic: source.through for source in sources if source.through < began}
-        if not marks:
+        # By source topic: the time through which it was relayed, if that is before this request.
+        lagging = {source.topic: source.through for source in sources if source.through < began}
+        if not lagging:
             return ""
-        if marks != behind:
-            behind = marks
+        if lagging != previous_lagging:
+            previous_lagging = lagging
             changed_at = time.monotonic()
         time.sleep(_POLL_INTERVAL_S)
-    topics = ", ".join(behind)
+    topics = ", ".join(previous_lagging)
     return f"no relay reads {topics}, which may have records of the units: start a relay, then run this again"
 
 
@@ -113,10 +115,10 @@ def copies_outside(
     settings: Settings, metrics: Iterable[Metric], topics: Mapping[str, TopicDescription]
 ) -> Iterator[ExternalCopy]:
     """Yield the places outside the lake that may have copies. `topics` lacks any topic that could not be described."""
-    letters = [topic + DLQ_SUFFIX for topic in settings.topics]
+    dlq_topics = [topic + DLQ_SUFFIX for topic in settings.topics]
     for content, names, until_then in (
         ("records", settings.topics, "until then, a new lake reads them"),
-        ("dead letters", letters, "evidence dlq replay skips them"),
+        ("dead letters", dlq_topics, "evidence dlq replay skips them"),
     ):
         retentions_ms = [topics[name].retention_ms for name in names if name in topics]
         if len(retentions_ms) < len(names):

@@ -39,6 +39,8 @@ _MAX_HINTS: Final = 10
 
 
 class _Journal(msgspec.Struct):
+    """The state of an unfinished request: the secret key of its pseudonyms, and the units found so far."""
+
     key: bytes
     units: set[str]
 
@@ -73,7 +75,10 @@ class ErasureRequest:
     new_id: Callable[[], str]
 
     def __post_init__(self) -> None:
-        """Open the lake; raises LakeError if there is none."""
+        """Open the lake, and resume the journal of the same request if there is one.
+
+        Raises LakeError without a lake.
+        """
         self._storage = open_storage(self.lake)
         lake_id = read_lake_id(self._storage)
         self._tombstones = TombstoneStore(self._storage, lake_id)
@@ -106,17 +111,21 @@ class ErasureRequest:
         return self._finish(dry_run=True)
 
     def run(self, await_workers: Callable[[], str]) -> ErasureResult:
-        """Forget the IDs. `await_workers` waits until the lake has all published records, or returns why it cannot."""
+        """Remove the units from the lake, add their tombstones, and return what was done and what remains.
+
+        `await_workers` waits until the lake has all published records, or returns why it cannot. The removal is
+        repeated after that, for the records that were still in Kafka.
+        """
         began = self.clock()
         process_directory()  # deletes the temporary files of commands that were killed
         self._find_units()
-        remover = self._save_journal_and_start()
+        remover = self._save_journal_and_new_remover()
         self._remove(remover)
 
         while not self._result.incomplete_reason:
             self._result.incomplete_reason = await_workers()
             if self._find_units():
-                remover = self._save_journal_and_start()
+                remover = self._save_journal_and_new_remover()
             removed = self._remove(remover)
             if not removed["refused.rerouted"]:  # copies of rerouted records may still be unread
                 break
@@ -135,15 +144,16 @@ class ErasureRequest:
 
     def _find_units(self) -> bool:
         """Add the matching units to the journal in memory; return whether any of them is new."""
-        known = len(self._journal.units)
+        known_count = len(self._journal.units)
         self._journal.units |= self._requested_ids
         for unit, value in units_with_attributes(self.lake, self._attributes):
             if not (self.keep_facts and unit.startswith("forgotten-")):
                 self._journal.units.add(unit)
                 self._matched_values.add(value)
-        return len(self._journal.units) > known
+        return len(self._journal.units) > known_count
 
-    def _save_journal_and_start(self) -> UnitRemover:
+    def _save_journal_and_new_remover(self) -> UnitRemover:
+        """Save the journal, so that a killed command can be resumed, and return a remover for its units."""
         self._storage.replace(self._journal_name, msgspec.json.encode(self._journal))
         return self._new_remover()
 
@@ -154,19 +164,25 @@ class ErasureRequest:
             clock=self.clock,
             new_id=self.new_id,
             rename=self._pseudonym if self.keep_facts else None,
-            mentions=self._mentions(),
+            mentions=self._mention_eraser(),
             on_found=self._add_tombstones,
         )
 
-    def _mentions(self) -> MentionEraser:
+    def _mention_eraser(self) -> MentionEraser:
+        """Return the eraser that replaces the forgotten IDs by pseudonyms in the data of other units."""
         return MentionEraser(
             self._journal.units, self._pseudonym, {metric.field for metric in self.metrics if metric.field}
         )
 
     def _pseudonym(self, text: str) -> str:
+        """Return the replacement for an ID.
+
+        It is stable within this request, and cannot be reversed without its key.
+        """
         return f"forgotten-{hmac.digest(self._journal.key, text.encode(), hashlib.sha256).hex()[:32]}"
 
     def _add_tombstones(self, matches: UnitMatches) -> None:
+        """Add a tombstone for each unit that was found, which drops its events up to the newest time found."""
         if matches.units:
             self._tombstones.add(
                 {unit: TombstoneCutoff(event_time=time) for unit, time in matches.units.items()}, self.new_id
@@ -186,14 +202,16 @@ class ErasureRequest:
         return matches.removed + matches.renamed
 
     def _search_partition(self, remover: UnitRemover, lineage: Lineage) -> UnitMatches:
+        """Return the rows of a partition that would be removed. Searches again if workers replace a file meanwhile."""
         while (manifest := lineage.newest()) is not None:
             with suppress(Fenced), detect_fencing(self._storage, manifest):  # workers have replaced a file
                 return remover.find(manifest)
         return UnitMatches()
 
     def _finish(self, *, dry_run: bool) -> ErasureResult:
+        """Erase the IDs from the histories, unless it is a dry run, and complete the result with counts and notes."""
         result = self._result
-        mentions = self._mentions()
+        mentions = self._mention_eraser()
         for mention, count in result.rows.erased.items():
             result.replaced[mention.column] += count
         if files := erase_in_histories(self._storage, mentions, dry_run=dry_run):
@@ -208,14 +226,18 @@ class ErasureRequest:
         return result
 
     def _describe_unsearchable(self, mentions: MentionEraser) -> Iterator[str]:
+        """Yield a message for each place that may still hold an ID, but that this request cannot clean.
+
+        These are the closed windows of flags that do not store a requested attribute, and the journals of other
+        requests.
+        """
         used = {version for manifest in self._manifests for version in manifest.contracts}
         restricted = [
             contract for contract in self._contracts if contract.version in used and contract.attributes is not None
         ]
         for name in sorted({name for name, _ in self.attributes}):
-            if flags := sorted(
-                {contract.flag_key for contract in restricted if name not in (contract.attributes or ())}
-            ):
+            flags = sorted({contract.flag_key for contract in restricted if name not in (contract.attributes or ())})
+            if flags:
                 yield (
                     f"closed windows of {', '.join(flags)} cannot be searched by {name}, since the flag file does not "
                     "list it under attributes; look the units up in your own systems, and forget them by ID"
@@ -227,15 +249,15 @@ class ErasureRequest:
                     yield f"{name} is the journal of an unfinished evidence forget; run that command again"
 
     def _notes(self, *, dry_run: bool) -> Iterator[str]:
-        if short := sorted(
-            identifier for identifier in self._requested_ids if len(identifier) < MIN_SEARCHED_ID_LENGTH
-        ):
+        """Yield hints for the user: IDs too short to search for, effects of --keep-facts, and related units."""
+        too_short = sorted(identifier for identifier in self._requested_ids if len(identifier) < MIN_SEARCHED_ID_LENGTH)
+        if too_short:
             yield (
-                f"IDs of under {MIN_SEARCHED_ID_LENGTH} characters, such as {short[0]}, are not searched in the texts "
-                "and numbers of other units' records."
+                f"IDs of under {MIN_SEARCHED_ID_LENGTH} characters, such as {too_short[0]}, are not searched in the "
+                "texts and numbers of other units' records."
             )
         if self.keep_facts:
-            yield from self._changed_metrics()
+            yield from self._table_metric_warnings()
             return
 
         in_attributes = [mention for mention in sorted(self._result.rows.erased) if mention.column == "attributes"]
@@ -246,7 +268,8 @@ class ErasureRequest:
                 f"To remove them too: evidence forget --attribute {shlex.quote(f'{name}={value}')}"
             )
 
-    def _changed_metrics(self) -> Iterator[str]:
+    def _table_metric_warnings(self) -> Iterator[str]:
+        """Yield a warning if --keep-facts breaks the match between units and the rows of a metric's table."""
         if names := sorted({metric.name for metric in self.metrics if metric.table}):
             yield (
                 f"--keep-facts changes the metrics from tables ({', '.join(names)}): their rows no longer match the "
@@ -255,6 +278,7 @@ class ErasureRequest:
 
 
 def _explain_remaining(mention: IdMention) -> str:
+    """Return the message for a mention of an ID that could not be erased, with what the user can do."""
     identifier, column, name = mention
     if column == "unit_id":
         return f"the ID of the unit {name} contains {identifier}; if it is the same person, forget that unit too"

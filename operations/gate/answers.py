@@ -39,4 +39,5 @@ class EvaluationAnswer(NamedTuple):
 
     @property
     def is_scored(self) -> bool:
+        """Whether the answer has all scores."""
         return None not in self.scores.values()

@@ -43,7 +43,11 @@ def merge_runs(files: Sequence[Sequence[EvaluationAnswer]]) -> AnswersByCase:
 
 
 def check_cases(variations: Mapping[str, AnswersByCase], repeat_columns: Collection[str]) -> None:
-    """Raise UnreadableTable unless two variations have cases in common, and each name stands for one case."""
+    """Raise UnreadableTable unless two variations have cases in common, and each case name stands for one case.
+
+    A name stands for several cases if its rows differ in an input, or in a column that marks different measurements.
+    Columns that number the repeats are exempt, as are `repeat_columns`.
+    """
     control, candidate = variations.values()
     if control.keys().isdisjoint(candidate):
         examples = " and ".join(f"{name} has {cite(min(cases))}" for name, cases in variations.items())
@@ -57,20 +61,28 @@ def check_cases(variations: Mapping[str, AnswersByCase], repeat_columns: Collect
         if _REPEAT.fullmatch(name) or normalise_title(title) in map(normalise_title, repeat_columns):
             continue
         if _INPUT.fullmatch(name):
-            _check_input(title, _values(control, title), _values(candidate, title))
+            _check_input(title, _values_by_case(control, title), _values_by_case(candidate, title))
         elif has_repeats:
-            _check_repeats(title, _values(control, title, min_rows=2), _values(candidate, title, min_rows=2))
+            _check_repeats(
+                title, _values_by_case(control, title, min_rows=2), _values_by_case(candidate, title, min_rows=2)
+            )
 
 
 def _check_input(title: str, control: _ValuesByCase, candidate: _ValuesByCase) -> None:
+    """Raise UnreadableTable if an input column shows that rows were wrongly paired.
+
+    That is so if one case has several values, if its question differs between the variations, or if the candidate's
+    value is that of another case of control.
+    """
     for case, values in (*control.items(), *candidate.items()):
         if len(values) > 1:
             raise _mixed_rows_error(case, title)
 
     is_question = _QUESTION.fullmatch(snake_case(title))
-    of_control = {*control.values()}
+    control_values = {*control.values()}
     for case, values in candidate.items():
-        if control.get(case, values) != values and (is_question or values in of_control):
+        differs_from_control = control.get(case, values) != values
+        if differs_from_control and (is_question or values in control_values):
             problem = f"the case {cite(case)} has a different {cite(title)} in each variation"
             raise UnreadableTable(f"{problem}; pair the rows with --case COLUMN, or allow it with --repeat COLUMN")
 
@@ -95,7 +107,8 @@ def _mixed_rows_error(case: str, title: str) -> UnreadableTable:
     )
 
 
-def _values(cases: AnswersByCase, title: str, min_rows: int = 1) -> _ValuesByCase:
+def _values_by_case(cases: AnswersByCase, title: str, min_rows: int = 1) -> _ValuesByCase:
+    """Return the distinct hashed values of a column, for each case that has at least `min_rows` values in it."""
     values = {}
     for case, answers in cases.items():
         cells = [cell for answer in answers if (cell := answer.details.get(title)) is not None]
@@ -105,6 +118,7 @@ def _values(cases: AnswersByCase, title: str, min_rows: int = 1) -> _ValuesByCas
 
 
 def _usual_repeats(answers: Iterable[EvaluationAnswer]) -> int:
+    """Return the median number of rows per case, among the fully scored cases if there are any."""
     cases = [*_by_case(answers).values()]
     complete = [rows for rows in cases if all(row.is_scored for row in rows)]
     return median_low(map(len, complete or cases))

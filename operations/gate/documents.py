@@ -35,6 +35,7 @@ def read_rows(file: DataFile, columns: EvaluationColumns, labels: VariationLabel
         return [flatten(document)]
     rows = rows or _largest_collection(document, next(iter(columns.scores.values())))
 
+    # If some rows name their case, keep only the parts of the document that have such rows.
     if sections := {row.cells.get("$path") for row in rows if _has_column(row.cells, case)}:
         return [row.cells | {"$key": row.key} for row in rows if row.cells.get("$path") in sections]
     if sum(row.key is None for row in rows) * 2 > len(rows):  # a list has no keys, so the user must pass --case
@@ -43,6 +44,8 @@ def read_rows(file: DataFile, columns: EvaluationColumns, labels: VariationLabel
 
 
 class _RowFinder:
+    """Searches a JSON document for the objects that are rows of results."""
+
     def __init__(self, columns: EvaluationColumns, labels: VariationLabels) -> None:
         scores = {*map(normalise_title, columns.scores.values())}
 
@@ -56,35 +59,40 @@ class _RowFinder:
         self._inheritable = {*map(normalise_title, ("model", "task", *columns.identifying))}
 
     def find(self, node: object, inherited: Cells, path: str) -> list[_Row]:
-        """Return the rows below a node. Rows inherit identifying fields, such as `model`, from enclosing objects."""
+        """Return the rows below a node, whose place in the document is `path`.
+
+        The node's own members are the rows if more of them have a score than there are rows deeper down. Rows inherit
+        identifying fields, such as `model`, from enclosing objects, and a key such as `control` becomes their
+        variation.
+        """
         members = _members(node)
-        context = {key: value for key, value in members if key and not isinstance(value, dict | list)}
+        scalars = {key: value for key, value in members if key and not isinstance(value, dict | list)}
         inherited = inherited | flatten(
-            {key: value for key, value in context.items() if normalise_title(key) in self._inheritable}
+            {key: value for key, value in scalars.items() if normalise_title(key) in self._inheritable}
         )
         containers = [(key, value) for key, value in members if isinstance(value, dict | list)]
         is_by_variation = any(key and self._is_label(key) for key, _ in containers)
 
         rows = []
-        nested = []
-        scored = 0
+        nested_rows = []
+        scored_count = 0
         for key, value in containers:
-            outer = inherited | {self._variation: key} if is_by_variation else inherited
+            member_fields = inherited | {self._variation: key} if is_by_variation else inherited
             cells = flatten(value) if isinstance(value, dict) else {}
             is_scored = any(map(self._is_score, cells))
-            scored += is_scored
+            scored_count += is_scored
             if isinstance(value, dict):
-                rows.append(_Row(outer | cells | {"$path": path}, key))
+                rows.append(_Row(member_fields | cells | {"$path": path}, key))
             if not (is_scored and _has_column(cells, self._case)):
-                below = self.find(value, outer, f"{path}.{key}".lstrip(".") if key else path)
+                rows_below = self.find(value, member_fields, f"{path}.{key}".lstrip(".") if key else path)
                 # A summary with a score may itself contain the rows.
-                if not is_scored or any(_has_column(row.cells, self._case) for row in below):
-                    nested += below
+                if not is_scored or any(_has_column(row.cells, self._case) for row in rows_below):
+                    nested_rows += rows_below
 
         # If only one member of an object has a score, that member is a summary and not a row.
-        is_summary = scored == 1 and not isinstance(node, list)
-        outnumbers_nested_rows = scored > len(nested)
-        return rows if outnumbers_nested_rows and not is_summary else nested
+        is_summary = scored_count == 1 and not isinstance(node, list)
+        outnumbers_nested_rows = scored_count > len(nested_rows)
+        return rows if outnumbers_nested_rows and not is_summary else nested_rows
 
 
 def _largest_collection(document: object, score: str) -> list[_Row]:
@@ -100,6 +108,7 @@ def _largest_collection(document: object, score: str) -> list[_Row]:
 
 
 def _collections(node: object) -> Iterator[list[tuple[str | None, Any]]]:
+    """Yield the members that are objects, for a node and for each node that is nested in it through objects."""
     members = _members(node)
     yield [(key, value) for key, value in members if isinstance(value, dict)]
     for key, value in members:
@@ -108,6 +117,7 @@ def _collections(node: object) -> Iterator[list[tuple[str | None, Any]]]:
 
 
 def _members(node: object) -> list[tuple[str | None, Any]]:
+    """Return the keys and values of an object, or the items of a list with the key None; nothing for a scalar."""
     if isinstance(node, Mapping):
         return [*node.items()]
     return [(None, value) for value in node] if isinstance(node, list) else []

@@ -28,7 +28,10 @@ class LoadedEvaluation(NamedTuple):
 
 
 def read_evaluation(labels: VariationLabels, arguments: Iterable[str], columns: EvaluationColumns) -> LoadedEvaluation:
-    """Read paths or patterns, each of which may begin with `VARIATION=`. Raises UnreadableTable."""
+    """Read the result files, and return each variation's scores by case. Raises UnreadableTable.
+
+    Each argument is a path or pattern, which may begin with `VARIATION=`. Control and a candidate must have results.
+    """
     runs = defaultdict(list)
     skipped = Counter[str]()
     for variation, answers in _read_runs(labels, arguments, columns):
@@ -52,14 +55,16 @@ def read_evaluation(labels: VariationLabels, arguments: Iterable[str], columns: 
     for name in sorted(variations.keys() - {control}):
         check_cases({control: variations[control], name: variations[name]}, columns.repeats)
 
-    results = {name: {score: _results(cases, score) for score in columns.scores} for name, cases in variations.items()}
+    results = {
+        name: {score: _scores_by_case(cases, score) for score in columns.scores} for name, cases in variations.items()
+    }
     return LoadedEvaluation(results, {name: _count_rows(cases) for name, cases in variations.items()}, skipped)
 
 
 def _read_runs(
     labels: VariationLabels, arguments: Iterable[str], columns: EvaluationColumns
 ) -> Iterator[tuple[str | None, list[EvaluationAnswer]]]:
-    """Yield the rows of each file and label, with their variation."""
+    """Yield the variation and the rows for each label of each file. The variation is None for an unknown label."""
     for argument in arguments:
         stated_variation, _, path = argument.partition("=")
         if not (path and stated_variation in labels.contract.variations):
@@ -83,7 +88,7 @@ def _read_runs(
                     yield labels.of_file(file.name, label, stated_variation), rows
 
 
-def _results(cases: AnswersByCase, score: str) -> ResultsByCase:
+def _scores_by_case(cases: AnswersByCase, score: str) -> ResultsByCase:
     return {case: [answer.scores[score] for answer in answers] for case, answers in cases.items()}
 
 

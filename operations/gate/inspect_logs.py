@@ -38,6 +38,7 @@ class _Sample(NamedTuple):
 
 
 def is_inspect_log(file: DataFile) -> bool:
+    """Return whether a file is a log of Inspect: an `.eval` file, or JSON that begins like such a log."""
     if file.name.endswith(".eval"):
         return True
     if not is_json(file):
@@ -62,15 +63,19 @@ def read_log(file: DataFile, columns: EvaluationColumns) -> list[EvaluationAnswe
 
 
 def _answers(file: str, task: Json, logged: list[_Sample], columns: EvaluationColumns) -> Iterator[EvaluationAnswer]:
+    """Yield an answer for each sample that --where selects. A planned sample that was not logged has no scores.
+
+    `task` is the log's header. Raises UnreadableTable if the log lacks a score that the gate needs.
+    """
     epochs = range(1, (task.get("config", {}).get("epochs") or 1) + 1)
     planned = task.get("dataset", {}).get("sample_ids") or ()
-    empty = [_read_sample(task, {"id": case, "epoch": epoch}) for case in planned for epoch in epochs]
-    samples = {(sample.cells["id"], sample.cells["epoch"]): sample for sample in (*empty, *logged)}.values()
+    placeholders = [_read_sample(task, {"id": case, "epoch": epoch}) for case in planned for epoch in epochs]
+    samples = {(sample.cells["id"], sample.cells["epoch"]): sample for sample in (*placeholders, *logged)}.values()
 
-    known = sorted({name for sample in samples for name in sample.values})
+    logged_scores = sorted({name for sample in samples for name in sample.values})
     for name, source in columns.scores.items():
-        if known and source not in known:
-            fix = f"add --score {name}=NAME with one of: {', '.join(known)}"
+        if logged_scores and source not in logged_scores:
+            fix = f"add --score {name}=NAME with one of: {', '.join(logged_scores)}"
             raise UnreadableTable(f"{file} has no score {cite(source)}; {fix}")
 
     titles = sorted({title for sample in samples for title in sample.cells})
@@ -86,6 +91,7 @@ def _answers(file: str, task: Json, logged: list[_Sample], columns: EvaluationCo
 
 
 def _read_sample(task: Json, sample: Json) -> _Sample:
+    """Reduce a logged sample to its identifying cells, its numeric values, and whether it had an error."""
     fields = {name: sample.get(name) for name in ("id", "epoch", "input", "metadata")}
     if isinstance(fields["input"], list):  # messages have random IDs
         fields["input"] = [message.get("content") for message in fields["input"]]
@@ -93,7 +99,7 @@ def _read_sample(task: Json, sample: Json) -> _Sample:
 
     has_error = bool(sample.get("error"))
     was_aborted = has_error and not sample.get("scores")  # its time and cost would be misleading
-    return _Sample(cells, {} if was_aborted else _values(task, sample), has_error)
+    return _Sample(cells, {} if was_aborted else _sample_values(task, sample), has_error)
 
 
 def _usage(task: Json, sample: Json, field: str) -> float | None:
@@ -111,6 +117,7 @@ def _usage(task: Json, sample: Json, field: str) -> float | None:
     amount = (sample.get("model_usage") or {}).get(task["model"], {}).get(field)
     if amount is None:
         return None
+    # The total is that of the evaluated model. Subtract its work as a judge, and add other models' part in answering.
     for role, usage in (sample.get("role_usage") or {}).items():
         model = (task.get("model_roles") or {}).get(role, {}).get("model")
         is_included = model == task["model"] or len(sample["model_usage"]) == 1
@@ -122,7 +129,7 @@ def _usage(task: Json, sample: Json, field: str) -> float | None:
     return float(amount)
 
 
-def _values(task: Json, sample: Json) -> dict[str, object]:
+def _sample_values(task: Json, sample: Json) -> dict[str, object]:
     """Return a sample's times, usage and scores. If a scorer has several values, they are named `scorer.key`."""
     values = {name: sample[name] for name in ("total_time", "working_time") if name in sample}
     for name, field in _USAGE.items():
@@ -137,6 +144,7 @@ def _values(task: Json, sample: Json) -> dict[str, object]:
 
 
 def _parse_score(file: str, score: str, value: object) -> float | None:
+    """Return a score as a number. Inspect's grades are C = 1, P = 0.5, and I or N = 0. Raises UnreadableTable."""
     if value is None:
         return None
     text = str(value).lower()
@@ -146,6 +154,7 @@ def _parse_score(file: str, score: str, value: object) -> float | None:
 
 
 def _read_archive(file: DataFile) -> tuple[Json, list[_Sample]]:
+    """Return the header and the samples of an `.eval` file."""
     with file.open() as stream, ZipFile(stream) as archive:
         task = _read_entry(stream, archive, archive.getinfo("header.json"))["eval"]
         entries = [entry for entry in archive.infolist() if re.fullmatch(r"samples/.+\.json", entry.filename)]
@@ -153,8 +162,10 @@ def _read_archive(file: DataFile) -> tuple[Json, list[_Sample]]:
 
 
 def _read_entry(stream: BinaryIO, archive: ZipFile, entry: ZipInfo) -> Json:
+    """Return the JSON of a ZIP entry. Zstandard entries are decompressed here, since `zipfile` may not support them."""
     if entry.compress_type != _ZSTANDARD:
         return dict(json.loads(archive.read(entry)))
     stream.seek(entry.header_offset)
-    stream.read(sum(_ENTRY_HEADER.unpack(stream.read(_ENTRY_HEADER.size))))
+    name_length, extra_length = _ENTRY_HEADER.unpack(stream.read(_ENTRY_HEADER.size))
+    stream.read(name_length + extra_length)  # skips to the data
     return dict(json.loads(bytes(cramjam.zstd.decompress(stream.read(entry.compress_size)))))

@@ -26,12 +26,12 @@ class VariationLabels:
         if named := [name for name in contract.variations if name.lower() == label.lower()]:
             return named
         tested = {name: contract.variations[name] for name in (contract.control, *contract.candidates) if name}
-        return [
-            name
-            for name, route in tested.items()
-            if label in {route.prompt_version, route.retrieval_profile}
-            or (route.model_route and route.accepts_model(label))
-        ]
+        matches = []
+        for name, route in tested.items():
+            is_model = route.model_route and route.accepts_model(label)
+            if is_model or label in {route.prompt_version, route.retrieval_profile}:
+                matches.append(name)
+        return matches
 
     def of_row(self, file: str, label: str | None) -> str | None:
         """Return the variation of a row in a file with several labels; None if the label matches no variation."""
@@ -42,7 +42,11 @@ class VariationLabels:
         return matching[0] if matching else None
 
     def of_file(self, file: str, label: str | None, stated: str | None) -> str | None:
-        """Return the variation of a file with at most one label; None if the label matches no variation."""
+        """Return the variation of a file with at most one label; None if the label matches no variation.
+
+        `stated` comes from `VARIATION=FILE`, and is used first. Then the label decides, and then the file's name.
+        Raises UnreadableTable if the first two contradict each other, or if nothing names a variation.
+        """
         matching = self.matching(label or "")
         if stated and matching and stated not in matching:
             problem = f"{file} is given as {stated}, but has the results of {cite(label)}, which is {matching[0]}"
@@ -59,6 +63,7 @@ class VariationLabels:
         raise UnreadableTable(f"{file} does not say which variation it has; {fix}")
 
     def in_file_name(self, file: str) -> list[str]:
+        """Return the variations whose name is a word in the file's name, or else those that its stem is a label of."""
         path = PurePath(file)
         named = [
             name
@@ -68,7 +73,10 @@ class VariationLabels:
         return named or self.matching(path.stem)
 
     def in_title(self, title: str, score: str) -> str | None:
-        """Return the label in a title such as `control_cost`, `cost (gpt-4.1)` or `control`."""
+        """Return the label in a column title such as `control_cost`, `cost (gpt-4.1)` or `control`, given the score.
+
+        Returns None unless the label matches exactly one variation.
+        """
         name = re.escape(score)
         label = re.sub(rf"(?i)^{name}[\W_]+|[\W_]+{name}$", "", title).strip("[]()")
         return label if len(self.matching(label)) == 1 else None

@@ -59,7 +59,10 @@ def _without_rare_columns(rows: list[Cells], columns: EvaluationColumns) -> Iter
 def _columns_by_label(
     sheet: DataSheet, columns: EvaluationColumns, labels: VariationLabels
 ) -> Mapping[str, EvaluationColumns]:
-    """Return each variation's own columns; nothing if the table has a row for each variation."""
+    """Return the score and error columns of each label, for a table with columns such as `control_cost`.
+
+    The result is empty if the table has plain score columns, and so a row for each variation.
+    """
     titles = [column.title for column in sheet.columns]
     if {*map(normalise_title, columns.scores.values())} & {*map(normalise_title, titles)}:
         return {}
@@ -76,8 +79,8 @@ def _columns_by_label(
         if (label := labels.in_title(title, columns.error or "error")) != title:
             errors[label] = title
     return {
-        label: columns._replace(scores={**columns.scores, **own}, error=errors.get(label, columns.error))
-        for label, own in scores.items()
+        label: columns._replace(scores={**columns.scores, **own_scores}, error=errors.get(label, columns.error))
+        for label, own_scores in scores.items()
     }
 
 
@@ -98,23 +101,28 @@ def _label_sql(sheet: DataSheet, columns: EvaluationColumns, *, has_variation: b
 
 
 def _answers(sheet: DataSheet, columns: EvaluationColumns, label: str) -> Iterator[EvaluationAnswer]:
-    case = ", ".join(sheet.read(title, ID).value for title in columns.case)
+    """Yield an answer for each row that names a case. `label` is the SQL for the label of a row's variation."""
+    case_sql = ", ".join(sheet.read(title, ID).value for title in columns.case)
     error_columns = _find_columns(sheet, columns.error, "error")
     score_columns = {*map(sheet.column, columns.scores.values())}
-    others = [column for column in sheet.columns if column not in {*error_columns, *score_columns}][:_MAX_OTHER_COLUMNS]
+    detail_columns = [column for column in sheet.columns if column not in {*error_columns, *score_columns}][
+        :_MAX_OTHER_COLUMNS
+    ]
 
     sheet = _with_errors(sheet, error_columns, score_columns)
     scores = ", ".join(read_number(sheet, title).value for title in columns.scores.values())
-    hashes = ", ".join(f"nullif(hash({column.text}), hash(NULL))" for column in others)
-    titles = [column.title for column in others]
+    hashes = ", ".join(f"nullif(hash({column.text}), hash(NULL))" for column in detail_columns)
+    titles = [column.title for column in detail_columns]
 
-    cells = f"line, concat_ws('/', {case}), {label}, has_error, [{scores}], [{hashes}]"
-    for line, name, variation, has_error, values, details in sheet.select(cells):
-        if not name and variation is not None:
+    cells = f"line, concat_ws('/', {case_sql}), {label}, has_error, [{scores}], [{hashes}]"
+    for line, case_name, variation, has_error, values, details in sheet.select(cells):
+        if not case_name and variation is not None:
             raise UnreadableTable(f"{sheet.name}:{line}: the column {cite(columns.case[0])} is empty; name the case")
-        if name:  # otherwise it is a row of totals
+        if case_name:  # otherwise it is a row of totals
             measured = dict(zip(columns.scores, map(finite_or_none, values), strict=True))
-            yield EvaluationAnswer(name, variation, measured, bool(has_error), dict(zip(titles, details, strict=True)))
+            yield EvaluationAnswer(
+                case_name, variation, measured, bool(has_error), dict(zip(titles, details, strict=True))
+            )
 
 
 def _with_errors(sheet: DataSheet, errors: list[SheetColumn], scores: set[SheetColumn]) -> DataSheet:

@@ -30,6 +30,11 @@ class MetricChoice:
 
     @classmethod
     def parse(cls, text: str) -> Self:
+        """Parse the option's value, such as `cost:decrease:sum` or `status=solved:increase`.
+
+        The goal and the aggregate are taken from the end, in either order. Any other colon is part of the column's
+        name.
+        """
         goal = aggregate = None
         while True:
             rest, _, word = text.rpartition(":")
@@ -72,6 +77,7 @@ class ImportChoices:
     """Whether the test is over, and its end did not depend on its results."""
 
     def conditions(self) -> list[Condition]:
+        """Return the conditions of --where, one for each column: `a=1` and `a=2` mean that `a` is 1 or 2."""
         values: dict[str, list[object]] = {}
         for column, text in self.where:
             values.setdefault(column, []).append(_LITERALS.get(text, text))
@@ -105,16 +111,16 @@ class ImportChoices:
         change = answer.change
         metrics = {metric.field: metric for metric in self.metrics or answer.assumed_metrics}
         for metric in change.metrics:
-            before = metrics.get(metric.field, metric)
+            previous = metrics.get(metric.field, metric)
             metrics[metric.field] = replace(
-                metric, goal=metric.goal or before.goal, aggregate=metric.aggregate or before.aggregate
+                metric, goal=metric.goal or previous.goal, aggregate=metric.aggregate or previous.aggregate
             )
 
         # With any --metric option, only the named columns become metrics. So the metrics that were detected
         # automatically then need a --metric option too.
         named_metrics = metrics.values() if change.metrics or self.metrics else ()
-        taken = {*change.ignored, *change.columns.values()}
-        remaining_metrics = tuple(metric for metric in named_metrics if metric.column not in taken)
+        non_metric_columns = {*change.ignored, *change.columns.values()}
+        remaining_metrics = tuple(metric for metric in named_metrics if metric.column not in non_metric_columns)
         return replace(
             self,
             columns={**self.columns, **change.columns},
@@ -163,12 +169,13 @@ def choices_per_answer(choices: ImportChoices, questions: Sequence[ImportQuestio
 
 
 def combine_answers(answers: Sequence[ImportAnswer]) -> ImportAnswer:
-    """Merge answers that each name a metric into one answer."""
+    """Merge answers that each name a metric into one answer. The named metrics come before the assumed metrics."""
     named = tuple(metric for answer in answers for metric in answer.change.metrics)
     return ImportAnswer(ImportChoices(metrics=named), [*named, *answers[0].assumed_metrics])
 
 
 def parse_condition(text: str) -> tuple[str, str]:
+    """Split `COLUMN=VALUE` into its two parts. Raises SettingsError if a part is missing."""
     column, _, value = text.partition("=")
     if not column or not value:
         raise SettingsError(f"--where {text} is not a condition; write COLUMN=VALUE")

@@ -46,7 +46,7 @@ class TableLayout:
     questions: Sequence[ImportQuestion]
 
     def value(self, role: ColumnRole, otherwise: str = "NULL") -> str:
-        """Return a role's value in SQL."""
+        """Return the SQL for the value of a role's column, or `otherwise` if the table has no such column."""
         return self.roles[role].value if role in self.roles else otherwise
 
     @property
@@ -71,7 +71,11 @@ class TableLayout:
 def find_layout(
     sheet: DataSheet, choices: ImportChoices, fields: Collection[str], variations: Collection[str]
 ) -> TableLayout:
-    """Interpret a table. If a flag file exists, `fields` are its metrics' fields, and `variations` its variations."""
+    """Find which columns are the unit, variation, time, model and failure, and which are numbers for metrics.
+
+    The user's options come first. Other roles are inferred from names and values, and an uncertain choice becomes a
+    question. If a flag file exists, `fields` are its metrics' fields, and `variations` its variations.
+    """
     sheet = filter_rows(sheet, choices.conditions())
     ignored = {column for column in sheet.columns if snake_case(column.title) in map(snake_case, choices.ignored)}
     ignored.update(sheet.column(condition.field) for condition in choices.conditions())
@@ -79,7 +83,8 @@ def find_layout(
     columns = {role: sheet.column(title) for role, title in choices.columns.items()}
 
     def available_for(role: ColumnRole) -> list[SheetColumn]:
-        taken = [column for other, column in columns.items() if {role, other} != {"model", "variation"}]
+        """Return the columns that may still get this role. Only the model and the variation may share a column."""
+        taken = [column for taken_role, column in columns.items() if {role, taken_role} != {"model", "variation"}]
         return [column for column in sheet.columns if column not in reserved and column not in taken]
 
     questions = []
@@ -102,7 +107,8 @@ def find_layout(
 
     roles = {role: _read_role(sheet, column, role, choices) for role, column in columns.items()}
     others = [column for column in sheet.columns if column not in ignored and column not in columns.values()]
-    return TableLayout(sheet, roles, dict(_numeric_columns(sheet, others, choices.metrics, fields)), ignored, questions)
+    numbers = dict(_numeric_columns(sheet, others, choices.metrics, fields))
+    return TableLayout(sheet, roles, numbers, ignored, questions)
 
 
 def read_number(sheet: DataSheet, title: str) -> ParsedColumn:
@@ -113,6 +119,7 @@ def read_number(sheet: DataSheet, title: str) -> ParsedColumn:
 
 
 def frequent_values(sheet: DataSheet, column: SheetColumn, limit: int) -> list[str]:
+    """Return up to `limit` distinct values of a column as text, the most frequent first."""
     clauses = f"WHERE value IS NOT NULL GROUP BY value ORDER BY count(*) DESC, value LIMIT {limit}"
     return [value for (value,) in sheet.select(f"{column.text} AS value", clauses)]
 
@@ -123,12 +130,14 @@ def _time_question(candidates: Sequence[SheetColumn]) -> Iterator[ImportQuestion
     Do not ask if the first candidate is the only column with an unambiguous name, such as `timestamp`.
     """
     distinct = [*dict.fromkeys(candidates)]
-    if len(distinct) > 1 and _columns_matching(distinct, names.CERTAIN_ROLES["time"][:1]) != distinct[:1]:
+    unambiguous = _columns_matching(distinct, names.CERTAIN_ROLES["time"][:1])
+    if len(distinct) > 1 and unambiguous != distinct[:1]:
         answers = [ImportAnswer(ImportChoices({"time": column.title})) for column in distinct]
         yield ImportQuestion("Which column has the event time?", answers)
 
 
 def filter_rows(sheet: DataSheet, conditions: Sequence[Condition]) -> DataSheet:
+    """Return the table with only the rows that meet all conditions."""
     if not conditions:
         return sheet
     is_wanted = " AND ".join(
@@ -138,6 +147,7 @@ def filter_rows(sheet: DataSheet, conditions: Sequence[Condition]) -> DataSheet:
 
 
 def _columns_matching(columns: Iterable[SheetColumn], patterns: Iterable[str]) -> list[SheetColumn]:
+    """Return the columns whose name matches a pattern, in the order of the patterns."""
     return [column for pattern in patterns for column in columns if re.fullmatch(pattern, leaf_name(column.title))]
 
 
@@ -148,13 +158,24 @@ def _role_columns(sheet: DataSheet, columns: Sequence[SheetColumn], role: Column
         if role == "time" and name.endswith(("time", "day", "hour", "week")):  # it may be a duration or a weekday
             is_period = name.endswith(("hour", "week"))
             is_fit = _mostly_fits(sheet, column, TIME) or not (is_period or _mostly_fits(sheet, column, NUMBER))
-        else:  # a column `error` with fractions is a measurement, not a failure
+        elif role == "failed":  # a column `error` with fractions is a measurement, not a failure
             is_fraction = rf"regexp_full_match({column.text}, '-?\d*\.\d*[1-9]\d*')"
-            is_fit = role != "failed" or not _holds_for_most(sheet, column, is_fraction)
+            is_fit = not _holds_for_most(sheet, column, is_fraction)
+        else:
+            is_fit = True
         if is_fit:
             yield column
 
-    for column in _columns_matching(columns, [names.STATUS.pattern]) if role == "failed" else ():
+    if role == "failed":
+        yield from _status_columns(sheet, columns)
+
+
+def _status_columns(sheet: DataSheet, columns: Sequence[SheetColumn]) -> Iterator[SheetColumn]:
+    """Yield the columns such as `status` whose values all say whether a call failed, like `ok`, `timeout` or 500.
+
+    A column with only 0 and 1 is left out, since either value could mean a failure.
+    """
+    for column in _columns_matching(columns, [names.STATUS.pattern]):
         is_known = f"regexp_full_match(lower({_read_text(column).value}), '{names.NO_FAILURE}|{names.FAILURE}')"
         [(is_status,)] = sheet.select(f"bool_and({is_known}) AND bool_or(lower({column.text}) NOT IN ('0', '1'))")
         if is_status:
@@ -164,34 +185,41 @@ def _role_columns(sheet: DataSheet, columns: Sequence[SheetColumn], role: Column
 def _variation_columns(
     sheet: DataSheet, columns: Sequence[SheetColumn], control: str | None, variations: Collection[str]
 ) -> tuple[list[SheetColumn], bool]:
-    """Return the columns that may be the variation, the most likely first, and whether the first is certain."""
-    certain = _columns_matching(columns, names.CERTAIN_ROLES["variation"])
-    if len(certain) == 1:
-        return certain, True
+    """Return the columns that may be the variation, the most likely first, and whether the first is certain.
 
-    candidates = certain or _columns_matching(columns, names.MAYBE_VARIATION)
-    known = {*map(snake_case, filter(None, (control, "control", *variations)))}
+    A single column with a name such as `variant` is certain. Otherwise the columns that have the name of control, or of
+    a known variation, among their values are preferred.
+    """
+    clearly_named = _columns_matching(columns, names.CERTAIN_ROLES["variation"])
+    if len(clearly_named) == 1:
+        return clearly_named, True
+
+    candidates = clearly_named or _columns_matching(columns, names.MAYBE_VARIATION)
+    known_names = {*map(snake_case, filter(None, (control, "control", *variations)))}
     with_control = []
-    for column in certain or columns:
+    for column in clearly_named or columns:
         values = frequent_values(sheet, column, MAX_VARIATIONS + 1)
-        is_named = not known.isdisjoint(map(snake_case, values))
-        if len(values) <= MAX_VARIATIONS and (is_named or (candidates == [column] and names.control_of(values))):
+        has_known_name = not known_names.isdisjoint(map(snake_case, values))
+        has_control = has_known_name or (candidates == [column] and names.control_of(values))
+        if len(values) <= MAX_VARIATIONS and has_control:
             with_control.append(column)
 
     likely = with_control or candidates
-    is_same = all(_are_equivalent(sheet, likely[0], other) for other in likely[1:])
-    return likely, is_same and bool(with_control or certain or variations)
+    are_all_equivalent = all(_are_equivalent(sheet, likely[0], other) for other in likely[1:])
+    return likely, are_all_equivalent and bool(with_control or clearly_named or variations)
 
 
 def _are_equivalent(sheet: DataSheet, column: SheetColumn, other: SheetColumn) -> bool:
     """Return whether two columns divide the rows into the same groups, as an ID and a name do."""
-    [counts] = sheet.select(
-        ", ".join(f"count(DISTINCT ({cells}))" for cells in (column.text, other.text, f"{column.text}, {other.text}"))
+    [(values, other_values, pairs)] = sheet.select(
+        f"count(DISTINCT ({column.text})), count(DISTINCT ({other.text})), "
+        f"count(DISTINCT ({column.text}, {other.text}))"
     )
-    return len({*counts}) == 1
+    return bool(values == other_values == pairs)
 
 
 def _read_role(sheet: DataSheet, column: SheetColumn, role: ColumnRole, choices: ImportChoices) -> ParsedColumn:
+    """Parse a column as its role needs: a unit as an ID, a time as a timestamp, and anything else as text."""
     if role == "unit":
         return sheet.interpret(column, ID)
     if role != "time":
@@ -201,9 +229,8 @@ def _read_role(sheet: DataSheet, column: SheetColumn, role: ColumnRole, choices:
     except UnreadableTable as error:
         if "day first or month first" not in str(error):
             raise
-        raise UnreadableTable(
-            f"{str(error).rpartition('; ')[0]}; add --dates day-first or --dates month-first"
-        ) from None
+        problem, _, _ = str(error).rpartition("; ")
+        raise UnreadableTable(f"{problem}; add --dates day-first or --dates month-first") from None
 
 
 def _read_text(column: SheetColumn) -> ParsedColumn:
@@ -215,6 +242,11 @@ def _read_text(column: SheetColumn) -> ParsedColumn:
 def _numeric_columns(
     sheet: DataSheet, columns: Sequence[SheetColumn], metrics: Sequence[MetricChoice], fields: Collection[str]
 ) -> Iterator[tuple[str, NumericColumn]]:
+    """Yield the name and the parsed column of everything that a metric could read.
+
+    These are the columns of numbers, the columns of yes/no words, and a column of 0 and 1 for each `--metric
+    COLUMN=VALUE`. A column that looks like an ID is skipped, unless a metric or `fields` names it.
+    """
     wanted = {snake_case(name) for name in (*fields, *(metric.column for metric in metrics if metric.value is None))}
     for column in columns:
         name = snake_case(column.title)
@@ -256,11 +288,13 @@ def _read_words(sheet: DataSheet, column: SheetColumn) -> NumericColumn | None:
 
 
 def _mostly_fits(sheet: DataSheet, column: SheetColumn, meaning: CellType) -> bool:
+    """Return whether most of a column's values can be parsed as this type."""
     notations = sheet.notations(column, meaning)
     return bool(notations) and _holds_for_most(sheet, column, f"coalesce({', '.join(notations.values())}) IS NOT NULL")
 
 
 def _holds_for_most(sheet: DataSheet, column: SheetColumn, condition: str) -> bool:
+    """Return whether an SQL condition holds for over half of the first 1,000 rows that have a value in the column."""
     sample = replace(sheet, rows=f"(FROM {sheet.rows} WHERE {column.cell} IS NOT NULL LIMIT {_SAMPLE_ROWS})")
     [(is_true,)] = sample.select(f"2 * count_if({condition}) > count(*)")
     return bool(is_true)

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import closing
-from itertools import count, repeat
+from itertools import count
 from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
@@ -57,7 +57,10 @@ class KafkaDestination:
         self._topics_exist = describe_topics(settings).keys() >= {*settings.topics}
 
     def write(self, batches: EventBatches, book: ContractBook, reject: BadRowHandler) -> None:
-        """Publish with the current time as record time, since Kafka would expire old records at once."""
+        """Publish the events. First create missing topics, or wait until workers have loaded a new flag file.
+
+        Records get the current time as their Kafka timestamp, since Kafka would expire old records at once.
+        """
         settings = self._settings
         if not self._topics_exist:
             create_topics(settings, book, _PARTITIONS, replication=-1)
@@ -67,6 +70,7 @@ class KafkaDestination:
         publish(settings.librdkafka(), topics, self._messages(batches, book, reject))
 
     def _messages(self, batches: EventBatches, book: ContractBook, reject: BadRowHandler) -> Iterator[SyntheticMessage]:
+        """Yield a message for each event, and pass those that workers will refuse to `reject` as well."""
         decoder = BatchDecoder(book, self._settings.max_value_bytes, self._settings.max_future)
         for kind, rows in batches:
             records = _records(rows, 0)
@@ -95,6 +99,7 @@ class LocalLake:
             raise WrongLake(f"the lake {settings.lake} is written from Kafka; {fix}")
 
     def drop_known(self, spool: EventSpool) -> ImportOverlap:
+        """Remove from the spool the events that the lake already has, and return how the two overlap."""
         if self.is_empty:
             return ImportOverlap()
         with closing(connect(self._settings.lake)) as lake:
@@ -113,29 +118,32 @@ class LocalLake:
 
     def write(self, batches: EventBatches, _book: ContractBook, reject: BadRowHandler) -> None:
         """Store the events and close all windows. Bad records go only to the tables `refused` and `unjoined`."""
-        sent: list[OutgoingRecord] = []
+        dead_letter_records: list[OutgoingRecord] = []
         worker = LocalWorker(
-            self.storage, self._settings.model_copy(update={"memory_limit": _CLOSE_BYTES}), send=sent.append
+            self.storage,
+            self._settings.model_copy(update={"memory_limit": _CLOSE_BYTES}),
+            send=dead_letter_records.append,
         )
         worker.use(FlagsInUse(self._settings.flags, ContractStore(self.storage), Clock().now).read())
         for kind, rows in batches:
             start = worker.next_offsets[kind]
             worker.read(kind, _records(rows, start))
-            for record in sent:
+            for record in dead_letter_records:
                 letter = DeadLetter.from_record(record.key, record.value, record.headers)
                 if letter is not None and letter.stage != "close":
                     reject(_bad_row(rows, letter.offset - start, letter.message))
-            sent.clear()
+            dead_letter_records.clear()
             if worker.partition.unsaved.size >= _BUFFERED_BYTES:
                 worker.checkpoint()
         worker.checkpoint("everything")
 
 
 def _records(rows: pa.RecordBatch, first_offset: int) -> list[Record]:
+    """Return the rows as Kafka records with consecutive offsets, keyed by unit and timestamped now."""
     keys = rows["unit_id"].cast(pa.binary()).to_pylist()
-    return [
-        *map(Record, count(first_offset), repeat(Clock().now() // 1000), repeat(0), keys, rows["value"].to_pylist())
-    ]
+    values = rows["value"].to_pylist()
+    now_ms = Clock().now() // 1000
+    return [Record(offset, now_ms, 0, key, value) for offset, key, value in zip(count(first_offset), keys, values)]
 
 
 def _bad_row(rows: pa.RecordBatch, index: int, reason: str) -> BadRow:

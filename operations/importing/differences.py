@@ -42,13 +42,17 @@ class _VariationMoments(NamedTuple):
 
 
 class ColumnDifferences:
-    """Compares a table's columns between variations. It needs the columns `unit` and `arm`; each unit counts once."""
+    """Compares a table's columns between variations. The table needs the columns `unit` and `variation`.
+
+    Each unit counts once.
+    """
 
     def __init__(self, rows: DataSheet) -> None:
         self._rows = rows
 
     @cached_property
     def _sample(self) -> DataSheet:
+        """The rows, or a sample of their units that has at most about 200,000 rows."""
         rows = self._rows
         [(count,)] = rows.select("count(*)")
         if count < _MAX_ROWS:
@@ -85,25 +89,32 @@ class ColumnDifferences:
 
 
 def _describe_difference(sheet: DataSheet, measures: Sequence[_Measure]) -> str | None:
-    cells = ", ".join(f"{measure.per_unit} AS m{number}" for number, measure in enumerate(measures))
-    units = replace(sheet, rows=f"(SELECT arm, {cells} FROM {sheet.rows} GROUP BY arm, unit)")
-    figures = ", ".join(f"[count(m{n}), avg(m{n}), var_pop(m{n})]" for n in range(len(measures)))
-    rows = units.select(f"arm, {figures}", "GROUP BY arm ORDER BY arm")
-    tests = len(measures) * max(len(rows) - 1, 1)
-    critical_z = -NormalDist().inv_cdf(FALSE_POSITIVE_RATE / 2 / tests)
+    """Describe the first measure that differs significantly between the variations; None if none differs.
+
+    Each measure is aggregated per unit first. A measure with figures to show is preferred to one without.
+    """
+    # The columns m0, m1, … have the measures of each unit. A result row has a variation, and their moments.
+    cells = ", ".join(f"{measure.per_unit} AS m{index}" for index, measure in enumerate(measures))
+    units = replace(sheet, rows=f"(SELECT variation, {cells} FROM {sheet.rows} GROUP BY variation, unit)")
+    moments = ", ".join(f"[count(m{index}), avg(m{index}), var_pop(m{index})]" for index in range(len(measures)))
+    rows = units.select(f"variation, {moments}", "GROUP BY variation ORDER BY variation")
+    test_count = len(measures) * max(len(rows) - 1, 1)
+    critical_z = -NormalDist().inv_cdf(FALSE_POSITIVE_RATE / 2 / test_count)
 
     description = None
     for index, measure in enumerate(measures, 1):
-        arms = [_VariationMoments(row[0], *row[index]) for row in rows if row[index][0]]
-        if _max_z_score(arms) <= critical_z:
+        all_variations = [_VariationMoments(row[0], *row[index]) for row in rows]
+        variations = [variation for variation in all_variations if variation.units]
+        if _max_z_score(variations) <= critical_z:
             continue
         if measure.describe:
-            return ", ".join(f"{measure.describe(arm.mean)} in {arm.name}" for arm in arms)
+            return ", ".join(f"{measure.describe(variation.mean)} in {variation.name}" for variation in variations)
         description = "in how its values are distributed"
     return description
 
 
 def _presence(value: str) -> _Measure:
+    """Return a measure of how often a value is filled in."""
     return _Measure(f"avg(({value} IS NOT NULL)::INT)", lambda share: f"{share:.1%} filled")
 
 
@@ -116,13 +127,18 @@ def _share(column: SheetColumn, value: str, *, is_category: bool) -> _Measure:
     return _Measure(per_unit, (lambda share: f"{share:.1%} {cite(value)}") if is_category else None)
 
 
-def _max_z_score(arms: Sequence[_VariationMoments]) -> float:
+def _max_z_score(variations: Sequence[_VariationMoments]) -> float:
     """Return the greatest z-score of one variation's mean against the mean of all other variations."""
-    if len(arms) <= 1:
+    if len(variations) <= 1:
         return 0.0
-    units = sum(arm.units for arm in arms)
-    mean = sum(arm.units * arm.mean for arm in arms) / units
-    variance = sum(arm.units * (arm.variance + (arm.mean - mean) ** 2) for arm in arms) / units
+    units = sum(variation.units for variation in variations)
+    mean = sum(variation.units * variation.mean for variation in variations) / units
+    squares = sum(variation.units * (variation.variance + (variation.mean - mean) ** 2) for variation in variations)
+    variance = squares / units
     if variance <= (1e-9 * mean) ** 2:  # the values differ only by rounding
         return 0.0
-    return max(abs(arm.mean - mean) / math.sqrt(variance * (1 / arm.units - 1 / units)) for arm in arms)
+    z_scores = []
+    for variation in variations:
+        standard_error = math.sqrt(variance * (1 / variation.units - 1 / units))
+        z_scores.append(abs(variation.mean - mean) / standard_error)
+    return max(z_scores)

@@ -53,6 +53,7 @@ class EventReader:
         self._profiles: dict[tuple[str | None, str | None], FlagProfile] = defaultdict(FlagProfile)
 
     def read(self, file: DataFile) -> None:
+        """Add the events of a JSON file to the spool. Invalid rows are passed to `skip`."""
         rows = read_objects(file, lambda row: self._skip(SkippedRow(row), None))
         events = (
             self._accept(file.name, line, _kind_of(*fields), fields, text.encode()) for line, fields, text in rows
@@ -64,26 +65,32 @@ class EventReader:
         self._spool.add(filter(None, self._map_records(file, records, mapping, prefix)))
 
     def profiles(self) -> dict[str, FlagProfile]:
-        """Return the profile of each flag that events name. Outcomes without a flag count for every flag."""
+        """Return the profile of each flag that events name: its variations, outcome fields and time span.
+
+        Events that name only an experiment count for its flag. Outcomes without a flag count for every flag.
+        """
         flag_of = {experiment: flag for flag, experiment in self._profiles if flag and experiment} | self._flag_of
         merged: dict[str, FlagProfile] = defaultdict(FlagProfile)
         unflagged = self._profiles.get((None, None), FlagProfile())
         repeated = self._spool.repeated_events()
-        for (flag, experiment), part in self._profiles.items():
-            if key := flag or flag_of.get(experiment or "", experiment):
-                profile = merged[key]
-                profile.variations += part.variations
+        for (flag, experiment), partial_profile in self._profiles.items():
+            if flag_key := flag or flag_of.get(experiment or "", experiment):
+                profile = merged[flag_key]
+                profile.variations += partial_profile.variations
                 profile.experiment_key = experiment or profile.experiment_key
                 profile.span = self._spool.longest_span()
-                for (event, name), field_profile in (*part.fields.items(), *unflagged.fields.items()):
+                for (event, name), field_profile in (*partial_profile.fields.items(), *unflagged.fields.items()):
                     repeats = event in repeated
-                    known = profile.fields.setdefault((event, name), FieldProfile(repeats=repeats, varies=repeats))
-                    known.is_binary &= field_profile.is_binary
+                    merged_field = profile.fields.setdefault(
+                        (event, name), FieldProfile(repeats=repeats, varies=repeats)
+                    )
+                    merged_field.is_binary &= field_profile.is_binary
         return merged
 
     def _map_records(
         self, file: str, records: Iterable[tuple[int, Fields]], mapping: SourceMapping, prefix: str
     ) -> Iterator[SpooledEvent | None]:
+        """Yield the events that a source file makes of the records, and None for each event that is invalid."""
         latest = to_datetime(MIN_TIME)
         for line, record in records:
             events, problem, _ = mapping.apply(record, f"{prefix}/{line}", 0, line)
@@ -102,12 +109,13 @@ class EventReader:
                 yield self._accept(file, line, kind, msgspec.json.decode(value), value)
 
     def _accept(self, file: str, line: int, kind: Kind, fields: Mapping[str, Any], value: bytes) -> SpooledEvent | None:
+        """Validate an event, add it to its flag's profile, and return it for the spool; None if it is skipped."""
         try:
             event = _validate(kind, fields)
         except ValueError as error:
-            named = {name: as_text(text) for name, text in standardize(kind, fields)[0].items()}
-            flag = named.get("flagKey") or self._flag_of.get(named.get("experimentKey") or "")
-            self._skip(SkippedRow(BadRow(file, line, str(error)), kind, named.get("variation")), flag)
+            texts = {name: as_text(text) for name, text in standardize(kind, fields)[0].items()}
+            flag = texts.get("flagKey") or self._flag_of.get(texts.get("experimentKey") or "")
+            self._skip(SkippedRow(BadRow(file, line, str(error)), kind, texts.get("variation")), flag)
             return None
 
         profile = self._profiles[event.flag_key, event.experiment_key]
@@ -116,7 +124,8 @@ class EventReader:
         elif type(event) is Outcome:
             for name, number in event.metrics.items():
                 if not name.startswith(MARKER_PREFIX):
-                    profile.fields.setdefault((event.event, name), FieldProfile()).is_binary &= number in {0, 1}
+                    field_profile = profile.fields.setdefault((event.event, name), FieldProfile())
+                    field_profile.is_binary &= number in {0, 1}
 
         flag = event.flag_key or self._flag_of.get(event.experiment_key or "")
         identity = event.event_id or f"{zlib.crc32(value)}@{event.timestamp}"
@@ -126,7 +135,7 @@ class EventReader:
 
 
 def _validate(kind: Kind, fields: Mapping[str, Any]) -> Event:
-    """Return an event. Raises ValueError with the reason."""
+    """Parse the fields as an event, as they are or else in their standard form. Raises ValueError with the reason."""
     try:
         event = MODELS[kind].model_validate(fields)
     except ValidationError:
@@ -146,6 +155,7 @@ def _normalize_names(*fields: str) -> set[str]:
 
 @lru_cache(maxsize=1024)
 def _kind_of(*fields: str) -> Kind:
+    """Infer the kind of an event from the names of its fields. The default is an outcome."""
     names = _normalize_names(*fields)
     if "guardrail" in names:
         return "guardrail"

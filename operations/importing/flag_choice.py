@@ -44,12 +44,17 @@ class FlagChooser:
         return file
 
     def for_tables(self, sheets: Sequence[DataSheet], choices: ImportChoices, started: Sequence[Contract]) -> str:
-        """Return an existing flag's key, or a new key from the file name. `started` are this import's new flags."""
+        """Return the flag key for tables that name no flag. `started` are this import's new flags.
+
+        In this order, it is the flag of an earlier import of the same content, the flag named like the file, the one
+        flag that the data belongs to, or a new key from the file's name. Raises SettingsError if the data fits several
+        flags.
+        """
         for record in reversed(self.same_content):
             if record.flags and choices_of(record).where == choices.where:
                 return record.flags[-1]
         name = Path(sheets[0].name).name.partition(".")[0]
-        filters = ["not " * column.endswith("!") + value for column, value in choices.where]
+        filters = [f"not {value}" if column.endswith("!") else value for column, value in choices.where]
         derived_key = snake_case(" ".join([name, *filters])) or "imported"
         if derived_key in self.book.flags:
             return derived_key
@@ -63,6 +68,11 @@ class FlagChooser:
         return keys[0] if keys else derived_key
 
     def _belongs(self, sheets: Sequence[DataSheet], contract: Contract, choices: ImportChoices) -> bool:
+        """Return whether the tables clearly hold data of this flag.
+
+        Most of their rows must have the flag's variations. A generated flag also needs rows that the lake already has,
+        and a flag file by the user needs a column for one of its metrics, if the tables have numbers.
+        """
         try:
             tables = interpret_tables(sheets, contract, choices)
         except UnreadableTable:
@@ -73,15 +83,19 @@ class FlagChooser:
                 return False
             return len(tables) == 1 or (not is_starter(contract) and bool(tables[0].metric_columns))
 
-        counts = [(table, table.layout.variation_counts(_SAMPLE_ROWS)) for table in tables]
-        matching = sum(count for table, rows in counts for name, count in rows.items() if name in table.variations)
-        if 2 * matching <= sum(rows.total() for _, rows in counts):
+        matching_rows = all_rows = 0
+        for table in tables:
+            counts = table.layout.variation_counts(_SAMPLE_ROWS)
+            matching_rows += sum(count for name, count in counts.items() if name in table.variations)
+            all_rows += counts.total()
+        if 2 * matching_rows <= all_rows:
             return False
         if is_starter(contract):  # another test may well have the same columns and variations
             return not choices.where and any(self._repeats_rows(table) for table in tables)
         return any(table.metric_columns or not table.layout.numbers for table in tables)
 
     def _repeats_rows(self, table: TableImport) -> bool:
+        """Return whether the lake has an exposure of the table's flag with the unit and time of a sampled row."""
         layout = table.layout
         if self.lake is None or not {"unit", "time"} <= layout.roles.keys() or not table.metric_columns:
             return False

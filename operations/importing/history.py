@@ -26,9 +26,11 @@ class ImportHistory:
 
     @property
     def same_content(self) -> list[ImportRecord]:
+        """The earlier imports whose files had the same content, under any name."""
         return [record for record in self.records if sorted(record.files.values()) == sorted(self.files.values())]
 
     def of_flags(self, flags: Collection[str]) -> list[ImportRecord]:
+        """Return the earlier imports into any of these flags."""
         return [record for record in self.records if not {*record.flags}.isdisjoint(flags)]
 
     def latest_of_same_files(self, flag_key: str | None) -> ImportRecord | None:
@@ -45,13 +47,17 @@ class ImportHistory:
         return same_content if any(choices_of(record) != choices for record in same_content) else []
 
     def restated_by(self, record: ImportRecord, overlap: ImportOverlap) -> list[ImportRecord]:
-        """Return the imports that `record` replaces as a corrected or later export. Raises SettingsError if unsure."""
+        """Return the earlier imports that `record` replaces, because it is a corrected or longer export of them.
+
+        Such an import has the same file names and flags, and its time span lies within that of `record`. Raises
+        SettingsError if rows have changed, but no earlier import is covered completely.
+        """
         same_name = [
             earlier
             for earlier in self.records
             if earlier.files.keys() == self.files.keys() and earlier.flags == record.flags
         ]
-        if same_name and same_name[-1].files == self.files:
+        if same_name and same_name[-1].files == self.files:  # the content is unchanged too
             same_name = []
         first, last = record.span
         covered = [earlier for earlier in same_name if first <= earlier.span[0] and earlier.span[1] <= last]
@@ -75,7 +81,9 @@ class ImportHistory:
         if Path(self.lake, "forgotten").exists():
             return "units were forgotten, and would come back"
         for record in self.records:
-            for name, digest in record.files.items() if record not in outdated else ():
+            if record in outdated:
+                continue
+            for name, digest in record.files.items():
                 if not _is_unchanged(name, digest):
                     return f"the lake also has {name}, which has changed or is gone"
         return None
@@ -94,10 +102,12 @@ def file_digests(files: Sequence[DataFile]) -> dict[str, str]:
 
 
 def choices_of(record: ImportRecord) -> ImportChoices:
+    """Return the options with which an earlier import was made."""
     return msgspec.convert(record.options, ImportChoices)
 
 
 def _is_unchanged(name: str, digest: str) -> bool:
+    """Return whether a file still exists, and has this SHA-256."""
     try:
         return [*file_digests(find_files(name)).values()] == [digest]
     except UnreadableTable:

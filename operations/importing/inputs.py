@@ -56,15 +56,18 @@ class ImportInputs:
         self.profiles = self._events.profiles()
 
     def _read_sheets(self, files: Sequence[DataFile], titles: Sequence[str]) -> list[DataSheet]:
+        """Load the files as tables that must have the columns `titles`, and return those that have rows."""
         sheets = read_sheets(self._connection, files, titles, keep_others=True, reject=self._reject)
         return [sheet for sheet in sheets if sheet.select("line", "LIMIT 1")]
 
     def _map(self, files: Sequence[DataFile], mapping: SourceMapping, digests: Sequence[str]) -> None:
+        """Map the records of the files to events with a source file. A file's digest makes its events' IDs unique."""
         for file, digest in zip(files, digests, strict=False):
             self._note(f"Reading {file.name} with a source file")
             self._events.map(file.name, self._records(file), mapping, digest[:16])
 
     def _records(self, file: DataFile) -> Iterator[tuple[int, Fields]]:
+        """Yield the line number and the fields of each row of a file. A table's cells are text."""
         if is_json(file):
             yield from ((row.line, row.fields) for row in read_objects(file, self._reject))
             return

@@ -51,8 +51,10 @@ class ImportRequest:
     """Whether this import replaces all earlier imports of its flag."""
 
     def command(self) -> str:
-        words = ["evidence", "import", *(["--local"] * self.local), *self.paths]
-        words += ["--flag", self.flag_key] if self.flag_key else []
+        """Return the command line that makes this request."""
+        local_option = ["--local"] if self.local else []
+        flag_option = ["--flag", self.flag_key] if self.flag_key else []
+        words = ["evidence", "import", *local_option, *self.paths, *flag_option]
         return shlex.join([*words, *self.choices.arguments()])
 
 
@@ -89,9 +91,9 @@ class ImportJob:
     def __init__(
         self, settings: Settings, request: ImportRequest, dialogue: ImportDialogue, *, is_rebuild: bool = False
     ) -> None:
-        """Raise an error now if the destination cannot be used.
+        """Find the files, and open the destination. Raises an error now if the options or the destination are unusable.
 
-        If the job rebuilds a lake, it also rewrites the generated flag files.
+        If the job is part of rebuilding a lake, it also rewrites the generated flag files.
         """
         self._settings = settings
         self._request = request
@@ -114,6 +116,10 @@ class ImportJob:
         self._result = ImportResult()
 
     def run(self) -> ImportResult:
+        """Read the files, settle the open questions, and write the events.
+
+        If the import replaces earlier imports, the local lake is rebuilt instead.
+        """
         self._inherit_options()
         with scratch_database() as connection:
             connection.execute(f"SET memory_limit = '{_SCRATCH_MEMORY_LIMIT}'; SET threads = 2")
@@ -128,8 +134,8 @@ class ImportJob:
             if self._request.replaces:
                 outdated = self._history.of_flags(flags)
             if not outdated:
-                self._spool(plan, spool)
-                record = self._record(spool.span())
+                self._fill_spool(plan, spool)
+                record = self._import_record(spool.span())
                 overlap = self._lake.drop_known(spool) if self._lake else ImportOverlap()
                 outdated = self._history.restated_by(record, overlap)
             if not outdated:
@@ -162,7 +168,7 @@ class ImportJob:
             plan = self._plan(inputs, flag_choice)
 
         questions = plan.questions
-        settling = choices_per_answer(self._request.choices, questions)
+        answered_choices = choices_per_answer(self._request.choices, questions)
         texts = [*map(str, questions)]
         if len(texts) > 1:
             texts[-1] += " Each command below gives one answer to the first question; add your answers to the others."
@@ -170,7 +176,7 @@ class ImportJob:
         severities = [question.severity for question in questions]
         open_texts = [text for text, severity in zip(texts, severities, strict=True) if severity != "unused"]
         unused_texts = [text for text, severity in zip(texts, severities, strict=True) if severity == "unused"]
-        commands = [replace(self._request, choices=choices).command() for choices in settling]
+        commands = [replace(self._request, choices=choices).command() for choices in answered_choices]
         self._result.findings = ImportFindings(open_texts, unused_texts, commands, self._request.choices.single_look)
 
         is_unfit = "unfit" in severities
@@ -184,6 +190,10 @@ class ImportJob:
         return plan
 
     def _plan(self, inputs: ImportInputs, flag_choice: FlagChooser) -> ImportPlan:
+        """Plan the import with the current options: flag files to generate, tables to read, and open questions.
+
+        Also sets the flags of the result.
+        """
         choices = self._request.choices
         plan = ImportPlan()
         self._result.flags = []
@@ -200,11 +210,11 @@ class ImportJob:
         started = {starter.contract.flag_key: starter.contract for starter in plan.starters}
         flag_key = self._request.flag_key or flag_choice.for_tables(inputs.sheets, choices, [*started.values()])
         if flag_key in started or not self._needs_starter(flag_key):
-            tables = plan_for_flag(inputs.sheets, {**self._book.flags, **started}[flag_key], choices)
+            table_plan = plan_for_flag(inputs.sheets, {**self._book.flags, **started}[flag_key], choices)
         else:
-            tables = plan_new_flag(inputs.sheets, flag_key, flag_choice.file_of(flag_key), choices)
+            table_plan = plan_new_flag(inputs.sheets, flag_key, flag_choice.file_of(flag_key), choices)
         self._result.flags = [*dict.fromkeys([*self._result.flags, flag_key])]
-        return ImportPlan(tables.tables, plan.starters + tables.starters, tables.questions + plan.questions)
+        return ImportPlan(table_plan.tables, plan.starters + table_plan.starters, table_plan.questions + plan.questions)
 
     def _needs_starter(self, flag_key: str) -> bool:
         """Return whether a flag has no file, or a generated file that this import should write again."""
@@ -216,12 +226,8 @@ class ImportJob:
         earlier = self._history.of_flags([flag_key])
         if earlier and not self._request.replaces:
             return earlier[0] in self._history.same_content
-        return (
-            self._is_rebuild
-            or self._request.replaces
-            or has_guesses(contract)
-            or self._request.choices != ImportChoices()
-        )
+        has_options = self._request.choices != ImportChoices()
+        return self._is_rebuild or self._request.replaces or has_guesses(contract) or has_options
 
     # Writing
 
@@ -250,14 +256,17 @@ class ImportJob:
         result.replaced = sorted({name for record in outdated for name in record.files})
         return result
 
-    def _spool(self, plan: ImportPlan, spool: EventSpool) -> None:
+    def _fill_spool(self, plan: ImportPlan, spool: EventSpool) -> None:
+        """Add the tables' events and the placeholders of skipped rows to the spool.
+
+        Raises an error if there is nothing to import, no flag, or two files that contradict each other.
+        """
         for table in plan.tables:
             table.spool(spool, lambda row: self._skip(row, self._result.flags[-1]), self._result.bad_cells.append)
         if not spool.count():
             reasons = [str(skipped.row) for skipped, _ in self._skipped.values()]
-            raise UnreadableTable(
-                f"{self._files[0].name} has no rows to import" + "".join(f"; {why}" for why in reasons[:1])
-            )
+            hint = f"; {reasons[0]}" if reasons else ""
+            raise UnreadableTable(f"{self._files[0].name} has no rows to import{hint}")
         if not self._book and not plan.starters:
             raise SettingsError(
                 "the events have no exposures for two variations of a flag; add its exposures, or a flag file"
@@ -265,18 +274,18 @@ class ImportJob:
         if len(self._files) > 1 and (files := spool.files_that_restate()):
             raise UnreadableTable(f"{files[0]} and {files[1]} have the same rows with other values; import only one")
 
-        spool.add(self._stand_ins())
+        spool.add(self._placeholders())
 
-    def _stand_ins(self) -> Iterator[SpooledEvent]:
+    def _placeholders(self) -> Iterator[SpooledEvent]:
         """Yield an invalid placeholder record for each skipped row, so that the readout counts the row as missing.
 
         A row that names no flag gets a placeholder for every flag of the import.
         """
         for row, flag in self._skipped.values():
             flags = [flag] if flag else self._result.flags
-            yield from map(row.stand_in, flags)
+            yield from map(row.placeholder, flags)
 
-    def _record(self, span: tuple[int, int]) -> ImportRecord:
+    def _import_record(self, span: tuple[int, int]) -> ImportRecord:
         return ImportRecord(
             flags=self._result.flags,
             files=self._history.files,
@@ -289,6 +298,7 @@ class ImportJob:
     def _write(
         self, plan: ImportPlan, spool: EventSpool, record: ImportRecord, scratch: duckdb.DuckDBPyConnection
     ) -> None:
+        """Save the generated flag files, record the import, write its events, and complete the result."""
         for table in plan.tables:
             self._dialogue.note("\n".join(table.describe()))
         book = {**self._book.flags}
@@ -323,22 +333,26 @@ class ImportJob:
             self._destination.write(batches(), ContractBook(book.values()), refused.append)
 
         self._result.events = total - len(refused)
-        bad_rows = {row[:2]: row for row in (*refused, *(skipped.row for skipped, _ in self._skipped.values()))}
+        skipped_rows = [skipped.row for skipped, _ in self._skipped.values()]
+        bad_rows = {(row.file, row.line): row for row in (*refused, *skipped_rows)}
         self._result.bad_rows = sorted(
             row._replace(reason=shorten(row.reason, MAX_MESSAGE_LENGTH)) for row in bad_rows.values()
         )
         self._result.bad_cells.sort()
 
     def _check_unknown_to_workers(self, flag_key: str) -> None:
+        """Raise SettingsError if workers already have a file for this flag, which a generated file would contradict."""
         if any(release.flag_key == flag_key for release in ContractStore(open_storage(self._settings.lake)).releases()):
             raise SettingsError(
                 f"workers already have a file for the flag {flag_key}; set EVIDENCE_FLAGS to its folder"
             )
 
     def _skip(self, skipped: SkippedRow, flag_key: str | None) -> None:
-        self._skipped.setdefault(skipped.row[:2], (skipped, flag_key))
+        """Remember a row that gives no event. Only the first reason for each file and line is kept."""
+        self._skipped.setdefault((skipped.row.file, skipped.row.line), (skipped, flag_key))
 
 
 def _request_of(record: ImportRecord) -> ImportRequest:
+    """Return the request that repeats an earlier import."""
     flag_key = record.flags[-1] if record.flags else None
     return ImportRequest([*record.files], local=True, flag_key=flag_key, choices=choices_of(record))

@@ -78,6 +78,7 @@ _PER: Final = "(?P<per>_per_(unit|user|session|conversation|ticket|call|request)
 
 
 def snake_case(title: str) -> str:
+    """Return a title in snake case: `Latency (ms)` and `latencyMs` both give `latency_ms`."""
     words = re.sub("(?<=[a-z])(?=[A-Z])", "_", title).lower()
     return re.sub(r"[\W_]+", "_", words).strip("_")
 
@@ -93,7 +94,10 @@ def looks_like_metric(title: str) -> bool:
 
 
 def metric_defaults(title: str) -> MetricDefaults:
-    """Return what a name implies. With any unknown word, as in `cost_savings` or `not_solved`, it implies nothing."""
+    """Return the goal and aggregate that a column's name implies: `total_cost_usd` should decrease, and is summed.
+
+    A name with any unknown word, such as `cost_savings` or `not_solved`, implies nothing.
+    """
     for words, defaults in _DEFAULTS_BY_NAME.items():
         if match := re.fullmatch(f"{_PREFIXES}(?:{words}){_PER}{_SUFFIXES}", leaf_name(title)):
             return MetricDefaults(defaults.goal) if match["per"] else defaults
@@ -101,7 +105,10 @@ def metric_defaults(title: str) -> MetricDefaults:
 
 
 def control_of(variations: Collection[str]) -> str | None:
-    """Return the variation whose name says that it is the control, if exactly one does."""
+    """Return the variation whose name marks it as the control; None unless exactly one does.
+
+    Examples are `baseline`, `off` beside `on`, and `a` beside `b`.
+    """
     names = {snake_case(variation): variation for variation in variations}
     if "control" in names:
         return names["control"]

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from contracts.flag_files import Goal
 
 _MAX_UNUSED_QUESTIONS: Final = 2  # more unused columns than this share one question
+_MAX_CATEGORIES: Final = 5  # a text column with more distinct values is not offered as a metric
 _KEY_ROLES: Final = ("unit", "variation", "time")
 _NAMES_A_VARIATION: Final = re.compile(
     "|".join([*names.CERTAIN_ROLES["variation"], *names.MAYBE_VARIATION, names.EXPERIMENT.pattern])
@@ -47,7 +48,7 @@ class ImportPlan:
 
 
 def interpret_tables(sheets: Sequence[DataSheet], contract: Contract, choices: ImportChoices) -> list[TableImport]:
-    """Interpret tables by a flag file that exists."""
+    """Find the layout of each table, and match its variations to those of an existing flag file."""
     fields = [metric.field or metric.name for metric in outcome_metrics(contract)]
     layouts = [find_layout(sheet, choices, fields, contract.variations) for sheet in sheets]
     return [TableImport(layout, contract, match_variations(layout, contract), choices.attributes) for layout in layouts]
@@ -68,7 +69,7 @@ def plan_for_flag(sheets: Sequence[DataSheet], contract: Contract, choices: Impo
         if table.has_exposures:
             shape = TableShape(table.layout, table.variation, choices)
             questions += shape.questions()
-            questions += _unused_columns(table, shape, None)
+            questions += _unused_column_questions(table, shape, None)
     return ImportPlan(tables, [], _prioritize(questions))
 
 
@@ -86,8 +87,8 @@ def plan_new_flag(sheets: Sequence[DataSheet], flag_key: str, file: Path, choice
 
     spellings = [respell(layout, profile.variations) for layout in layouts]
     shapes = [
-        TableShape(layout, variation_sql(layout.variation, spelt), choices)
-        for layout, spelt in zip(layouts, spellings, strict=True)
+        TableShape(layout, variation_sql(layout.variation, spelling), choices)
+        for layout, spelling in zip(layouts, spellings, strict=True)
     ]
     questions = [question for layout in layouts for question in layout.questions]
     for shape in shapes:
@@ -102,7 +103,7 @@ def plan_new_flag(sheets: Sequence[DataSheet], flag_key: str, file: Path, choice
     for shape in shapes:
         variations = match_variations(shape.layout, starter.contract)
         tables.append(TableImport(shape.layout, starter.contract, variations, choices.attributes))
-        questions += _unused_columns(tables[-1], shape, starter.metrics)
+        questions += _unused_column_questions(tables[-1], shape, starter.metrics)
     return ImportPlan(tables, [starter], _prioritize(questions))
 
 
@@ -114,9 +115,10 @@ def _prioritize(questions: Sequence[ImportQuestion]) -> list[ImportQuestion]:
 
 
 def _add_to_profile(profile: FlagProfile, shape: TableShape) -> None:
+    """Add a table to a flag's profile: whether each number is binary, repeats or varies per unit, and the time span."""
     layout = shape.layout
     rows = shape.rows
-    has_several = "unit" in layout.roles and bool(rows.select("1", "GROUP BY unit HAVING count(*) > 1 LIMIT 1"))
+    has_repeated_units = "unit" in layout.roles and bool(rows.select("1", "GROUP BY unit HAVING count(*) > 1 LIMIT 1"))
     differences = ColumnDifferences(rows)
     for name, number in layout.numbers.items():
         value = number.reading.value
@@ -125,28 +127,30 @@ def _add_to_profile(profile: FlagProfile, shape: TableShape) -> None:
             (IMPORTED_OUTCOME, name), FieldProfile(goal=number.goal, difference=difference)
         )
         field_profile.is_binary &= not rows.select("1", f"WHERE {value} NOT IN (0, 1) LIMIT 1")
-        if has_several:
+        if has_repeated_units:
             field_profile.repeats |= bool(rows.select("1", f"GROUP BY unit HAVING count({value}) > 1 LIMIT 1"))
             field_profile.varies |= bool(rows.select("1", f"GROUP BY unit HAVING min({value}) <> max({value}) LIMIT 1"))
 
-    if has_several and "time" in layout.roles:
+    if has_repeated_units and "time" in layout.roles:
         time = f"epoch_us({layout.value('time')})"
         spans = f"(SELECT max({time}) - min({time}) AS span FROM {rows.rows} GROUP BY unit)"
         [(span,)] = replace(rows, rows=spans).select("max(span)")
         profile.span = max(profile.span, span or 0)
 
 
-def _unused_columns(
+def _unused_column_questions(
     table: TableImport, shape: TableShape, metrics: Sequence[MetricChoice] | None
 ) -> Iterator[ImportQuestion]:
     """Yield questions about unused columns that differ between the variations.
 
     `metrics` are the metrics of a generated flag file, or None if the user wrote the flag file.
     """
+    if shape.variation_count <= 1:
+        return
     numbers = {number.reading.column: number.reading.value for number in table.layout.numbers.values()}
     differences = ColumnDifferences(shape.rows)
     questions = {}
-    for column in table.unused_columns if shape.variation_count > 1 else ():
+    for column in table.unused_columns:
         if _NAMES_A_VARIATION.fullmatch(names.leaf_name(column.title)) and shape.is_variation_alias(column):
             continue
         difference = differences.in_number(numbers[column]) if column in numbers else differences.in_text(column)
@@ -179,7 +183,7 @@ def _possible_metrics(layout: TableLayout, column: SheetColumn, *, is_number: bo
     goals: Sequence[Goal] = ("decrease", "increase")
     if is_number:
         return [MetricChoice(column.title, goal) for goal in goals]
-    values = frequent_values(layout.sheet, column, 6)
-    if not 1 < len(values) <= 5:  # noqa: PLR2004 - a few categories
+    values = frequent_values(layout.sheet, column, _MAX_CATEGORIES + 1)
+    if not 1 < len(values) <= _MAX_CATEGORIES:
         return []
     return [MetricChoice(column.title, goal, None, values[0]) for goal in reversed(goals)]

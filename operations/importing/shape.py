@@ -46,14 +46,14 @@ class TableShape:
 
     @cached_property
     def rows(self) -> DataSheet:
-        """The rows with the added columns `unit` and `arm`, which is the variation."""
+        """The rows with the added columns `unit` and `variation`."""
         unit = self.layout.value("unit", "file || line")
-        rows = f"SELECT *, {unit} AS unit, {self.variation} AS arm FROM {self.layout.sheet.rows}"
-        return replace(self.layout.sheet, rows=f"({rows} WHERE unit IS NOT NULL AND arm IS NOT NULL)")
+        rows = f"SELECT *, {unit} AS unit, {self.variation} AS variation FROM {self.layout.sheet.rows}"
+        return replace(self.layout.sheet, rows=f"({rows} WHERE unit IS NOT NULL AND variation IS NOT NULL)")
 
     @cached_property
     def variation_count(self) -> int:
-        [(count,)] = self.rows.select("count(DISTINCT arm)")
+        [(count,)] = self.rows.select("count(DISTINCT variation)")
         return int(count)
 
     @cached_property
@@ -70,9 +70,11 @@ class TableShape:
         return [column for column in self.layout.other_columns if column not in metrics and may_be_label(column)]
 
     def _is_whole(self, value: str) -> bool:
+        """Return whether an SQL expression is a whole number in all rows."""
         return not self.rows.select("1", f"WHERE {value} <> round({value}) LIMIT 1")
 
     def _check_single_experiment(self) -> Iterator[ImportQuestion]:
+        """Ask which experiment to import, if a column such as `experiment` has several values."""
         for column in self.layout.other_columns:
             if names.EXPERIMENT.fullmatch(leaf_name(column.title)) and not self.is_variation_alias(column):
                 values = frequent_values(self.rows, column, _MAX_ANSWERS)
@@ -83,15 +85,18 @@ class TableShape:
 
     def is_variation_alias(self, column: SheetColumn) -> bool:
         """Return whether a column is just a second name for the variation, as in the exports of evaluation tools."""
-        [(values, pairs)] = self.rows.select(f"count(DISTINCT {column.text}), count(DISTINCT ({column.text}, arm))")
+        [(values, pairs)] = self.rows.select(
+            f"count(DISTINCT {column.text}), count(DISTINCT ({column.text}, variation))"
+        )
         return bool(values == pairs == self.variation_count)
 
     def _check_crossovers(self) -> Iterator[ImportQuestion]:
+        """Report that the unit column is wrong, if most of its values occur in several variations."""
         unit = self.layout.roles.get("unit")
         if unit is None:
             return
         [(share,)] = self._aggregate(
-            "SELECT min(arm) <> max(arm) AS is_crossing FROM {rows} GROUP BY unit", "avg(is_crossing::INT)"
+            "SELECT min(variation) <> max(variation) AS is_crossing FROM {rows} GROUP BY unit", "avg(is_crossing::INT)"
         )
         if (share or 0) > 0.5:  # noqa: PLR2004 - most
             yield ImportQuestion(
@@ -102,6 +107,10 @@ class TableShape:
             )
 
     def _check_aggregated_rows(self) -> Iterator[ImportQuestion]:
+        """Ask whether rows are totals of many units, unless the table clearly has a unit.
+
+        The signs are a column such as `users`, or round times that each have equally many rows in every variation.
+        """
         unit = self.layout.roles.get("unit")
         is_unit_declared = self.choices.rows_are_units or "unit" in self.choices.columns
         # A column that is just called `id` does not prove that rows are units, since rows of totals may have IDs too.
@@ -123,6 +132,7 @@ class TableShape:
             )
 
     def _check_paired_design(self) -> Iterator[ImportQuestion]:
+        """Ask about a column whose values occur equally often in all variations, as the cases of an evaluation do."""
         for column in self._label_columns:
             if self._is_balanced(column.text):
                 yield ImportQuestion(
@@ -134,7 +144,9 @@ class TableShape:
 
     def _is_balanced(self, value: str) -> bool:
         """Return whether nearly every value occurs equally often in each variation. Randomization rarely gives that."""
-        cells = f"SELECT {value} AS value, count(*) AS n FROM {{rows}} WHERE value IS NOT NULL GROUP BY value, arm"
+        cells = (
+            f"SELECT {value} AS value, count(*) AS n FROM {{rows}} WHERE value IS NOT NULL GROUP BY value, variation"
+        )
         is_even = f"count(*) = {self.variation_count} AND min(n) = max(n) AND max(n) <= {_MAX_REPEATS}"
         values = f"SELECT {is_even} AS is_even FROM ({cells}) GROUP BY value"
         [(count, share)] = self._aggregate(values, "count(*), avg(is_even::INT)")
@@ -145,17 +157,17 @@ class TableShape:
 
         If 20 accounts were assigned and have 50 rows each, the sample size is 20, not 1,000.
         """
-        for column in self._label_columns if self.variation_count > 1 else ():
+        if self.variation_count <= 1:
+            return
+        for column in self._label_columns:
+            # A value is "shared" if several units have it, and "pure" if all its rows are in one variation.
             values = f"""
-                SELECT min(arm) = max(arm) AS is_pure, min(unit) <> max(unit) AS is_shared FROM {{rows}}
+                SELECT min(variation) = max(variation) AS is_pure, min(unit) <> max(unit) AS is_shared FROM {{rows}}
                 WHERE {column.cell} IS NOT NULL GROUP BY {column.cell}"""
             pure = "count_if(is_shared AND is_pure)"
             [(count, shared, pure_count)] = self._aggregate(values, f"count(*), count_if(is_shared), {pure}")
-            if (
-                (shared or 0) >= _MIN_VALUES
-                and pure_count >= _NEARLY_ALL * shared
-                and self._is_beyond_chance(pure_count)
-            ):
+            is_clustered = (shared or 0) >= _MIN_VALUES and pure_count >= _NEARLY_ALL * shared
+            if is_clustered and self._is_beyond_chance(pure_count):
                 yield ImportQuestion(
                     f"Each of the {count:,} values of {cite(column.title)} has its rows in one variation. If these "
                     "values were assigned, they are the units, and counting rows would overstate the evidence.",
@@ -172,7 +184,7 @@ class TableShape:
         In a 99:1 split, two units share a variation with probability 0.98, so the pattern proves nothing.
         """
         [(match_probability,)] = self._aggregate(
-            "SELECT count(*) / sum(count(*)) OVER () AS share FROM {rows} GROUP BY arm", "sum(share * share)"
+            "SELECT count(*) / sum(count(*)) OVER () AS share FROM {rows} GROUP BY variation", "sum(share * share)"
         )
         return bool(match_probability < _NEARLY_ALL**2 and match_probability**pure_values < FALSE_POSITIVE_RATE)
 

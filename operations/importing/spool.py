@@ -59,8 +59,8 @@ class SkippedRow(NamedTuple):
     unit_id: str | None = None
     time: int | None = None
 
-    def stand_in(self, flag_key: str) -> SpooledEvent:
-        """Return a record without an event name. Workers refuse it, so the row counts against the Evidence proof."""
+    def placeholder(self, flag_key: str) -> SpooledEvent:
+        """Return an invalid record for this row. Workers refuse it, so the readout counts the row as missing data."""
         file, line, _ = self.row
         unit_id = self.unit_id or f"skipped-row-{zlib.crc32(Path(file).name.encode(errors='replace')):08x}-{line}"
         time = self.time if self.time and MIN_TIME <= self.time <= MAX_TIME else None
@@ -98,6 +98,7 @@ class EventSpool:
         self._connection.execute(f"INSERT INTO spool {query}")
 
     def count(self, condition: str = "event IS NOT NULL") -> int:
+        """Count the rows that meet an SQL condition; by default all events, without placeholders for skipped rows."""
         [(count,)] = self._connection.sql(f"SELECT count(*) FROM spool WHERE {condition}").fetchall()
         return int(count)
 
@@ -141,7 +142,11 @@ class EventSpool:
         return next(iter(self._connection.sql(query).fetchall()), None)
 
     def drop_known(self, lake_events: pa.RecordBatchReader) -> ImportOverlap:
-        """Drop the events that a lake has. `lake_events` has kind, flag_key, event, unit_id, time and identity."""
+        """Delete the events that a lake already has from the spool, and return how the two overlap.
+
+        `lake_events` has the columns kind, flag_key, event, unit_id, time and identity. Only the lake's events within
+        the spool's time span are compared.
+        """
         sql = self._connection.sql
         first, last = self.span()
         self._connection.register("lake_events", lake_events)
@@ -151,17 +156,19 @@ class EventSpool:
         sql(f"""
             CREATE TABLE omitted AS FROM known WHERE key NOT IN (SELECT {_KEY} FROM spool)
             AND (kind, coalesce(flag_key, ''), event) IN (SELECT kind, coalesce(flag_key, ''), event FROM spool)""")
-        before = self.count()
+        count_before = self.count()
         sql(f"DELETE FROM spool WHERE {_KEY} IN (SELECT key FROM known)")
-        new = self.count()
+        new_count = self.count()
 
         # A corrected export either repeats some events exactly, or matches most of them by unit and time.
         [(omitted,)] = sql("SELECT count(*) FROM omitted").fetchall()
         at_same_time = self.count("(event, time) IN (SELECT event, time FROM omitted)")
         of_same_unit = self.count("(event, time, unit_id) IN (SELECT event, time, unit_id FROM omitted)")
-        known = before - new
-        is_restated = bool(at_same_time and known > 0) or 2 * of_same_unit > new
-        return ImportOverlap(known, omitted, is_restated)
+        known_count = count_before - new_count
+        is_partly_repeated = at_same_time > 0 and known_count > 0
+        is_mostly_matched = 2 * of_same_unit > new_count
+        is_restated = is_partly_repeated or is_mostly_matched
+        return ImportOverlap(known_count, omitted, is_restated)
 
     def batches(self) -> Iterator[tuple[Kind, pa.RecordBatch]]:
         """Yield all events by time, since a running worker closes windows as event time advances."""

@@ -75,10 +75,12 @@ class _Metric:
 
     @property
     def goal(self) -> Goal | None:
+        """The goal that the user chose, or else the goal that the values or the name imply; None if unknown."""
         return self.choice.goal or self.profile.goal or metric_defaults(self.name).goal
 
     @property
     def aggregate(self) -> UnitAggregate | None:
+        """How a unit's values are combined: as the user chose, or as the name and values imply; None if unclear."""
         profile = self.profile
         implied = metric_defaults(self.name).aggregate
         if self.choice.aggregate:
@@ -94,13 +96,19 @@ class _Metric:
 
     @cached_property
     def difference(self) -> str | None:
+        """A description of how the field differs between the variations; None if it does not, or is untested."""
         return self.profile.difference() if self.profile.difference else None
 
     @property
     def may_differ(self) -> bool:
+        """Whether the field differs between the variations, or that could not be tested."""
         return self.profile.difference is None or self.difference is not None
 
     def definition(self, window: str) -> dict[str, str]:
+        """Return the metric's entry for the flag file.
+
+        An unknown aggregate is `mean`, and an unknown goal `increase`.
+        """
         aggregate = self.aggregate or "mean"
         kind = "proportion" if self.profile.is_binary and aggregate not in {"sum", "mean"} else "mean"
         shape = {"kind": kind, "aggregate": aggregate, "window": window, "goal": self.goal or "increase"}
@@ -108,11 +116,16 @@ class _Metric:
 
 
 def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices, file: Path) -> StarterFile:
-    """Return the contract for a new file, without saving it."""
+    """Generate a flag file from the data's profile, without saving it.
+
+    Where the control, a goal or an aggregate is unclear, the file has a guess and the result has a question.
+    """
     # A name with invisible characters or stray quotes does not become a variation, so its rows are skipped.
     variations = sorted(name for name in profile.variations if not hidden_in_name(name))
     if not 1 < len(variations) <= MAX_VARIATIONS:
-        for name in profile.variations.keys() - variations if len(variations) <= 1 else ():
+        rejected_names = profile.variations.keys() - variations
+        if len(variations) <= 1 and rejected_names:
+            name = next(iter(rejected_names))
             raise SettingsError(f"the variation {cite(name)} {hidden_in_name(name)}")
         listed = shorten(", ".join(variations), MAX_QUOTED_LENGTH) or "none"
         raise SettingsError(
@@ -128,12 +141,9 @@ def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices
     if control is None:
         by_size = sorted(variations, key=lambda name: -profile.variations[name])
         control = by_size[0]
-        questions.insert(
-            sum(question.takes_several for question in questions),
-            ImportQuestion(
-                "Which variation is the control?", [ImportAnswer(ImportChoices(control=name)) for name in by_size]
-            ),
-        )
+        answers = [ImportAnswer(ImportChoices(control=name)) for name in by_size]
+        position = sum(question.takes_several for question in questions)  # after "Which columns are outcomes?"
+        questions.insert(position, ImportQuestion("Which variation is the control?", answers))
 
     experiment: dict[str, Any] = {"key": profile.experiment_key or f"{flag_key}_test", "control": control}
     if choices.attributes:
@@ -147,6 +157,7 @@ def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices
 
 
 def is_starter(contract: Contract) -> bool:
+    """Return whether `evidence import` generated a flag file, even if it was edited since."""
     return contract.text.startswith(_HEADER.partition("(")[0])
 
 
@@ -156,6 +167,7 @@ def is_unedited(contract: Contract) -> bool:
 
 
 def has_guesses(contract: Contract) -> bool:
+    """Return whether a file is an unedited starter that has open questions."""
     return is_unedited(contract) and f"\n{_OPEN_QUESTION_PREFIX}" in contract.text
 
 
@@ -182,10 +194,12 @@ def save_starter(starter: StarterFile) -> str:
 
 
 def _add_checksum_header(body: str) -> str:
+    """Prepend the starter's header line, whose checksum of the body later shows whether the file was edited."""
     return f"{_HEADER.format(hashlib.sha256(body.encode()).hexdigest()[:8])}\n{body}"
 
 
 def _chosen_control(chosen: str | None, variations: Sequence[str]) -> str | None:
+    """Return the variation that --control names, ignoring case. Raises SettingsError if there is none."""
     if chosen is None or chosen in variations:
         return chosen
     for name in variations:
@@ -199,10 +213,11 @@ def _choose_metrics(profile: FlagProfile, choices: ImportChoices) -> list[_Metri
     ignored = {*map(snake_case, choices.ignored)}
     metrics = []
     for choice in choices.metrics:
-        keys = [key for key in profile.fields if snake_case(key[1]) == snake_case(choice.field)]
-        if not keys:
+        matches = [(event, name) for event, name in profile.fields if snake_case(name) == snake_case(choice.field)]
+        if not matches:
             raise SettingsError(f"--metric {choice.field} is not in the data; check its name")
-        metrics.append(_Metric(*keys[0], profile.fields[keys[0]], choice))
+        event, name = matches[0]
+        metrics.append(_Metric(event, name, profile.fields[event, name], choice))
 
     if not choices.metrics:
         for (event, name), field_profile in profile.fields.items():
@@ -210,7 +225,7 @@ def _choose_metrics(profile: FlagProfile, choices: ImportChoices) -> list[_Metri
                 metrics.append(_Metric(event, name, field_profile, MetricChoice(name)))
         ranks: dict[Goal | None, int] = {"increase": 0, None: 1, "decrease": 2}
         metrics.sort(key=lambda metric: (ranks[metric.goal], not metric.profile.is_binary))
-        if metrics and metrics[0].goal is None:
+        if metrics and metrics[0].goal is None:  # move the columns without a goal and a difference to the end
             metrics.sort(key=lambda metric: metric.goal is None and not metric.may_differ)
     if not metrics:
         raise SettingsError("the data has no numbers to compare; name a column with --metric COLUMN=VALUE:GOAL")
@@ -269,7 +284,7 @@ def _experiment_fields(metrics: Sequence[_Metric], span: int, *, is_settled: boo
         name = snake_case(metric.name)
         if name in definitions:
             name = f"{snake_case(metric.event)}_{name}"
-        if metric.goal and definitions:
+        if metric.goal and definitions:  # the first metric is the primary metric
             guardrails.append(name)
         definitions[name] = metric.definition(window)
 

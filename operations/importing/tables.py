@@ -66,6 +66,7 @@ class TableImport:
 
     @cached_property
     def attribute_columns(self) -> dict[str, SheetColumn]:
+        """The columns that become attributes, by name: those that --attribute or the flag file refers to."""
         units = filter(None, (metric.unit for metric in self.contract.all_metrics))
         conditions = (condition.field for metric in outcome_metrics(self.contract) for condition in metric.where)
         names = {
@@ -101,9 +102,8 @@ class TableImport:
             yield f"  variations: {shorten(', '.join(respelt), MAX_MESSAGE_LENGTH)}"
         if unused := [column.title for column in self.unused_columns if column.title]:
             yield f"  unused columns (--metric, --attribute): {shorten(', '.join(unused), MAX_MESSAGE_LENGTH)}"
-        if without_column := [
-            metric.name for metric in outcome_metrics(self.contract) if self._column_of(metric) is None
-        ]:
+        without_column = [metric.name for metric in outcome_metrics(self.contract) if self._column_of(metric) is None]
+        if without_column:
             yield f"  no column for the metrics: {', '.join(without_column)}"
 
     def spool(self, spool: EventSpool, skip: Skip, lose_cell: BadRowHandler) -> None:
@@ -123,10 +123,11 @@ class TableImport:
 
     @property
     def _default_time(self) -> int:
+        """The event time of rows without a time: the start of the A/B test, or else a fixed date."""
         return dict(self.contract.states).get("ab", _UNDATED)
 
     @cached_property
-    def _cells(self) -> dict[str, str]:
+    def _number_columns(self) -> dict[str, str]:
         """Maps each numeric column to its name in the table `parsed`."""
         return {name: f"n{index}" for index, name in enumerate(sorted(self.layout.numbers, key=snake_case))}
 
@@ -136,9 +137,11 @@ class TableImport:
         return names.get(snake_case(metric.field or metric.event)) or names.get(snake_case(metric.name))
 
     def _skip_rows(self, skip: Skip) -> Iterator[str]:
-        """Report the bad rows, and yield conditions that exclude them."""
+        """Pass each row with a bad unit, time or variation to `skip`, and yield SQL conditions for the good rows."""
         layout = self.layout
-        known = f"{self.variation}, {layout.value('unit')}::VARCHAR, epoch_us({layout.value('time')}::TIMESTAMPTZ)"
+        identity_sql = (
+            f"{self.variation}, {layout.value('unit')}::VARCHAR, epoch_us({layout.value('time')}::TIMESTAMPTZ)"
+        )
         kind: Kind = "exposure" if self.has_exposures else "outcome"
         for role in ("unit", "time", "variation"):
             reading = layout.roles.get(role)
@@ -150,30 +153,34 @@ class TableImport:
                 is_bad = f"{reading.value if reading.misfits else cell} IS NULL"
             else:
                 continue
-            for batch in layout.sheet.batches(f"file, line, {cell}::VARCHAR, {known}", f"WHERE {is_bad}"):
-                for file, line, text, *names in zip(*(column.to_pylist() for column in batch.columns), strict=True):
+            for batch in layout.sheet.batches(f"file, line, {cell}::VARCHAR, {identity_sql}", f"WHERE {is_bad}"):
+                for file, line, text, *identity in zip(*(column.to_pylist() for column in batch.columns), strict=True):
                     if reading is not None and text is None:
                         reason = f"the column {cite(reading.column.title)} is empty"
                     elif reading is None or role == "variation":
                         reason = f"the flag {self.contract.flag_key} has no variation {cite(text)}"
                     else:
                         reason = reading.explain_misfit(text)
-                    skip(SkippedRow(BadRow(file, line, reason), kind, *names))
+                    skip(SkippedRow(BadRow(file, line, reason), kind, *identity))
             yield f"NOT ({is_bad})"
 
     def _report_bad_cells(self, is_good: str, lose_cell: BadRowHandler) -> None:
+        """Pass each unparsable value of a metric's column to `lose_cell`. `is_good` selects the imported rows."""
         for name in sorted(self.metric_columns):
             reading = self.layout.numbers[name].reading
+            if not reading.misfits:
+                continue
             cell = reading.column.cell
             is_lost = f"WHERE {is_good} AND {cell} IS NOT NULL AND {reading.value} IS NULL"
-            for batch in self.layout.sheet.batches(f"file, line, {cell}::VARCHAR", is_lost) if reading.misfits else ():
+            for batch in self.layout.sheet.batches(f"file, line, {cell}::VARCHAR", is_lost):
                 for file, line, text in zip(*batch.to_pydict().values(), strict=True):
                     lose_cell(BadRow(file, line, reading.explain_misfit(text)))
 
     def _parse_rows(self, is_good: str) -> None:
-        """Create the table `parsed`.
+        """Create the table `parsed`, with the typed values and an ID for each row that meets `is_good`.
 
-        A row's ID is a hash of its values, plus a counter that distinguishes identical rows of a file.
+        Its attributes are in the columns a0, a1, …, and its numbers in n0, n1, …. A row's ID is a hash of its values,
+        plus a counter that distinguishes identical rows of a file.
         """
         layout = self.layout
         failed = f"coalesce(NOT regexp_full_match(lower({layout.value('failed')}), '{NO_FAILURE}'), false)"
@@ -187,7 +194,7 @@ class TableImport:
             *(f"{column.text} AS a{index}" for index, column in enumerate(self.attribute_columns.values())),
         ]
         content = ["unit", "named", "time"]
-        for name, cell in self._cells.items():
+        for name, cell in self._number_columns.items():
             columns.append(f"nullif(nullif({layout.numbers[name].reading.value}, 'inf'), '-inf') AS {cell}")
             content.append(f"{literal(snake_case(name))} || '=' || {cell}")
         if "unit" not in layout.roles and not self._has_times_of_day():  # equal rows of two files are different units
@@ -216,6 +223,7 @@ class TableImport:
         return f"{time} + {END_OF_DAY}"
 
     def _has_times_of_day(self) -> bool:
+        """Return whether the table has a time column with any time other than midnight."""
         time = self.layout.roles.get("time")
         if time is None:
             return False
@@ -240,8 +248,8 @@ class TableImport:
         events: dict[str, dict[str, str]] = {}
         for metric in outcome_metrics(self.contract):
             if name := self._column_of(metric):
-                events.setdefault(metric.event, {})[metric.field or metric.name] = self._cells[name]
-        for name, cell in self._cells.items():
+                events.setdefault(metric.event, {})[metric.field or metric.name] = self._number_columns[name]
+        for name, cell in self._number_columns.items():
             if name not in self.metric_columns:
                 events.setdefault(IMPORTED_OUTCOME, {})[name] = cell
         return events
@@ -267,6 +275,7 @@ class TableImport:
         return f"coalesce({', '.join(fields.values())}) IS NOT NULL"
 
     def _entry(self, kind: Kind, event: str, fields: Mapping[str, str], **constants: str) -> EventEntry:
+        """Return the source file entry that maps rows to one event. `fields` maps its fields to columns of `parsed`."""
         paths = {**fields, "eventId": "identity", "unitId": "unit_id", "timestamp": "moment"}
         constants["event"] = event
         if self.has_exposures:

@@ -27,7 +27,8 @@ def count_variations(layouts: Iterable[TableLayout]) -> Counter[str]:
     spellings: dict[str, str] = {}
     merged = Counter[str]()
     for name, count in rows.most_common():
-        merged[spellings.setdefault(_normalize(name), name)] += count
+        usual_spelling = spellings.setdefault(_normalize(name), name)
+        merged[usual_spelling] += count
     min_rows = min(_STRAY_SHARE * merged.total(), _STRAY_ROWS)
     frequent = Counter({name: count for name, count in merged.items() if count >= min_rows})
     return frequent if len(frequent) > 1 else merged
@@ -38,9 +39,10 @@ def match_variations(layout: TableLayout, contract: Contract) -> dict[str, str]:
     routes = contract.variations
     variations = {}
     for name in layout.variation_counts(MAX_NAMES):
-        respelt = [key for key in routes if _normalize(key) == _normalize(name)]
+        by_spelling = [key for key in routes if _normalize(key) == _normalize(name)]
         by_model = [key for key, route in routes.items() if route.model_pattern and route.accepts_model(name)]
-        matches = [name] if name in routes else variations_serving(contract, name) or respelt or by_model
+        by_name = [name] if name in routes else []
+        matches = by_name or variations_serving(contract, name) or by_spelling or by_model
         if len(matches) == 1:
             variations[name] = matches[0]
     return variations
@@ -65,5 +67,6 @@ def no_variation_error(layout: TableLayout) -> UnreadableTable:
 
 
 def _normalize(name: str) -> str:
+    """Return a name without differences of case, spacing and outer dots or stars: `Model_A*` gives `model a`."""
     words = unicodedata.normalize("NFKC", name).casefold().replace("_", " ").split()
     return " ".join(words).strip(".*") or name

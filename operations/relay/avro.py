@@ -35,6 +35,10 @@ def avro_reader(text: str, imports: Mapping[str, str]) -> Callable[[bytes], obje
 
 
 def _adapt(node: dict[str, Any]) -> dict[str, Any]:
+    """Change one node of a schema in place, for lenient reading, and return it.
+
+    Defaults are dropped, logical types get our lenient readers, and each record gets a field with its type's name.
+    """
     # Decoding with the writer's schema needs no default values, and a registered schema may have invalid defaults.
     node.pop("default", None)
     if "logicalType" in node:
@@ -46,6 +50,7 @@ def _adapt(node: dict[str, Any]) -> dict[str, Any]:
 
 
 def _read_or_keep(read: Callable[..., object], value: object, *schemas: object) -> object:
+    """Convert a value of a logical type, such as a date. If that fails, return the raw value."""
     try:
         return read(value, *schemas)
     except (ArithmeticError, ValueError):

@@ -47,7 +47,7 @@ class RetryCorrections:
         self._database.close()
 
     def read(self, settings: Settings, since: int) -> None:
-        """Read the events that were published since a time, in µs."""
+        """Load the events that were published since a time, in µs, into the temporary database."""
         topics = topic_offsets(settings)
         starts = offsets_since(settings, [*topics], since)
         if any(0 < start <= topics[name].first[number] for (name, number), start in starts.items()):
@@ -62,15 +62,15 @@ class RetryCorrections:
 
     def revise(self, events: list[MappedEvent]) -> None:
         """Give a record's events the IDs that they were published with, and give changed outcomes a new version."""
-        taken: set[int] = set()
+        matched_rows: set[int] = set()
         for event in events:
-            for row, event_id, value, is_retried in self._earlier_forms(event):
-                if row not in taken:
-                    taken.add(row)
+            for row_id, event_id, value, is_retried in self._published_versions(event):
+                if row_id not in matched_rows:
+                    matched_rows.add(row_id)
                     event.fields["eventId"] = event_id
                     if not is_retried:  # of several records with one ID, the first counts
                         self._correct(event, msgspec.json.decode(value))
-                    self._database.execute("UPDATE published SET is_retried = 1 WHERE rowid = ?", [row])
+                    self._database.execute("UPDATE published SET is_retried = 1 WHERE rowid = ?", [row_id])
                     break
 
     def note_complete(self, record_id: str) -> None:
@@ -89,6 +89,7 @@ class RetryCorrections:
                 yield MappedEvent("outcome", event.fields | {VERSION_MARKER: version, DELETED_MARKER: True})
 
     def _add(self, kind: Kind, message: Message) -> None:
+        """Store a published event. A repeated ID replaces the stored event only if the new event has a version."""
         try:
             event = MappedEvent(kind, msgspec.json.decode(message.value() or b"", type=dict[str, Any]))
         except (ValueError, RecursionError):
@@ -98,13 +99,13 @@ class RetryCorrections:
             return
 
         source = (dict(message.headers() or ()).get(SOURCE_HEADER) or b"").decode(errors="replace")
-        stem = None if source else _NUMBERED.sub("", event_id)
+        stem = None if source else _NUMBERED.sub("", event_id)  # the ID without the `#2` of version 0.3.0
         conflict = "REPLACE" if VERSION_MARKER in event.fields else "IGNORE"
         row = (_id_scope(event), event_id, stem, source, message.value())
         self._database.execute(f"INSERT OR {conflict} INTO published VALUES (?, ?, ?, ?, ?, 0)", row)  # noqa: S608 - our own word
 
-    def _earlier_forms(self, event: MappedEvent) -> Iterator[tuple[int, str, bytes, int]]:
-        """Yield the already published versions of an event.
+    def _published_versions(self, event: MappedEvent) -> Iterator[tuple[int, str, bytes, int]]:
+        """Yield row ID, event ID, JSON and `is_retried` of each already published version of an event.
 
         Search by its current ID first, and then by the IDs that relays of version 0.3.0 gave it.
         """
@@ -117,6 +118,10 @@ class RetryCorrections:
             yield from self._database.execute(query, [_id_scope(event), wanted]).fetchall()
 
     def _correct(self, event: MappedEvent, earlier: dict[str, Any]) -> None:
+        """If a retried event differs from its published form, give it a newer version, which replaces that form.
+
+        Only outcomes have versions. A change that cannot take effect is counted in `uncorrected`.
+        """
         fields = msgspec.to_builtins(event.fields)
         if SEQUENCE_MARKER in fields or fields == earlier:
             return

@@ -31,14 +31,20 @@ class SourceDecoders:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
-    def decoder(self, name: Format, needed_by: str) -> Callable[[Message], list[Fields]]:
+    def decoder(self, format_name: Format, needed_by: str) -> Callable[[Message], list[Fields]]:
         """Return a function that decodes a record. Raises SettingsError if it needs a registry and none is set."""
-        if name == "json":
+        if format_name == "json":
             return decode_json
         if self._settings.schema_registry_url is None:
             raise SettingsError(f"{needed_by} needs a schema registry; set EVIDENCE_SCHEMA_REGISTRY_URL")
         registry = self._registry
-        return lambda message: [] if message.value() is None else _objects(registry.decode(name, message))
+
+        def decode(message: Message) -> list[Fields]:
+            if message.value() is None:  # a tombstone
+                return []
+            return _objects(registry.decode(format_name, message))
+
+        return decode
 
     def detect(self, message: Message) -> Format:
         """Return the format of a record. Raises SettingsError if that needs a schema registry and none is set."""
@@ -47,20 +53,23 @@ class SourceDecoders:
         try:
             decode_json(message)
         except UnreadableRecord:
-            split_frame(message, "value")
-            self.decoder("avro", f"the topic {message.topic()}")
+            split_frame(message, "value")  # raises for an unsupported framing
+            self.decoder("avro", f"the topic {message.topic()}")  # raises if no registry is set
             return self._registry.format_of(message)
         return "json"
 
     def key_of(self, message: Message) -> object:
-        """Return a record's key as text or decoded; None if it is unreadable. Raises RegistryUnavailable."""
+        """Return a record's key: decoded if it has a schema ID, and otherwise as text. None if it is unreadable.
+
+        A JSON string loses its quotes. Raises RegistryUnavailable.
+        """
         key = with_schema_id(message, "key")
         payload = strip_registry_framing(key)
         with suppress(UnreadableRecord):
             if payload is not None and self._settings.schema_registry_url is not None:
-                name = self._registry.format_of(message, "key")
-                if name != "json":
-                    return self._registry.decode(name, message, "key")
+                format_name = self._registry.format_of(message, "key")
+                if format_name != "json":
+                    return self._registry.decode(format_name, message, "key")
         if payload is not None:
             return printable(payload) if payload.startswith(b"{") else None
         text = printable(key)
@@ -120,6 +129,7 @@ def _decode_leniently(value: bytes) -> object:
 
 
 def _objects(content: Any) -> list[Fields]:  # noqa: ANN401 - whatever a record holds
+    """Return decoded content as a list of objects. Raises UnreadableRecord if it has anything else."""
     # An outbox table stores its payload as JSON text.
     objects: list[Any] = [None] if content is None else elements_of(content)
     if not all(hasattr(element, "keys") for element in objects):

@@ -11,6 +11,7 @@ RecordPart = Literal["key", "value"]
 
 _GLUE: Final = (b"\3\0", b"\3\5")  # a version, and whether the payload is compressed
 _EIGHT_BYTE_ID: Final = bytes(5)  # no Confluent-compatible registry has the ID 0
+_FRAME_LENGTHS: Final = (5, 17)  # a magic byte, and an ID of 4 bytes or a GUID of 16 bytes
 _SINGLE_OBJECT: Final = b"\xc3\1"
 _CONTAINER: Final = b"Obj\1"
 
@@ -30,7 +31,7 @@ def split_frame(message: Message, part: RecordPart) -> tuple[bytes, bytes]:
     """Return the magic byte with the schema's ID, and the rest. Raises UnreadableRecord."""
     content = with_schema_id(message, part)
     payload = strip_registry_framing(content)
-    if payload is None or len(content) - len(payload) not in {5, 17} or content.startswith(_EIGHT_BYTE_ID):
+    if payload is None or len(content) - len(payload) not in _FRAME_LENGTHS or content.startswith(_EIGHT_BYTE_ID):
         refuse_other_framings(message)
         raise UnreadableRecord(f"the {part} has no schema ID; if it is JSON, set format: json")
     return content[: len(content) - len(payload)], payload

@@ -43,6 +43,7 @@ class RelayMetrics:
         self._started_at = self._clock.now()
 
     def samples(self) -> Iterator[PrometheusSample]:
+        """Yield the name, label values and current value of each metric in `RELAY_METRICS`."""
         for topic, tally in [*self._relay.publisher.tallies.items()]:
             yield "evidence_relay_records_total", [topic], tally.records
             yield "evidence_relay_skipped_total", [topic], tally.skipped

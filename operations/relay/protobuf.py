@@ -38,6 +38,11 @@ class MessageFields(Mapping[str, Any]):
         self._message = message
 
     def __getitem__(self, name: str) -> object:
+        """Return a field as a Python value; None if it is optional and not set.
+
+        Two kinds of name are special: `TYPE_FIELD` gives the message's type, and a name with `UNSET_SUFFIX` says
+        whether that field is unset.
+        """
         if name == TYPE_FIELD:
             return self._message.DESCRIPTOR.name
         if name.endswith(UNSET_SUFFIX):
@@ -67,12 +72,14 @@ def protobuf_reader(schema: str, imports: Mapping[str, str]) -> Callable[[bytes]
 
     @cache
     def message_class(indexes: tuple[int, ...]) -> Any:  # noqa: ANN401 - a generated class
+        """Return the class of the message at these indexes: (1, 0) is the first type nested in the second message."""
         descriptor = pool.FindFileByName(_ROOT).message_types_by_name[files[_ROOT].message_type[indexes[0]].name]
         for index in indexes[1:]:
             descriptor = descriptor.nested_types[index]
         return message_factory.GetMessageClass(descriptor)
 
     def read(payload: bytes) -> MessageFields:
+        """Decode a payload. It begins with a count and that many indexes, which select the message's type."""
         count, start = _varint(payload, 0)
         indexes = []
         for _ in range(count):
@@ -84,6 +91,7 @@ def protobuf_reader(schema: str, imports: Mapping[str, str]) -> Callable[[bytes]
 
 
 def _descriptor(name: str, text: str) -> Any:  # noqa: ANN401 - a generated class
+    """Parse a file descriptor in Base64, give it this name, and repair its messages."""
     try:
         file = FileDescriptorProto.FromString(base64.b64decode(text, validate=True))
     except (ValueError, DecodeError):
@@ -130,7 +138,7 @@ def _add_file(pool: Any, name: str, files: Mapping[str, Any], added: set[str]) -
 
 
 def _varint(data: bytes, start: int) -> tuple[int, int]:
-    """Return a zigzag varint that is not negative, and where it ends."""
+    """Read a zigzag varint that is not negative at `start`. Return its value, and the position after it."""
     number = 0
     for length, byte in enumerate(data[start : start + 5]):
         number |= (byte & 0x7F) << 7 * length
@@ -140,6 +148,7 @@ def _varint(data: bytes, start: int) -> tuple[int, int]:
 
 
 def _to_python(field: Any, value: Any) -> object:  # noqa: ANN401 - untyped
+    """Convert one value of a field: an enum to its name, a well-known type to a plain value, a message to a mapping."""
     if field.enum_type is not None:
         named = field.enum_type.values_by_number.get(value)
         return value if named is None else named.name

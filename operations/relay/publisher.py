@@ -77,12 +77,17 @@ class RelayPublisher:
         self._producer.poll(0)  # fetches the token of OAUTHBEARER
 
     def tally(self, topic: str) -> TopicTally:
+        """Return the counters of a source topic, and create them on first use."""
         return self.tallies.setdefault(topic, TopicTally())
 
     def relay(
         self, source: RelaySource, message: Message, tally: TopicTally, corrections: RetryCorrections | None = None
     ) -> MappedRecord:
-        """Queue a record's events, and any dead letter. Raises RegistryUnavailable before it queues anything."""
+        """Map a source record to events and queue them. If any part fails, also queue a dead letter.
+
+        During a retry, `corrections` matches the events with those published before. Raises RegistryUnavailable before
+        it queues anything.
+        """
         mapped = source.read(message)
         problem = mapped.problem
         lost = [*mapped.lost]
@@ -141,16 +146,18 @@ class RelayPublisher:
     def flush(self) -> None:
         """Wait until brokers have everything. Raises KafkaError if they refuse a record, or on giving up."""
         polls = 0
-        while self._wait():
+        while self._count_unacknowledged():
             polls += 1
             if polls == _POLLS_BEFORE_WARNING:
                 log.warning("no broker accepts the relayed events; waiting")
 
     def close(self) -> None:
+        """Discard the records that are still queued. Call `flush` first to deliver them."""
         self._producer.purge()
         self._producer.flush(1)
 
     def _produce(self, topic: str, value: bytes, key: str, headers: dict[str, Any] | None = None) -> None:
+        """Queue a record. If the producer's queue is full, wait until it is empty, and try again."""
         while True:
             try:
                 self._producer.produce(topic, value, key, headers=headers)
@@ -161,7 +168,7 @@ class RelayPublisher:
             else:
                 return
 
-    def _wait(self) -> int:
+    def _count_unacknowledged(self) -> int:
         """Wait briefly, and return the number of records that are not acknowledged."""
         try:
             waiting: int = self._producer.flush(POLL_S)
@@ -174,6 +181,7 @@ class RelayPublisher:
         return waiting
 
     def _note_refusal(self, error: Code | None, message: Message) -> None:
+        """Remember the first delivery error, which the next `flush` raises."""
         if error is not None and self._refusal is None:
             self._refusal = f"{message.topic()}: {error.str()}"
 
@@ -183,6 +191,7 @@ def _publish_error(cause: str) -> KafkaError:
 
 
 def _create_letter_topic(admin: AdminClient, name: str) -> None:
+    """Create the relay's dead-letter topic, with one partition and 30 days of retention, unless it exists."""
     if offsets_of(admin, [name]):
         return
     topic = NewTopic(name, 1, -1, config={"cleanup.policy": "delete", "retention.ms": str(_LETTER_RETENTION_MS)})

@@ -65,10 +65,10 @@ class SchemaRegistry:
         self._formats: dict[_SchemaId, Format] = {}
         self._outage = (0.0, "")
 
-    def decode(self, name: Format, message: Message, part: RecordPart = "value") -> object:
+    def decode(self, format_name: Format, message: Message, part: RecordPart = "value") -> object:
         """Return the content of a record. Raises UnreadableRecord or RegistryUnavailable."""
         schema_id, payload = _split(message, part)
-        read = self._readers.get((name, schema_id)) or self._load(name, schema_id)
+        read = self._readers.get((format_name, schema_id)) or self._load(format_name, schema_id)
         try:
             return read(payload)
         except Exception as error:  # noqa: BLE001 - many types, whose texts may quote the record
@@ -83,38 +83,44 @@ class SchemaRegistry:
             self._formats[schema_id] = _format(self._fetch_schema(schema_id, "json"))
         return self._formats[schema_id]
 
-    def _load(self, name: Format, schema_id: _SchemaId) -> PayloadReader:
-        until, problem = self._unusable.get((name, schema_id), (0.0, ""))
-        if time.monotonic() < until:
+    def _load(self, format_name: Format, schema_id: _SchemaId) -> PayloadReader:
+        """Build and cache the reader for a schema. An unusable schema is not requested again for a minute."""
+        retry_at, problem = self._unusable.get((format_name, schema_id), (0.0, ""))
+        if time.monotonic() < retry_at:
             raise UnreadableRecord(problem)
         try:
-            reader = self._compile(name, schema_id)
+            reader = self._compile(format_name, schema_id)
         except UnreadableRecord as error:
             if len(self._unusable) >= _MAX_UNUSABLE_SCHEMAS:
                 self._unusable.clear()
-            self._unusable[name, schema_id] = (time.monotonic() + _UNUSABLE_RETRY_S, str(error))
+            self._unusable[format_name, schema_id] = (time.monotonic() + _UNUSABLE_RETRY_S, str(error))
             raise
-        self._readers[name, schema_id] = reader
+        self._readers[format_name, schema_id] = reader
         return reader
 
-    def _compile(self, name: Format, schema_id: _SchemaId) -> PayloadReader:
-        schema = self._fetch_schema(schema_id, name)
-        if _format(schema) != name:
-            raise UnreadableRecord(f"the schema {_id_text(schema_id)} is not {name}; set format: {_format(schema)}")
-        imports = self._fetch_imports(schema, name)
+    def _compile(self, format_name: Format, schema_id: _SchemaId) -> PayloadReader:
+        """Fetch a schema with its imports, and return a function that decodes its payloads."""
+        schema = self._fetch_schema(schema_id, format_name)
+        if _format(schema) != format_name:
+            raise UnreadableRecord(
+                f"the schema {_id_text(schema_id)} is not {format_name}; set format: {_format(schema)}"
+            )
+        imports = self._fetch_imports(schema, format_name)
         try:
-            return (avro_reader if name == "avro" else protobuf_reader)(schema.schema_str, imports)
+            make_reader = avro_reader if format_name == "avro" else protobuf_reader
+            return make_reader(schema.schema_str, imports)
         except UnreadableRecord:
             raise
         except Exception as error:  # noqa: BLE001 - many types
             raise UnreadableRecord(f"the schema {_id_text(schema_id)} cannot be used: {error}") from None
 
-    def _fetch_schema(self, schema_id: _SchemaId, name: Format) -> Schema:
+    def _fetch_schema(self, schema_id: _SchemaId, format_name: Format) -> Schema:
+        """Fetch a schema by its numeric ID or its GUID; for Protobuf, in compiled form."""
         description = f"schema {_id_text(schema_id)}"
 
         def request(form: str | None) -> Schema:
             self._client.clear_caches()  # the caches confuse a schema's text with its compiled form
-            if schema_id.frame[0] == 0:
+            if schema_id.frame[0] == 0:  # the magic byte of a numeric ID
                 try:
                     return self._client.get_schema(int(_id_text(schema_id)), schema_id.subject, fmt=form)
                 except SchemaRegistryError as error:
@@ -125,34 +131,40 @@ class SchemaRegistry:
 
         def request_compiled() -> Schema:
             try:
-                return request(_wire_form(name))
+                return request(_wire_form(format_name))
             except SchemaRegistryError as error:
                 is_internal = error.http_status_code == HTTPStatus.INTERNAL_SERVER_ERROR
-                if name == "protobuf" and is_internal and request(None).references:
+                if format_name == "protobuf" and is_internal and request(None).references:
                     problem = f"the registry cannot compile the Protobuf {description}, which has references"
                     raise UnreadableRecord(f"{problem}; with Karapace, put all messages into one file") from None
                 raise
 
         return self._request(description, request_compiled)
 
-    def _fetch_imports(self, schema: Schema, name: Format) -> dict[str, str]:
+    def _fetch_imports(self, schema: Schema, format_name: Format) -> dict[str, str]:
         """Return by name the texts of all schemas that a schema refers to, in dependency order."""
         imports: dict[str, str] = {}
         for reference in schema.references or ():
-            imported = self._fetch_version(reference.subject, reference.version, name)
-            imports |= self._fetch_imports(imported, name)
+            imported = self._fetch_version(reference.subject, reference.version, format_name)
+            imports |= self._fetch_imports(imported, format_name)
             imports[reference.name] = imported.schema_str
         return imports
 
-    def _fetch_version(self, subject: str, version: int, name: Format) -> Schema:
+    def _fetch_version(self, subject: str, version: int, format_name: Format) -> Schema:
         return self._request(
             f"version {version} of {subject}",
-            lambda: self._client.get_version(subject, version, deleted=True, fmt=_wire_form(name)).schema,
+            lambda: self._client.get_version(subject, version, deleted=True, fmt=_wire_form(format_name)).schema,
         )
 
     def _request(self, description: str, request: Callable[[], Schema]) -> Schema:
-        until, problem = self._outage
-        if time.monotonic() < until:
+        """Run a request to the registry.
+
+        Raises UnreadableRecord for a missing schema, and RegistryUnavailable otherwise.
+
+        After an outage, further requests fail at once for two seconds.
+        """
+        retry_at, problem = self._outage
+        if time.monotonic() < retry_at:
             raise RegistryUnavailable(problem)
         try:
             return request()
@@ -172,6 +184,7 @@ class SchemaRegistry:
 
 
 def _configuration(settings: Settings) -> dict[str, Any]:
+    """Return the configuration of Confluent's registry client, without the settings that are unset."""
     password = settings.schema_registry_password.get_secret_value() if settings.schema_registry_password else ""
     key_password = settings.schema_registry_ssl_key_password
     options = {
@@ -186,19 +199,22 @@ def _configuration(settings: Settings) -> dict[str, Any]:
 
 
 def _split(message: Message, part: RecordPart) -> tuple[_SchemaId, bytes]:
+    """Return the schema ID and the payload of a record's key or value. The subject is `TOPIC-key` or `TOPIC-value`."""
     frame, payload = split_frame(message, part)
     return _SchemaId(f"{message.topic()}-{part}", frame), payload
 
 
 def _id_text(schema_id: _SchemaId) -> str:
+    """Return a schema's ID as text: a number if the magic byte is 0, and otherwise a GUID."""
     frame = schema_id.frame
     return str(int.from_bytes(frame[1:])) if frame[0] == 0 else str(UUID(bytes=frame[1:]))
 
 
 def _format(schema: Schema) -> Format:
+    """Return a schema's format. The registry leaves out the type for Avro."""
     return _FORMATS.get(schema.schema_type or "AVRO", "json")
 
 
-def _wire_form(name: Format) -> str | None:
-    """Ask for compiled Protobuf descriptors; the text of a .proto file would need a compiler."""
-    return "serialized" if name == "protobuf" else None
+def _wire_form(format_name: Format) -> str | None:
+    """Return the registry's `format` parameter. Protobuf schemas are requested compiled, as we have no compiler."""
+    return "serialized" if format_name == "protobuf" else None

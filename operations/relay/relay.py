@@ -72,7 +72,7 @@ class Relay:
     """Relays the source topics until it is stopped. With `stop_at_end`, it stops at their initial end offsets."""
 
     def __init__(self, settings: Settings, stop: threading.Event, *, stop_at_end: bool = False) -> None:
-        """Read the source files and find the topics; raises an error if one of them is unusable."""
+        """Read the source files, check the topics, and create the consumer. Raises an error if anything is unusable."""
         self._settings = settings
         self._stop = stop
         self._stop_at_end = stop_at_end
@@ -83,17 +83,17 @@ class Relay:
         if not self.sources:
             raise no_sources_error(settings)
 
-        topic_offsets(settings)
+        topic_offsets(settings)  # raises if one of our own topics is missing
         admin = await_brokers(settings.librdkafka())
         self._started_at = self._clock.now()
-        self._at_start = offsets_of(admin, self.sources)
-        for topic in self.sources.keys() - self._at_start.keys():
+        self._offsets_at_start = offsets_of(admin, self.sources)
+        for topic in self.sources.keys() - self._offsets_at_start.keys():
             problem = f"the topic {topic} does not exist; correct {self.sources[topic].file}"
             if stop_at_end:
                 raise TopicsUnfit(problem)
             log.warning("%s, or wait for the topic", problem)
 
-        self.publisher = RelayPublisher(settings, admin, self._gives_up)
+        self.publisher = RelayPublisher(settings, admin, self._should_give_up)
         self.partitions: dict[PartitionKey, SourcePartition] = {}
         self._is_assigned = False
         self._stopped_at_s: float | None = None
@@ -104,13 +104,16 @@ class Relay:
         self._consumer = new_consumer(settings, relay_group(settings), **timeouts, **{"auto.offset.reset": "error"})
 
     def run(self, progress: Callable[[int, int], None] = lambda _done, _all: None) -> None:
-        """Relay, and commit at the end. `progress` gets the offsets read and their total, with `stop_at_end`."""
+        """Relay records until stopped or done. Every two seconds, commit offsets and reload the source files.
+
+        With `stop_at_end`, `progress` gets the number of offsets read, and their total.
+        """
         with closing(self._consumer), closing(self.publisher):
             try:
                 self._subscribe()
                 due_s = time.monotonic() + COMMIT_INTERVAL_S
                 while not self._stop.is_set() and not self._is_done():
-                    self._relay(self._consumer.consume(BATCH, WAIT_S))
+                    self._relay_batch(self._consumer.consume(BATCH, WAIT_S))
                     if time.monotonic() >= due_s:
                         self._commit()
                         self._resume()
@@ -121,15 +124,19 @@ class Relay:
             finally:
                 self.partitions = {}  # after an error, closing the consumer must not commit offsets
 
-    def _relay(self, messages: Sequence[Message]) -> None:
+    def _relay_batch(self, messages: Sequence[Message]) -> None:
+        """Publish the events of a batch of source records, and advance each partition's offset and event time.
+
+        If the schema registry is down, the record's partition is paused at that record.
+        """
         newest: dict[PartitionKey, tuple[datetime, Message]] = {}
         for message in messages:
-            place = (message.topic(), message.partition())
-            partition = self.partitions.get(place)
+            partition_key = (message.topic(), message.partition())
+            partition = self.partitions.get(partition_key)
             if message.error() is not None:
-                self._note_error(message, partition)
+                self._handle_error(message, partition)
                 continue
-            source = self.sources.get(place[0])
+            source = self.sources.get(message.topic())
             if partition is None or source is None or partition.pause_reason:
                 continue
             if (offset := message.offset()) >= partition.end:
@@ -140,16 +147,17 @@ class Relay:
             try:
                 events = self.publisher.relay(source, message, partition.tally).events
             except RegistryUnavailable as error:
-                self._pause(place, offset, error)
+                self._pause(partition_key, offset, error)
                 continue
             partition.next_offset = offset + 1
             if events and DELETED_MARKER not in events[-1].fields:
-                newest[place] = (events[-1].fields["timestamp"], message)
+                newest[partition_key] = (events[-1].fields["timestamp"], message)
 
-        for place, (event_time, message) in newest.items():
-            self.partitions[place].advance(event_time, message)
+        for partition_key, (event_time, message) in newest.items():
+            self.partitions[partition_key].advance(event_time, message)
 
-    def _note_error(self, message: Message, partition: SourcePartition | None) -> None:
+    def _handle_error(self, message: Message, partition: SourcePartition | None) -> None:
+        """Handle a consumer's error message: the end of a partition, expired offsets, a fatal error, or a warning."""
         error = message.error()
         if error.code() == END_OF_PARTITION:
             if partition is not None and not partition.pause_reason:  # the last offset may be a transaction marker
@@ -162,23 +170,25 @@ class Relay:
         else:
             self._warn_once(f"cannot read {message.topic() or 'the sources'}: {error.str()}")
 
-    def _skip_expired(self, place: PartitionKey, partition: SourcePartition) -> None:
+    def _skip_expired(self, partition_key: PartitionKey, partition: SourcePartition) -> None:
         """Continue at the oldest record, after unread records have expired or the topic was recreated."""
-        topic, number = place
+        topic, number = partition_key
         _, topics = self._fetch_offsets([topic])
         first = topics[topic].first.get(number, 0) if topic in topics else 0
-        self._note_expired(place, range(partition.next_offset, first))
+        self._report_expired(partition_key, range(partition.next_offset, first))
         partition.next_offset = first
         self._consumer.assign(
-            [TopicPartition(*owned_place, owned.next_offset) for owned_place, owned in self.partitions.items()]
+            [TopicPartition(*owned_key, owned.next_offset) for owned_key, owned in self.partitions.items()]
         )
 
-    def _note_expired(self, place: PartitionKey, offsets: range) -> None:
-        if offsets and (source := self.sources.get(place[0])):
+    def _report_expired(self, partition_key: PartitionKey, offsets: range) -> None:
+        """Publish one dead letter for a range of records that expired before they were relayed."""
+        topic, _ = partition_key
+        if offsets and (source := self.sources.get(topic)):
             reason = "records expired before they were relayed"
             lost = source.mapping.possible_events
             self.publisher.refuse(
-                RelayLetter(*place, offsets.start, self._clock.now() // 1000, reason, lost, len(offsets))
+                RelayLetter(*partition_key, offsets.start, self._clock.now() // 1000, reason, lost, len(offsets))
             )
 
     def _warn_once(self, text: str) -> None:
@@ -186,11 +196,11 @@ class Relay:
             self._logged.add(text)
             log.warning("%s", safe_text(text))
 
-    def _pause(self, place: PartitionKey, offset: int, error: RegistryUnavailable) -> None:
+    def _pause(self, partition_key: PartitionKey, offset: int, error: RegistryUnavailable) -> None:
         """Pause a partition, and rewind it to this offset. Other partitions continue."""
-        self.partitions[place].pause_reason = str(error)
-        self._consumer.pause([TopicPartition(*place)])
-        self._consumer.seek(TopicPartition(*place, offset))
+        self.partitions[partition_key].pause_reason = str(error)
+        self._consumer.pause([TopicPartition(*partition_key)])
+        self._consumer.seek(TopicPartition(*partition_key, offset))
         if self._outage_since_s is None:
             self._outage_since_s = time.monotonic()
             log.error("%s; retrying", safe_text(str(error)))
@@ -199,10 +209,11 @@ class Relay:
             raise error
 
     def _resume(self) -> None:
-        paused = [place for place, partition in self.partitions.items() if partition.pause_reason]
-        for place in paused:
-            self.partitions[place].pause_reason = ""
-            self._consumer.resume([TopicPartition(*place)])
+        """Resume all paused partitions, so that they try the registry again. Log when an outage has ended."""
+        paused = [partition_key for partition_key, partition in self.partitions.items() if partition.pause_reason]
+        for partition_key in paused:
+            self.partitions[partition_key].pause_reason = ""
+            self._consumer.resume([TopicPartition(*partition_key)])
         if not paused and self._outage_since_s is not None:
             self._outage_since_s = None
             log.info("the schema registry answers again")
@@ -215,21 +226,24 @@ class Relay:
         now = self._clock.now()
         self.publisher.flush()
         offsets = []
-        for place, partition in self.partitions.items():
-            if partition.is_at_end and not self._is_held(place, partition):
+        # A partition that was read to its end has been relayed up to now, or with `stop_at_end` up to the start.
+        for partition_key, partition in self.partitions.items():
+            topic, number = partition_key
+            if partition.is_at_end and not self._is_held(partition_key, partition):
                 partition.through = now
-            elif partition.next_offset >= partition.end and not self._at_start[place[0]].held(place[1]):
+            elif partition.next_offset >= partition.end and not self._offsets_at_start[topic].held(number):
                 partition.through = max(partition.through, self._started_at)
             mark = msgspec.json.encode(RelayMark(partition.through, partition.pause_reason[:500])).decode()
-            offsets.append(TopicPartition(*place, partition.next_offset, mark))
+            offsets.append(TopicPartition(*partition_key, partition.next_offset, mark))
         self._send_offsets(offsets)
 
-    def _is_held(self, place: PartitionKey, partition: SourcePartition) -> bool:
-        """Return whether the last fetch saw further records. The client also reports an open transaction as the end."""
-        _, written = self._consumer.get_watermark_offsets(TopicPartition(*place), cached=True)
+    def _is_held(self, partition_key: PartitionKey, partition: SourcePartition) -> bool:
+        """Return whether a partition only seems to be at its end, because an open transaction hides later records."""
+        _, written = self._consumer.get_watermark_offsets(TopicPartition(*partition_key), cached=True)
         return bool(written > partition.next_offset)
 
     def _send_offsets(self, offsets: list[TopicPartition]) -> None:
+        """Commit offsets to the consumer group. A failure is only logged, since repeated events count once."""
         try:
             if offsets:
                 self._consumer.commit(offsets=offsets, asynchronous=False)
@@ -251,13 +265,18 @@ class Relay:
             commit = commits.get((topic, number), assignment)
             first = topics[topic].first.get(number, 0) if topic in topics else 0
             if 0 <= commit.offset < first:
-                self._note_expired((topic, number), range(commit.offset, first))
-            end = self._at_start[topic].end.get(number, 0) if self._stop_at_end else sys.maxsize
+                self._report_expired((topic, number), range(commit.offset, first))
+            end = self._offsets_at_start[topic].end.get(number, 0) if self._stop_at_end else sys.maxsize
             through = read_mark(commit.metadata).through
             tally = self.publisher.tally(topic)
             self.partitions[topic, number] = SourcePartition(max(commit.offset, first), through, end, tally)
 
-        consumer.assign([TopicPartition(*place, partition.next_offset) for place, partition in self.partitions.items()])
+        consumer.assign(
+            [
+                TopicPartition(*partition_key, partition.next_offset)
+                for partition_key, partition in self.partitions.items()
+            ]
+        )
         consumer.resume(assigned)
         self._is_assigned = True
         self._commit()
@@ -269,11 +288,13 @@ class Relay:
         log.info("relaying %d partitions of %s", len(assigned), ", ".join(sorted(self.sources)))
 
     def _on_revoke(self, consumer: Consumer, revoked: list[TopicPartition]) -> None:
+        """Commit the progress, and give up all partitions, when the group rebalances."""
         if self.partitions:
             self._commit()
         self._on_lost(consumer, revoked)
 
     def _on_lost(self, _consumer: Consumer, _lost: list[TopicPartition]) -> None:
+        """Forget all partitions without committing, since another relay may own them already."""
         self.partitions = {}
         self._is_assigned = False
 
@@ -315,6 +336,7 @@ class Relay:
             self._subscribe()
 
     def _report(self, progress: Callable[[int, int], None]) -> None:
+        """With `stop_at_end`, report the progress. Otherwise warn once about each field that records lack."""
         if self._stop_at_end:
             remaining = sum(max(partition.end - partition.next_offset, 0) for partition in self.partitions.values())
             done = sum(tally.records for tally in self.publisher.tallies.values())
@@ -325,11 +347,13 @@ class Relay:
                 self._warn_once(f"{source.file}: {field.describe(absence)} in some records; they are counted")
 
     def _is_done(self) -> bool:
+        """Return whether `stop_at_end` is set, and all assigned partitions have reached their end offsets."""
         if not self._stop_at_end or not self._is_assigned:
             return False
         return all(partition.next_offset >= partition.end for partition in self.partitions.values())
 
-    def _gives_up(self) -> bool:
+    def _should_give_up(self) -> bool:
+        """Return whether to stop waiting for the brokers, which is `TIMEOUT_S` after the request to stop."""
         if self._stop.is_set() and self._stopped_at_s is None:
             self._stopped_at_s = time.monotonic()
         return self._stopped_at_s is not None and time.monotonic() - self._stopped_at_s > TIMEOUT_S

@@ -39,7 +39,7 @@ class RelayRetry:
         self.sources = load_sources(source_texts(settings), settings, SourceDecoders(settings))
         if not self.sources:
             raise no_sources_error(settings)
-        topic_offsets(settings)
+        topic_offsets(settings)  # raises if one of our own topics is missing
         self._admin = await_brokers(settings.librdkafka())
         self.publisher = RelayPublisher(settings, self._admin, give_up=lambda: False)
         self.expired_letters = Counter[str]()
@@ -59,6 +59,11 @@ class RelayRetry:
         self._run(ranges, [record_time])
 
     def _run(self, ranges: Mapping[PartitionKey, range], start_times: Iterable[int]) -> None:
+        """Relay the records of all waiting dead letters and those in `ranges`, and mark the letters as retried.
+
+        First it reads the events that were published since the earliest letter or start time, so that they are
+        corrected instead of counted twice.
+        """
         retried, ends = waiting_offsets(self._settings)
         letter_times = (letter.timestamp * 1000 for letter in read_letters(self._settings, retried, ends))
         earliest = min(chain(start_times, letter_times), default=None)
@@ -95,14 +100,17 @@ class RelayRetry:
         return retry_group(self._settings)
 
     def _relay_letters(self, letters: dict[str, RelayLetter]) -> None:
-        """Relay the records of dead letters, given by position."""
+        """Read the records of these dead letters again and relay them. `letters` is by position, and is changed.
+
+        A letter whose record has expired, or whose topic has no source file, is published again.
+        """
         topics = offsets_of(self._admin, self.sources)
         ranges: dict[PartitionKey, range] = {}
         for letter in letters.values():
             if letter.topic in topics and letter.offset < topics[letter.topic].end.get(letter.partition, 0):
                 place = (letter.topic, letter.partition)
-                known = ranges.get(place, range(letter.offset, letter.offset))
-                ranges[place] = range(min(known.start, letter.offset), max(known.stop, letter.offset + 1))
+                span = ranges.get(place, range(letter.offset, letter.offset))
+                ranges[place] = range(min(span.start, letter.offset), max(span.stop, letter.offset + 1))
 
         for message in read_ranges(self._settings, ranges):
             position = f"{message.topic()}/{message.partition()}/{message.offset()}"
@@ -117,6 +125,7 @@ class RelayRetry:
                 self.publisher.refuse(msgspec.structs.replace(letter, reason="its topic has no source file here"))
 
     def _commit(self, offsets: list[TopicPartition]) -> None:
+        """Commit the retry group's offsets in the dead-letter topic, so that these letters no longer wait."""
         with closing(new_consumer(self._settings, self._group)) as consumer:
             try:
                 consumer.poll(0)  # fetches the token of OAUTHBEARER

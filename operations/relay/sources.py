@@ -40,8 +40,12 @@ class RelaySource:
         return records
 
     def read(self, message: Message) -> MappedRecord:
-        """Return the events of a record. Raises RegistryUnavailable, and nothing else."""
-        position = (message.timestamp()[1] * 1000, message.offset(), message.topic())
+        """Map a record to events. A tombstone gives deletions, and an array gives the events of all its elements.
+
+        An unreadable record gives a result with a problem. Only RegistryUnavailable is raised.
+        """
+        _, timestamp_ms = message.timestamp()
+        position = (timestamp_ms * 1000, message.offset(), message.topic())
         try:
             if message.value() is None:
                 return MappedRecord(self.mapping.deletions(self._with_envelope({}, message), *position), None)

@@ -99,45 +99,54 @@ def try_sources(settings: Settings, count: int, topics: Sequence[str]) -> list[S
         book = read_flag_files(settings.flags).contracts
     except SettingsError:
         book = ContractBook()
-    judge = RecordValidator(book, settings.max_value_bytes, settings.max_future)
+    validator = RecordValidator(book, settings.max_value_bytes, settings.max_future)
 
     trials = []
     for topic in topics or sources:
         messages = _read_newest(settings, topic, count)
         source = sources.get(topic)
         trials.append(
-            _explore(topic, messages, formats) if source is None else _try_source(topic, messages, source, judge)
+            _explore(topic, messages, formats) if source is None else _try_source(topic, messages, source, validator)
         )
     return trials
 
 
 def _read_newest(settings: Settings, name: str, count: int) -> list[Message]:
+    """Return the newest `count` records of a topic, across its partitions. Raises TopicsUnfit if it is missing."""
     admin = await_brokers(settings.librdkafka())
     topic = offsets_of(admin, [name]).get(name)
     if topic is None:
-        alike = get_close_matches(name, admin.list_topics(timeout=TIMEOUT_S).topics, n=1)
-        fix = f"did you mean {alike[0]}?" if alike else "check its name, and that it is on the workers' cluster"
+        similar_names = get_close_matches(name, admin.list_topics(timeout=TIMEOUT_S).topics, n=1)
+        fix = (
+            f"did you mean {similar_names[0]}?"
+            if similar_names
+            else "check its name, and that it is on the workers' cluster"
+        )
         raise TopicsUnfit(f"the topic {name} does not exist; {fix}")
 
     ranges = {
-        (name, n): range(max(topic.first[n], end - _OFFSETS_PER_RECORD * count), end) for n, end in topic.end.items()
+        (name, partition): range(max(topic.first[partition], end - _OFFSETS_PER_RECORD * count), end)
+        for partition, end in topic.end.items()
     }
     return sorted(read_ranges(settings, ranges), key=lambda message: message.timestamp()[1])[-count:]
 
 
 def _explore(topic: str, messages: Sequence[Message], formats: SourceDecoders) -> SourceTrial:
-    """List the paths and their types. Values are never shown, since unmapped fields may be sensitive."""
+    """Describe a topic without a source file: its format, and the paths and types in its records.
+
+    Values are never shown, since unmapped fields may be sensitive.
+    """
     trial = SourceTrial(topic, None)
     records = []
     for message in messages:
         problem = None
         try:
-            name = formats.detect(message)
+            format_name = formats.detect(message)
             records += [
                 with_envelope(record, message, formats.key_of(message))
-                for record in formats.decoder(name, topic)(message)
+                for record in formats.decoder(format_name, topic)(message)
             ]
-            trial.format = name if message.value() else trial.format
+            trial.format = format_name if message.value() else trial.format
         except UnreadableRecord as error:
             problem = str(error)
         trial.records.append(TriedRecord(_position(message), [], problem))
@@ -146,17 +155,21 @@ def _explore(topic: str, messages: Sequence[Message], formats: SourceDecoders) -
 
 
 def _found_paths(records: Sequence[Fields]) -> list[FoundPath]:
+    """Return each path that has a value in these records, with its types and how often it occurs."""
     counts = Counter[str]()
     types: dict[str, set[str]] = {}
     for record in records:
         with suppress(ArithmeticError, ValueError):  # a time that is out of range
-            for path, name in list_paths(record):
+            for path, type_name in list_paths(record):
                 counts[path] += 1
-                types.setdefault(path, set()).add(name)
+                types.setdefault(path, set()).add(type_name)
     return [FoundPath(path, sorted(types[path]), counts[path]) for path in sorted(counts)]
 
 
-def _try_source(topic: str, messages: Sequence[Message], source: RelaySource, judge: RecordValidator) -> SourceTrial:
+def _try_source(
+    topic: str, messages: Sequence[Message], source: RelaySource, validator: RecordValidator
+) -> SourceTrial:
+    """Map the records with their source file, validate the events as a worker would, and collect warnings."""
     trial = SourceTrial(topic, source.file, source.definition.format)
     records = []
     unusable = Counter[str]()
@@ -164,24 +177,23 @@ def _try_source(topic: str, messages: Sequence[Message], source: RelaySource, ju
     for message in messages:
         mapped = source.read(message)
         try:
-            events = [_validate_event(event, judge) for event in mapped.events]
+            events = [_validate_event(event, validator) for event in mapped.events]
             faults = [*map(mark_unreadable, mapped.events)]
-            unusable.update(text for event in mapped.events for text in _unusable_values(event, judge.book))
-            trial.records.append(
-                TriedRecord(_position(message), events, mapped.problem or next(filter(None, faults), None))
-            )
+            unusable.update(text for event in mapped.events for text in _unusable_values(event, validator.book))
+            problem = mapped.problem or next(filter(None, faults), None)
+            trial.records.append(TriedRecord(_position(message), events, problem))
             records += source.records(message)
         except UnicodeError:
             trial.records.append(TriedRecord(_position(message), [], "a mapped text is not valid Unicode"))
         except (UnreadableRecord, ArithmeticError, ValueError):
             continue
 
-    known = [found_path.path for found_path in _found_paths(records)]
+    known_paths = [found_path.path for found_path in _found_paths(records)]
     for number, entry in enumerate(source.definition.events if records else ()):
         compiled = source.mapping.entries[number]
         elements = [element for record in records for element in compiled.elements(record)]
         matching = [*filter(compiled.matches, elements)]
-        warnings = [*_match_warnings(entry, elements, matching, known), *_counting_warnings(entry, matching)]
+        warnings = [*_match_warnings(entry, elements, matching, known_paths), *_counting_warnings(entry, matching)]
         trial.warnings += [f"events.{number}{warning}" for warning in warnings]
     trial.warnings += [f"{text} ({count} of the events)" for text, count in unusable.items()]
     for (mapped_field, absence), count in source.mapping.absent.items():
@@ -191,7 +203,7 @@ def _try_source(topic: str, messages: Sequence[Message], source: RelaySource, ju
 
 
 def _match_warnings(
-    entry: EventEntry, records: Sequence[Fields], matching: Sequence[Fields], known: Sequence[str]
+    entry: EventEntry, records: Sequence[Fields], matching: Sequence[Fields], known_paths: Sequence[str]
 ) -> Iterator[str]:
     """Yield a warning if a source file entry matches no record, or if one of its field paths finds no value.
 
@@ -199,21 +211,26 @@ def _match_warnings(
     """
     if not matching:
         yield ": matches none of these records"
-    wanted = {f".fields.{name}": paths_of(origin) for name, origin in entry.fields.items()}
+    paths_by_setting = {f".fields.{name}": paths_of(origin) for name, origin in entry.fields.items()}
     if not matching:
-        wanted = {f".where.{path}": [path] for path in entry.where} | wanted
+        paths_by_setting = {f".where.{path}": [path] for path in entry.where} | paths_by_setting
 
-    for place, paths in wanted.items():
+    for setting, paths in paths_by_setting.items():
         find = make_finder(paths)
         if all(find(record) is None for record in matching or records):
-            alike = get_close_matches(paths[0], [path for path in known if path not in paths], n=1, cutoff=0.75)
-            yield f"{place}: {' or '.join(paths)} matches nothing" + (f"; did you mean {alike[0]}?" if alike else "")
+            similar_paths = get_close_matches(
+                paths[0], [path for path in known_paths if path not in paths], n=1, cutoff=0.75
+            )
+            yield f"{setting}: {' or '.join(paths)} matches nothing" + (
+                f"; did you mean {similar_paths[0]}?" if similar_paths else ""
+            )
 
 
 def _counting_warnings(entry: EventEntry, matching: Sequence[Fields]) -> Iterator[str]:
     """Yield a warning if a source file entry would count each update of a database row, or read only part of a list."""
     if entry.kind == "outcome" and entry.changes is None and any(map(is_row_change, matching)):
         yield ": these records are changes of rows; add changes, so that only the last version of a row counts"
+    # A path with an index, such as `items.0.price`, reads from the list `items`.
     lists = {path[: index.start()] for path in entry.paths for index in re.finditer(r"\.\d+(?=\.|$)", path)}
     for path in sorted(lists):
         find = make_finder([path])
@@ -223,6 +240,7 @@ def _counting_warnings(entry: EventEntry, matching: Sequence[Fields]) -> Iterato
 
 
 def _unusable_values(event: MappedEvent, book: ContractBook) -> Iterator[str]:
+    """Yield a warning for each metric that reads a field of this event whose value is not a number or a boolean."""
     for contract in book:
         if not may_affect_flag(event.as_lost(), contract):
             continue
@@ -238,10 +256,11 @@ def _unusable_values(event: MappedEvent, book: ContractBook) -> Iterator[str]:
                 )
 
 
-def _validate_event(event: MappedEvent, judge: RecordValidator) -> TriedEvent:
+def _validate_event(event: MappedEvent, validator: RecordValidator) -> TriedEvent:
+    """Return an event as JSON, with the reason why a worker would refuse it, if any."""
     now = Clock().now()
     value = encode_event(event.fields)
-    verdict = judge.validate(event.kind, Record(0, now // 1000, 0, event.fields["unitId"].encode(), value), now)
+    verdict = validator.validate(event.kind, Record(0, now // 1000, 0, event.fields["unitId"].encode(), value), now)
     refusal = f"{verdict.reason}: {verdict.message}" if isinstance(verdict, RecordRefusal) else None
     return TriedEvent(event.kind, msgspec.json.decode(value), refusal)
 

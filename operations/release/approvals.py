@@ -29,6 +29,7 @@ def new_step(  # noqa: PLR0913 - the parts of an approval
     why: str | None = None,
     readout: str | None = None,
 ) -> Step:
+    """Return the approval of a release's next step. `readout` is the next step that the readout recommended."""
     file = flag.file
     number = flag.history.next_number
     return Step(
@@ -67,9 +68,9 @@ def step_to_advance(progress: ReleaseProgress, stage: Stage | None, why: str | N
 def split_without(flag: PlannedFlag, segments: Sequence[AttributeValue]) -> Split:
     """Return the split that excludes more segments. Raises StepNotPossible, or SettingsError for a wrong attribute."""
     history = flag.history
-    kept = flag.file.attributes
+    recorded_attributes = flag.file.attributes
     for segment in segments:
-        if kept is not None and segment.attribute not in kept:
+        if recorded_attributes is not None and segment.attribute not in recorded_attributes:
             raise SettingsError(f"{segment.attribute!r} is not in experiment.attributes; add it there, or correct it")
     if history.stop or not history.split.serves_candidate:
         raise StepNotPossible("nobody has the candidate; add the segment to the flag file's exclusions instead")
@@ -86,22 +87,17 @@ def split_without(flag: PlannedFlag, segments: Sequence[AttributeValue]) -> Spli
     return split
 
 
-def shown_by_traffic(history: ReleaseHistory, progress: ReleaseProgress, now: datetime) -> Step | None:
-    """Return the record of a step that the traffic has just verified.
+def verify_by_traffic(history: ReleaseHistory, progress: ReleaseProgress, now: datetime) -> Step | None:
+    """Return a `verified` record if the traffic now shows the split of the pending or the applied step; else None.
 
-    A step that a person has applied counts from the time at which the traffic shows it.
+    A step that is still pending was applied by hand. It counts from the time at which the traffic shows it.
     """
     pending = history.pending
     if pending and progress.pending_traffic and progress.pending_traffic.status == "shown":
         return replace(pending.settled("verified", now, "Set by hand."), since=progress.pending_traffic.since)
 
     current = history.current
-    if (
-        not pending
-        and current
-        and current.status == "applied"
-        and progress.traffic
-        and progress.traffic.status == "shown"
-    ):
+    is_awaiting_traffic = not pending and current and current.status == "applied"
+    if current and is_awaiting_traffic and progress.traffic and progress.traffic.status == "shown":
         return replace(current, status="verified")
     return None

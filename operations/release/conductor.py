@@ -16,12 +16,12 @@ from contracts.errors import EvidenceError
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.times import to_datetime
-from operations.release.decision import Situation, applied, decide, refused
+from operations.release.decision import ReleaseSituation, applied_record, decide, refused_record
 from operations.release.notices import notices
 from operations.release.readouts import ReleaseReadouts
 from operations.release.tracker import ReleaseTracker
 from operations.respond.notifications import Notification, Notifier
-from operations.respond.rollback import RollbackRefused, expected_answers
+from operations.respond.rollback import RollbackRefused, malformed_answers_as_outage
 from operations.respond.splits import SplitService
 from readout.show import release_words as words
 from signals.store import SignalStore
@@ -73,26 +73,34 @@ class ReleaseConductor:
     def step(self, clock: Callable[[], int]) -> None:
         """Do what is due for each release."""
         flags = self.tracker.flags()
-        with self._logging("the readouts of releases"):
+        with self._logging_errors("the readouts of releases"):
             self.readouts.update(flags, clock())
         for flag in flags:
             if self._is_due(flag, clock()):
-                with self._logging(_subject(flag)):
+                with self._logging_errors(_log_subject(flag)):
                     self._conduct(flag, clock)
 
     def _is_due(self, flag: PlannedFlag, now: int) -> bool:
-        """Return whether anything has changed, or the release waits for the flag service."""
+        """Return whether to decide on a release now, and if so, record this visit.
+
+        It is due when its flag file, steps or readout have changed, and every 5 s while it waits for the flag service.
+        """
         key = flag.file.flag_key
         inputs = (flag, self.readouts.newest.get(key))
-        last = self._visits.get(key)
-        is_waiting = flag.history.pending or flag.history.raced_step or _subject(flag) in self._problems
-        if last and last.inputs == inputs and not (is_waiting and now - last.time >= _RETRY_AFTER):
+        last_visit = self._visits.get(key)
+        is_waiting = flag.history.pending or flag.history.raced_step or _log_subject(flag) in self._problems
+        is_unchanged = last_visit is not None and last_visit.inputs == inputs
+        is_retry_due = last_visit is not None and is_waiting and now - last_visit.time >= _RETRY_AFTER
+        if is_unchanged and not is_retry_due:
             return False
         self._visits[key] = _Visit(inputs, now)
         return True
 
     def _conduct(self, flag: PlannedFlag, clock: Callable[[], int]) -> None:
-        """Add records until there is nothing to do, or somebody else has added one."""
+        """Advance one release: send its notices, record what `decide` returns, and apply it in the flag service.
+
+        Repeats until there is nothing to do, or another process has added a record first.
+        """
         while True:
             situation = self._read_situation(flag, clock)
             self._notify(situation)
@@ -104,7 +112,7 @@ class ReleaseConductor:
                 self._apply(self.service, situation, flag, clock)
             flag = PlannedFlag(flag.file, self.tracker.steps.read(flag.file.flag_key))
 
-    def _read_situation(self, flag: PlannedFlag, clock: Callable[[], int]) -> Situation:
+    def _read_situation(self, flag: PlannedFlag, clock: Callable[[], int]) -> ReleaseSituation:
         """Read the flag service, and then the signals, so that any harm up to the last moment stops a step."""
         key = flag.file.flag_key
         history = flag.history
@@ -112,7 +120,7 @@ class ReleaseConductor:
         is_rolled_back = history.stop is not None and history.stop is history.last and not history.raced_step
         if self.service and not is_rolled_back:
             try:
-                with expected_answers():
+                with malformed_answers_as_outage():
                     split = self.service.read_split(flag)
             except RollbackRefused as error:
                 refusal = str(error)
@@ -123,30 +131,33 @@ class ReleaseConductor:
         )
         readout = self.readouts.newest.get(key)
         sets_splits = self.service is not None
-        return Situation(flag, to_datetime(clock()), readout, sets_splits, split, refusal, has_open_signal)
+        return ReleaseSituation(flag, to_datetime(clock()), readout, sets_splits, split, refusal, has_open_signal)
 
-    def _apply(self, service: SplitService, situation: Situation, flag: PlannedFlag, clock: Callable[[], int]) -> None:
+    def _apply(
+        self, service: SplitService, situation: ReleaseSituation, flag: PlannedFlag, clock: Callable[[], int]
+    ) -> None:
         """Change the flag, read it back, and record the result. Without a clear result, the step stays `applying`."""
         step = flag.records[-1]
         try:
-            with expected_answers():
+            with malformed_answers_as_outage():
                 service.set_split(flag, step, situation.service)
         except RollbackRefused as error:
-            self._append(flag, refused(step, str(error), to_datetime(clock())))
+            self._append(flag, refused_record(step, str(error), to_datetime(clock())))
             return
 
-        with expected_answers():
+        with malformed_answers_as_outage():
             result = service.read_split(flag)
         if result is None or result.serves(step.split):
-            self._append(flag, applied(step, result, to_datetime(clock())))
+            self._append(flag, applied_record(step, result, to_datetime(clock())))
 
     def _append(self, flag: PlannedFlag, step: Step) -> bool:
+        """Add a record to the release's log, and print it. Return False if another process added a record first."""
         is_added = self.tracker.steps.append(step, flag.records)
         if is_added and step.status != "applying":
             self.show(ReleaseUpdate(step.flag_key, words.describe_record(step), self._link(step.flag_key)))
         return is_added
 
-    def _notify(self, situation: Situation) -> None:
+    def _notify(self, situation: ReleaseSituation) -> None:
         """Send each notice that no responder has sent. A dry run keeps its own record of them."""
         file = situation.flag.file
         directory = "responses/releases" if self.service else "responses/dry-run/releases"
@@ -163,8 +174,8 @@ class ReleaseConductor:
         return f"{self.pages_url.rstrip('/')}/{quote(flag_key, safe='')}"
 
     @contextmanager
-    def _logging(self, subject: str) -> Iterator[None]:
-        """Log an error once, and go on: the next round tries again."""
+    def _logging_errors(self, subject: str) -> Iterator[None]:
+        """Catch any error of the block, and log it unless it repeats the subject's last error."""
         try:
             yield
         except Exception as error:
@@ -176,5 +187,5 @@ class ReleaseConductor:
             self._problems.pop(subject, None)
 
 
-def _subject(flag: PlannedFlag) -> str:
+def _log_subject(flag: PlannedFlag) -> str:
     return f"the release of {flag.file.flag_key}"

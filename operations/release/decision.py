@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import BY_PLAN, WRITE_TIME, Split, Step
-from operations.release.approvals import new_step, shown_by_traffic
+from operations.release.approvals import new_step, verify_by_traffic
 from operations.respond.splits import ServiceSplit
 from readout.release_result import ReleaseProgress
 from readout.result import STOP_STEPS, NextStep
@@ -39,7 +39,7 @@ class ReleaseReadout:
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class ReleaseSituation:
     """Everything that a decision depends on."""
 
     flag: PlannedFlag
@@ -63,33 +63,41 @@ class Situation:
         return self.readout.progress if self.flag.history.has_same_outcomes(self.readout.progress.steps) else None
 
 
-def decide(situation: Situation) -> Step | None:
-    """Return the record to add to the log, if any. After adding one that is `applying`, change the flag."""
+def decide(situation: ReleaseSituation) -> Step | None:
+    """Return the next record for the release's log; None if there is nothing to do.
+
+    In this order, it continues a pending step, repeats a rollback that a step may have undone, verifies the last step
+    by its traffic, or approves an automatic step. After adding a record that is `applying`, the caller changes the
+    flag.
+    """
     flag = situation.flag
     history = flag.history
     progress = situation.progress
     if history.pending:
-        return _continue(situation, history.pending)
+        return _continue_pending_step(situation, history.pending)
     if _may_have_undone_rollback(situation):
         why = "A step was being applied during the rollback, and may have served the candidate again"
         return new_step(flag, "stop", history.split, situation.now, by="the responder", why=why)
     if progress is None:
         return None
-    return shown_by_traffic(history, progress, situation.now) or _approve_automatically(situation, progress)
+    return verify_by_traffic(history, progress, situation.now) or _approve_automatically(situation, progress)
 
 
-def takeover(flag: PlannedFlag, service: ServiceSplit, step: Step | None = None) -> str | None:
-    """Say how the flag differs from what the release has left; None if it does not, apart from parts of `step`."""
+def describe_takeover(flag: PlannedFlag, service: ServiceSplit, step: Step | None = None) -> str | None:
+    """Describe how a person has changed the flag since the release last set it; None if nobody has.
+
+    Exclusions that `step` adds are no such change, because an interrupted attempt may have applied some of them.
+    """
     history = flag.history
     before = history.split
     after = step.split if step else before
-    found = service.split
+    actual = service.split
     if not before.serves_candidate:
-        first = step.split if step else flag.split_of(flag.plan.stages[0])
-        return _obstacle_to_start(flag, service, first)
+        first_split = step.split if step else flag.split_of(flag.plan.stages[0])
+        return _obstacle_to_start(flag, service, first_split)
 
-    is_between = {*before.excluded} <= {*found.excluded} <= {*after.excluded}
-    if not is_between or not service.serves(Split.of(before.share, before.included, found.excluded)):
+    has_expected_exclusions = {*before.excluded} <= {*actual.excluded} <= {*after.excluded}
+    if not has_expected_exclusions or not service.serves(Split.of(before.share, before.included, actual.excluded)):
         return f"the release serves the candidate to {before}, but {service}"
     is_accepted = step is not None and step.why is not None  # a step keeps such rules, so it overwrites nothing
     if history.current and history.current.other_rules not in {None, service.other_rules} and not is_accepted:
@@ -97,54 +105,72 @@ def takeover(flag: PlannedFlag, service: ServiceSplit, step: Step | None = None)
     return None
 
 
-def _obstacle_to_start(flag: PlannedFlag, service: ServiceSplit, first: Split) -> str | None:
+def _obstacle_to_start(flag: PlannedFlag, service: ServiceSplit, first_split: Split) -> str | None:
     """Say why the first step would overwrite a person's choice.
 
     An exclusion of the internal users is no such choice, since a rollback leaves it behind.
     """
-    found = service.split
-    has_other_share = service.targeting.is_on and found.share not in {0, first.share}
-    if has_other_share or not {*found.included} <= {*first.included}:
-        return f"the release has given the candidate to nobody, but the flag's targeting gives it to {found}"
-    if unknown := [
-        segment for segment in found.excluded if segment not in {*first.excluded, *flag.plan.internal_users}
+    actual = service.split
+    has_other_share = service.targeting.is_on and actual.share not in {0, first_split.share}
+    if has_other_share or not {*actual.included} <= {*first_split.included}:
+        return f"the release has given the candidate to nobody, but the flag's targeting gives it to {actual}"
+    if unknown_exclusions := [
+        segment for segment in actual.excluded if segment not in {*first_split.excluded, *flag.plan.internal_users}
     ]:
-        return f"the flag excludes {unknown[0]}, which is not among the flag file's exclusions"
+        return f"the flag excludes {unknown_exclusions[0]}, which is not among the flag file's exclusions"
     return None
 
 
-def _approve_automatically(situation: Situation, progress: ReleaseProgress) -> Step | None:
+def _approve_automatically(situation: ReleaseSituation, progress: ReleaseProgress) -> Step | None:
+    """Return the approval of the ready step, if the plan makes it automatic; otherwise None.
+
+    While a severe signal is open, only an exclusion or a stop is approved.
+    """
     step = progress.ready
     if step is None or not step.is_automatic or (situation.has_open_signal and step.kind not in {"exclude", "stop"}):
         return None
-    return new_step(situation.flag, step.kind, step.split, situation.now, by=BY_PLAN, readout=_next_step(situation))
+    return new_step(
+        situation.flag, step.kind, step.split, situation.now, by=BY_PLAN, readout=_recommended_step(situation)
+    )
 
 
-def _continue(situation: Situation, step: Step) -> Step | None:
-    """Return the next record of a step that is approved or being applied. The responder's own loop applies a stop."""
+def _continue_pending_step(situation: ReleaseSituation, step: Step) -> Step | None:
+    """Return the next record of a pending step: verified, applying, applied, refused or dropped. None means wait.
+
+    A stop is not applied here, but in the responder's own loop.
+    """
     now = situation.now
     progress = situation.progress
-    if situation.service is None and progress and (shown := shown_by_traffic(situation.flag.history, progress, now)):
-        return shown
+    if (
+        situation.service is None
+        and progress
+        and (verified := verify_by_traffic(situation.flag.history, progress, now))
+    ):
+        return verified
     if step.kind == "stop":
         return None
     if situation.sets_splits:
         return _compare_with_service(situation, step)
-    is_overtaken = situation.has_open_signal and step.status == "approved" and step.kind != "exclude"
-    return step.settled("dropped", now, _RULE_HAS_FIRED) if is_overtaken else None
+    is_cancelled_by_signal = situation.has_open_signal and step.status == "approved" and step.kind != "exclude"
+    return step.settled("dropped", now, _RULE_HAS_FIRED) if is_cancelled_by_signal else None
 
 
-def _compare_with_service(situation: Situation, step: Step) -> Step | None:
+def _compare_with_service(situation: ReleaseSituation, step: Step) -> Step | None:
+    """Return the next record of a pending step, given the split in the flag service. None means wait.
+
+    The step is `applied` if the service already has its split, `refused` if the flag is unusable or a person has taken
+    over, `dropped` if its approval no longer holds, and `applying` once an up-to-date readout agrees.
+    """
     now = situation.now
     service = situation.service
     if service and service.serves(step.split):
-        return applied(step, service, now)
+        return applied_record(step, service, now)
     if step.begun_at and now < step.begun_at + WRITE_TIME:
         return None  # another responder may be writing
     if situation.refusal:
-        return refused(step, situation.refusal, now)
-    if service and (problem := takeover(situation.flag, service, step)):
-        return refused(step, f"a person has taken over: {problem}", now)
+        return refused_record(step, situation.refusal, now)
+    if service and (problem := describe_takeover(situation.flag, service, step)):
+        return refused_record(step, f"a person has taken over: {problem}", now)
 
     # An exclusion only takes the candidate away, so it waits for nothing.
     if step.kind != "exclude" and (objection := _objection(situation, step)):
@@ -153,8 +179,8 @@ def _compare_with_service(situation: Situation, step: Step) -> Step | None:
     return replace(step, status="applying", begun_at=now) if is_ready else None
 
 
-def _objection(situation: Situation, step: Step) -> str | None:
-    """Say why the approval of a stage no longer holds, as far as that is known yet."""
+def _objection(situation: ReleaseSituation, step: Step) -> str | None:
+    """Return why an approved stage must be dropped; None if there is no reason, or no up-to-date readout yet."""
     if step.version != situation.flag.file.version:
         return "The flag file was changed after the approval."
     if situation.has_open_signal:
@@ -166,14 +192,14 @@ def _objection(situation: Situation, step: Step) -> str | None:
     stage = progress.next_stage
     if stage is None or (stage.kind, stage.split) != (step.kind, step.split):
         return "It is no longer the next step."
-    next_step = _next_step(situation)
-    has_new_harm = next_step in STOP_STEPS and next_step != step.readout  # a reason covers only what was known
+    next_step = _recommended_step(situation)
+    has_new_harm = next_step in STOP_STEPS and next_step != step.readout  # --why covers only known harm
     is_overruled = stage.status == "early" and step.why and not has_new_harm
     return None if stage.status == "ready" or is_overruled else f"The readout no longer agrees: {stage.waits_for}"
 
 
-def _up_to_date_progress(situation: Situation, step: Step) -> ReleaseProgress | None:
-    """Return the readout's view if it is recent, and has all records up to a step's approval."""
+def _up_to_date_progress(situation: ReleaseSituation, step: Step) -> ReleaseProgress | None:
+    """Return the release's progress, if its readout is recent and has all records up to the step's approval."""
     progress = situation.progress
     read_through = situation.readout.read_through if situation.readout else None
     is_up_to_date = read_through is not None and read_through >= evidence_needed_through(step, situation.now)
@@ -181,25 +207,27 @@ def _up_to_date_progress(situation: Situation, step: Step) -> ReleaseProgress | 
 
 
 def evidence_needed_through(step: Step, now: datetime) -> datetime:
-    """Return up to when the lake must have read the topics for a readout that lets a step through."""
+    """Return the time up to which a readout must include all records before the step may be applied."""
     return max(step.approved_at, now - MAX_LAKE_LAG)
 
 
-def applied(step: Step, service: ServiceSplit | None, now: datetime) -> Step:
+def applied_record(step: Step, service: ServiceSplit | None, now: datetime) -> Step:
     """Return the record of a step whose split the service has; `service` is None if it cannot be read."""
     step = replace(step.settled("applied", now, ""), since=step.begun_at or now)
     return replace(step, revision=service.targeting.revision, other_rules=service.other_rules) if service else step
 
 
-def refused(step: Step, problem: str, now: datetime) -> Step:
+def refused_record(step: Step, problem: str, now: datetime) -> Step:
+    """Return the record of a step that was refused, with the problem as a sentence."""
     return step.settled("refused", now, f"{problem[0].upper()}{problem[1:]}.")
 
 
-def _next_step(situation: Situation) -> NextStep | None:
+def _recommended_step(situation: ReleaseSituation) -> NextStep | None:
+    """Return what the readout recommends; None if there is no readout of the current flag file and steps."""
     return situation.readout.next_step if situation.readout and situation.progress else None
 
 
-def _may_have_undone_rollback(situation: Situation) -> bool:
+def _may_have_undone_rollback(situation: ReleaseSituation) -> bool:
     """Return whether the write of a step may have reached the service after the rollback that followed it.
 
     Revisions prevent that where a service has them. A service that cannot be read gets a second rollback in any case.

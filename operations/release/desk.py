@@ -35,20 +35,22 @@ class ReleaseDesk:
         return flag
 
     def record(self, flag: PlannedFlag, step: Step) -> None:
-        """Add a record, unless the release has moved on since `flag` was read. Then raise StepNotPossible."""
+        """Add a step to the release's log. Raises StepNotPossible if another step came after `flag` was read."""
         while not StepStore(self.storage).append(step, flag.records):
-            seen, flag = flag, self.read()
-            if not flag.history.has_same_outcomes(seen.history.steps):
+            known_steps = flag.history.steps
+            flag = self.read()
+            if not flag.history.has_same_outcomes(known_steps):
                 raise StepNotPossible("the release has just taken another step, so nothing was recorded; look again")
 
     def stop(self, now: datetime, by: str, why: str | None) -> Step:
-        """Approve a rollback, whatever else is going on. Return the rollback that is pending, if there is one."""
+        """Record the approval of a rollback, and return it. If a rollback is already pending, return that instead."""
         while True:
             flag = self.read()
             history = flag.history
             if history.pending and history.pending.kind == "stop":
                 return history.pending
-            split = history.split.without(history.pending.split.excluded if history.pending else ()).stopped()
+            pending_exclusions = history.pending.split.excluded if history.pending else ()
+            split = history.split.without(pending_exclusions).stopped()
             step = new_step(flag, "stop", split, now, by=by, why=why)
             if StepStore(self.storage).append(step, flag.records):
                 return step

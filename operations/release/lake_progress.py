@@ -27,19 +27,20 @@ class LakeProgress:
     def read_through(self, now: int) -> int:
         """Return a time before which all published records are in the lake; 0 if none is known yet.
 
-        Each call sets a mark, so call it until the result is late enough. Raises KafkaError or StorageUnavailable.
+        Each call notes the current end offsets of the topics as a mark. The result is the time of the newest mark that
+        the lake has passed, so call it until that is late enough. Raises KafkaError or StorageUnavailable.
         """
         spans = {(topic, number): span for topic in self._topics for number, span in self._reader.spans(topic).items()}
         self._marks[now] = {partition: span.end for partition, span in spans.items() if span.first < span.end}
 
-        read = {
+        lake_offsets = {
             (topic.name, manifest.partition): topic.next_offset
             for manifest in newest_manifests(self._storage)
             for topic in manifest.topics.values()
         }
-        for time, ends in self._marks.items():
-            if all(read.get(partition, 0) >= end for partition, end in ends.items()):
+        for time, end_offsets in self._marks.items():
+            if all(lake_offsets.get(partition, 0) >= end for partition, end in end_offsets.items()):
                 self._read_through = max(self._read_through, time)
         oldest = max(self._read_through, now - _MAX_MARK_AGE)
-        self._marks = {time: ends for time, ends in self._marks.items() if time > oldest}
+        self._marks = {time: end_offsets for time, end_offsets in self._marks.items() if time > oldest}
         return self._read_through

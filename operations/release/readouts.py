@@ -10,7 +10,7 @@ from contracts.durations import MINUTE
 from contracts.planned_flags import PlannedFlag
 from contracts.times import to_datetime, to_microseconds
 from operations.freshness import ReadoutInputs, ReadoutInputsReader
-from operations.release.decision import ReleaseReadout, Situation, evidence_needed_through
+from operations.release.decision import ReleaseReadout, ReleaseSituation, evidence_needed_through
 from operations.release.lake_progress import LakeProgress
 from operations.respond.next_steps import MAX_CPU_SHARE, ComputedReadout
 from pipeline.runtime.kafka.topic_reader import TopicReader
@@ -59,18 +59,24 @@ class ReleaseReadouts:
         """Collect a finished readout, and begin the one that is needed most. Never waits for a readout."""
         self._collect(len(flags), now)
         if self._request is None:
+            # Releases with a pending step come first, and then the release that has been due for longest.
             flags = sorted(flags, key=lambda flag: (not flag.history.pending, self._due_at.get(flag.file.flag_key, 0)))
-            self._request = next(filter(None, (self._begin_if_due(flag, now) for flag in flags)), None)
+            for flag in flags:
+                self._request = self._begin_if_due(flag, now)
+                if self._request is not None:
+                    break
             self._collect(len(flags), now)
 
     def _collect(self, flag_count: int, now: int) -> None:
+        """If the running readout has finished, store it in `newest`, and schedule that flag's next readout."""
         request = self._request
         if request is None or not request.result.done():
             return
         self._request = None
         key = request.flag_key
         readout, cpu = request.result.result()
-        self._due_at[key] = now + (self._interval or max(MINUTE, round(flag_count * cpu / MAX_CPU_SHARE)))
+        default_interval = max(MINUTE, round(flag_count * cpu / MAX_CPU_SHARE))
+        self._due_at[key] = now + (self._interval or default_interval)
         if readout is None or readout["release"] is None:
             self._failed.add(key)
             return
@@ -82,10 +88,15 @@ class ReleaseReadouts:
         self._inputs[key] = request.inputs
 
     def _begin_if_due(self, flag: PlannedFlag, now: int) -> _Request | None:
+        """Start a flag's readout in the background if it is needed, and return the request; otherwise None.
+
+        It is needed as soon as the lake has caught up with an approval. It is also needed when its interval has passed,
+        unless its inputs are unchanged and no step awaits verification.
+        """
         key = flag.file.flag_key
         history = flag.history
         readout = self.newest.get(key)
-        progress = Situation(flag, to_datetime(now), readout).progress
+        progress = ReleaseSituation(flag, to_datetime(now), readout).progress
         is_due = now >= self._due_at.get(key, 0)
         if key in self._failed and not is_due:
             return None

@@ -34,15 +34,16 @@ class ReleaseRollbacks:
 
     tracker: ReleaseTracker
 
-    def requested(self, now: int) -> list[Signal]:
+    def requested_stops(self, now: int) -> list[Signal]:
         """Return a signal for each stop that is approved and not verified yet, so that it runs like any rollback."""
         stops = ((flag, flag.history.stop) for flag in self.tracker.flags())
         return [_as_signal(flag, stop, now) for flag, stop in stops if stop and _is_requested(stop)]
 
     def own_changes(self, flag_key: str, now: int) -> Iterator[tuple[int, int]]:
-        """Yield the spans of time in which steps may have changed a flag.
+        """Yield the start and end of each time span in which a step of the release may have changed the flag.
 
-        A restart is left out, because a signal from before it is about the earlier attempt.
+        Such a change does not block a rollback. A restart does, and is left out: a signal from before the restart is
+        about the earlier attempt.
         """
         if (flag := self.tracker.flag(flag_key)) is None:
             return
@@ -62,7 +63,10 @@ class ReleaseRollbacks:
         return to_microseconds(flag.history.restarted_at) if flag and flag.history.restarted_at else 0
 
     def missing_record(self, rollback: DoneRollback) -> Step | None:
-        """Return the record that the log still lacks for a rollback, if any."""
+        """Return the record that the release's log still lacks for a rollback; None if the log is complete.
+
+        A rollback is a `stop` step, which is first `applied` and then `verified`. If a rule caused it, the step is new.
+        """
         signal, changed_at, change, is_verified = rollback
         flag = self.tracker.flag(signal.flag_key)
         if flag is None or signal.variation not in {flag.candidate, None}:
@@ -87,7 +91,10 @@ class ReleaseRollbacks:
         return replace(step, status="verified") if is_verified and step.status == "applied" else None
 
     def record(self, rollback: DoneRollback) -> None:
-        """Add the `missing_record`, whatever other records come first. Raises StorageUnavailable."""
+        """Add the rollback's missing record to the log, and retry if another writer was first.
+
+        Raises StorageUnavailable.
+        """
         while True:
             records = self.tracker.steps.known(rollback.signal.flag_key)
             step = self.missing_record(rollback)
@@ -101,6 +108,7 @@ def is_stop(signal: Signal) -> bool:
 
 
 def _is_requested(stop: Step) -> bool:
+    """Return whether a stop was approved as a step, not caused by a rule, and is not verified yet."""
     return stop.status != "verified" and (stop.signal_id or "").startswith("stop-")
 
 

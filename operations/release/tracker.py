@@ -49,4 +49,5 @@ class ReleaseTracker:
         return PlannedFlag(flag.file, self.steps.known(flag_key)) if flag else None
 
     def flags(self) -> list[PlannedFlag]:
+        """Return all flags that have a release plan, with their known steps."""
         return [*filter(None, map(self.flag, self._flags))]

@@ -55,15 +55,15 @@ class AccessChecks:
         """Check the flag that has been due for longest, if any."""
         live = {contract.flag_key: contract for contract in self.flags() if _is_live(contract, now)}
         self.results = {flag: has_passed for flag, has_passed in self.results.items() if flag in live}
-        contract = min(live.values(), key=self._due, default=None)
-        if contract is None or self._due(contract) > now:
+        contract = min(live.values(), key=self._next_check_at, default=None)
+        if contract is None or self._next_check_at(contract) > now:
             return
 
         self._due_at[contract.version] = now + _RETRY_INTERVAL
         try:
             roll_back(self.service, _dry_run_request(contract, now))
-        except DryRun as passed:
-            log.info("flag %s can be rolled back: users would get %s", contract.flag_key, passed.served)
+        except DryRun as dry_run:
+            log.info("flag %s can be rolled back: users would get %s", contract.flag_key, dry_run.served)
             self.results[contract.flag_key] = True
             self._due_at[contract.version] = now + DAY
         except (FlagServiceUnavailable, RollbackRefused) as error:
@@ -72,10 +72,12 @@ class AccessChecks:
             if isinstance(error, RollbackRefused):
                 self._notify(contract.flag_key, str(error), now)
 
-    def _due(self, contract: Contract) -> int:
+    def _next_check_at(self, contract: Contract) -> int:
+        """Return when the flag's next check is due; 0 if this version of its file was never checked."""
         return self._due_at.get(contract.version, 0)
 
     def _notify(self, flag_key: str, problem: str, now: int) -> None:
+        """Notify people that a rollback would fail, at most once a day for the same problem."""
         if now - self._notified_at.get(problem, 0) < DAY:
             return
         self._notified_at[problem] = now

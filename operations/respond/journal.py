@@ -26,36 +26,39 @@ class ResponseJournal:
         self._has_warned = False
 
     def read(self, signal: Signal, step: str) -> str | None:
-        name = self._name(signal, step)
+        """Return the text that was recorded for a step of a signal; None if there is none, or the lake is down."""
+        name = self._file_name(signal, step)
         try:
             return self._unsaved.get(name) or self._deadline.call(partial(self._storage.read, name)).decode()
         except FileNotFoundError:
             return None
         except StorageUnavailable as error:
-            self._warn(error)
+            self._warn_once(error)
             return None
 
     def write(self, signal: Signal, step: str, text: str) -> None:
         """Add an entry, from any thread. It is durable after the next `save` that reaches the lake."""
-        self._unsaved.setdefault(self._name(signal, step), text)
+        self._unsaved.setdefault(self._file_name(signal, step), text)
 
     def write_rollback(self, record: RollbackRecord) -> None:
         """Add the record from which readouts and pages show a rollback."""
         self._unsaved[record.file_name] = msgspec.json.encode(record).decode()
 
     def save(self) -> None:
+        """Write the waiting entries to the lake. If it is unavailable, keep them for the next call."""
         try:
             for name, text in self._unsaved.copy().items():
                 self._deadline.call(partial(self._storage.create_once, name, text.encode()))
                 del self._unsaved[name]
                 self._has_warned = False
         except StorageUnavailable as error:
-            self._warn(error)
+            self._warn_once(error)
 
-    def _warn(self, error: StorageUnavailable) -> None:
+    def _warn_once(self, error: StorageUnavailable) -> None:
         if not self._has_warned:
             log.warning("responding without the lake, so a restart may repeat a response: %s", error)
         self._has_warned = True
 
-    def _name(self, signal: Signal, step: str) -> str:
+    def _file_name(self, signal: Signal, step: str) -> str:
+        """Return the name of an entry's file in the lake. The signal's ID is hashed, so that it is safe in a path."""
         return f"{self._directory}/{hashlib.sha256(signal.id.encode()).hexdigest()[:16]}.{step}"

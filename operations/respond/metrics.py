@@ -47,7 +47,8 @@ class ResponderHealth:
     started_at: int
 
     def samples(self) -> Iterator[PrometheusSample]:
-        yield "evidence_responder_lag_seconds", [], self._since(self.responder.succeeded_at) / 1e6
+        """Yield the name, label values and current value of each metric in `RESPONDER_METRICS`."""
+        yield "evidence_responder_lag_seconds", [], self._elapsed_since(self.responder.succeeded_at) / 1e6
         for flag, time in self.responder.failed_at.copy().items():
             yield "evidence_responder_rollback_failure_timestamp_seconds", [flag], time / 1e6
         for channel, seconds in self.notifier.failed_at.copy().items():
@@ -60,10 +61,11 @@ class ResponderHealth:
 
     def why_not_live(self) -> list[str]:
         """Return why the liveness probe should fail. A Kafka outage does not count, since a restart would not help."""
-        silence = self._since(self.responder.attempted_at)
+        silence = self._elapsed_since(self.responder.attempted_at)
         if silence > _STUCK_AFTER:
             return [f"the responder has been stuck for {silence // 1_000_000} s; restart it"]
         return []
 
-    def _since(self, time: int) -> int:
+    def _elapsed_since(self, time: int) -> int:
+        """Return the µs since a time, or since the responder started if that was later."""
         return self.clock() - max(time, self.started_at)

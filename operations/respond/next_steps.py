@@ -125,7 +125,8 @@ class NextStepWatcher:
                 self._announce_if_changed(flag_key, computed.readout, clock())
                 self._inputs[flag_key] = inputs
         self.failing = sum(self._inputs.get(flag_key) is not inputs for flag_key, inputs in due.items())
-        return max(began + max(MINUTE, round(cpu / MAX_CPU_SHARE)) - clock(), 0)
+        interval = max(MINUTE, round(cpu / MAX_CPU_SHARE))  # 30 s of CPU time give a round every 5 minutes
+        return max(began + interval - clock(), 0)
 
     def _due_flags(self, now: int) -> dict[str, ReadoutInputs]:
         """Return the current inputs of each flag that has recent events and whose readout may have changed."""
@@ -134,12 +135,17 @@ class NextStepWatcher:
         due = {flag_key: inputs for flag_key, inputs in current.items() if inputs.outdate(self._inputs.get(flag_key))}
 
         # A verdict can still change when the last metric windows end.
-        longest = max((book.flags[flag_key].window_us for flag_key in due), default=0)
-        active = active_flags(self._storage, [*due], now - longest - DAY) if due else []
-        gated = [key for key in due if book.flags[key].offline_gate and now < book.flags[key].live_since]
-        return {flag_key: due[flag_key] for flag_key in (*active, *gated)}
+        longest_window = max((book.flags[flag_key].window_us for flag_key in due), default=0)
+        active = active_flags(self._storage, [*due], now - longest_window - DAY) if due else []
+        at_offline_gate = [key for key in due if book.flags[key].offline_gate and now < book.flags[key].live_since]
+        return {flag_key: due[flag_key] for flag_key in (*active, *at_offline_gate)}
 
     def _announce_if_changed(self, flag_key: str, readout: Mapping[str, Any], now: int) -> None:
+        """Notify people if the readout's next step differs from the step that was announced last.
+
+        A step that was announced earlier in the same stage is announced again only after it has lasted 6 hours. So a
+        readout that alternates between two steps does not flood the channel.
+        """
         step = readout["next_step"]
         if step is None or _is_reported_as_incident(readout) or _is_reported_by_release(readout):
             return
@@ -154,9 +160,8 @@ class NextStepWatcher:
         elif step in announced.steps and now - (announced.differs_since or now) < _RENOTIFY_AFTER:
             announced = _AnnouncedSteps(stage, announced.steps, announced.differs_since or now)
         else:
-            self._announced[flag_key] = _AnnouncedSteps(
-                stage, [*(other for other in announced.steps if other != step), step]
-            )
+            earlier_steps = [other for other in announced.steps if other != step]
+            self._announced[flag_key] = _AnnouncedSteps(stage, [*earlier_steps, step])
             self._announce(flag_key, readout)
             return
         if announced != before:
@@ -164,14 +169,16 @@ class NextStepWatcher:
             self._save(flag_key)
 
     def _announce(self, flag_key: str, readout: Mapping[str, Any]) -> None:
+        """Print and send the readout's next step with its reasons. It is saved as announced once delivery ends."""
         step = readout["next_step"]
         variations = [name for name, variation_step in readout["next_steps"].items() if variation_step == step]
-        rows = [row for row in readout.get("reasons", ()) if row["variation"] in variations]
-        reasons = [*dict.fromkeys(row["text"] or _describe_verdict(row, readout) for row in rows)]
+        reason_rows = [row for row in readout.get("reasons", ()) if row["variation"] in variations]
+        texts = [row["text"] or _describe_verdict(row, readout) for row in reason_rows]
+        reasons = list(dict.fromkeys(texts))  # without repeats
         if missing := readout.get("missing"):  # a readout without comparisons has its reason here
             reasons.append(missing)
         headline = _HEADLINES.get(step, step.replace("_", " ").capitalize())
-        if step == "keep_control" and any(row["rule"] == "open_guardrail" for row in rows):
+        if step == "keep_control" and any(row["rule"] == "open_guardrail" for row in reason_rows):
             headline = "Your choice, a win with an open guardrail"
         subject = " of ".join(filter(None, (" and ".join(variations), flag_key)))
         link = f"{self._pages_url}/{quote(flag_key, safe='')}"
@@ -183,12 +190,14 @@ class NextStepWatcher:
         self._notifier.send(notification, lambda: self._save(flag_key))
 
     def _load(self, flag_key: str) -> _AnnouncedSteps | None:
+        """Return the steps that the lake records as announced for a flag; None if there is no readable record."""
         try:
             return msgspec.json.decode(self._storage.read(_file_name(flag_key)), type=_AnnouncedSteps)
         except (FileNotFoundError, msgspec.DecodeError):
             return None
 
     def _save(self, flag_key: str) -> None:
+        """Record a flag's announced steps in the lake. A failure is only logged."""
         try:
             with self._saving:
                 self._storage.replace(_file_name(flag_key), msgspec.json.encode(self._announced[flag_key]))
@@ -209,7 +218,10 @@ def _is_reported_as_incident(readout: Mapping[str, Any]) -> bool:
 
 
 def _is_reported_by_release(readout: Mapping[str, Any]) -> bool:
-    """Return whether a release plan covers the next step. It covers all steps but harm for which it has no remedy."""
+    """Return whether the notices of a release plan already tell people about the next step.
+
+    They do, unless the step is urgent or is `resume`, and the release has nothing proposed or in progress.
+    """
     if not readout.get("release"):
         return False
     progress = msgspec.convert(readout["release"], ReleaseProgress)
@@ -225,10 +237,12 @@ def _describe_verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> 
     for row in readout["metrics"]:
         if (row["variation"], row["name"]) == (variation, metric) and None not in {row["value"], row["control_value"]}:
             kind = "proportion" if row.get("is_share") else row["kind"]
-            value, control = (amount(row[name], kind) for name in ("value", "control_value"))
+            value = amount(row["value"], kind)
+            control = amount(row["control_value"], kind)
             return f"{sentence}: {value}, and {control} for {readout['control']}."
     return f"{sentence}."
 
 
 def _file_name(flag_key: str) -> str:
+    """Return the lake's file for a flag's announced steps. The key is hashed, so that it is safe in a path."""
     return f"{_DIRECTORY}/{hashlib.sha256(flag_key.encode()).hexdigest()[:16]}.json"

@@ -43,7 +43,7 @@ class Notifier:
         """By channel: when its last attempt failed, in seconds since the epoch; 0 if the last attempt succeeded."""
 
     def send(self, notification: Notification, on_finished: Callable[[], None] = lambda: None) -> None:
-        """Return at once; `on_finished` is called when no channel is being retried any more."""
+        """Deliver to all channels in the background. `on_finished` is called once each has succeeded or given up."""
 
         def deliver_to_all() -> None:
             with ThreadPoolExecutor(len(self._channels)) as pool:
@@ -56,17 +56,21 @@ class Notifier:
         else:
             on_finished()
 
-    def _deliver(self, notify: Callable[..., object], number: int, notification: Notification) -> None:
+    def _deliver(self, notify: Callable[..., object], channel_number: int, notification: Notification) -> None:
+        """Send a notification to one channel, with up to five attempts, and record the result in `failed_at`."""
         body = "\n".join([*map(neutralize, notification.lines), notification.link])
         kind = "failure" if notification.needs_action else "warning"
         for attempt, pause in enumerate(_PAUSES_S, 1):
             time.sleep(pause)
             if notify(title=neutralize(notification.title), body=body, notify_type=kind, body_format="text"):
-                self.failed_at[number] = 0
+                self.failed_at[channel_number] = 0
                 return
-            self.failed_at[number] = time.time()
+            self.failed_at[channel_number] = time.time()
             log.error(
-                "notification URL %d failed, attempt %d of %d; check the channel", number, attempt, len(_PAUSES_S)
+                "notification URL %d failed, attempt %d of %d; check the channel",
+                channel_number,
+                attempt,
+                len(_PAUSES_S),
             )
 
 
@@ -76,6 +80,7 @@ def neutralize(text: str) -> str:
 
 
 def _open_channel(url: str, number: int) -> Callable[..., object]:
+    """Return the function that sends to an Apprise URL. Errors name its `number`, since the URL is secret."""
     try:
         from apprise import Apprise  # noqa: PLC0415 - an extra
     except ModuleNotFoundError:

@@ -28,20 +28,21 @@ class PresenceRecorder:
     mode: ResponderMode
     access: AccessChecks | None
     sets_splits: bool = False
-    _written: object = None
+    _last_written_state: object = None
 
     def run(self, _clock: Callable[[], int], stop: threading.Event) -> None:
         while not stop.wait(_PAUSE_S):
             self.step()
 
     def step(self) -> None:
+        """Write the presence record, if a new minute has begun or an access check has a new result."""
         seen_at = self.responder.succeeded_at
         access = dict(self.access.results) if self.access else {}
         state = (seen_at // MINUTE, access)
-        if not seen_at or state == self._written:
+        if not seen_at or state == self._last_written_state:
             return
 
-        self._written = state
+        self._last_written_state = state
         try:
             write_presence(self.storage, ResponderPresence(to_datetime(seen_at), self.mode, access, self.sets_splits))
         except EvidenceError as error:

@@ -26,7 +26,7 @@ class ReadoutProcess:
         """Readouts have a low priority, unless they are urgent. On a busy machine, that makes them ten times slower."""
         self._is_urgent = is_urgent
         self._running: subprocess.Popen[bytes] | None = None
-        self._turn = threading.Lock()
+        self._one_at_a_time = threading.Lock()
         self._is_stopped = False
         self._problems: dict[str, str] = {}
 
@@ -35,10 +35,11 @@ class ReadoutProcess:
 
         Callers take turns, because two readouts at once would need twice the memory.
         """
-        with self._turn:
+        with self._one_at_a_time:
             return self._compute(flag_key)
 
     def _compute(self, flag_key: str) -> ComputedReadout:
+        """Run `evidence readout --json` for a flag, and return its JSON and CPU time. The JSON is None on failure."""
         if self._is_stopped:
             return ComputedReadout(None, 0)
         command = [sys.executable, "-P", "-m", "evidence_pipeline", "readout", "--json", "--", flag_key]
@@ -59,7 +60,8 @@ class ReadoutProcess:
         if process.returncode == 0:
             self._problems.pop(flag_key, None)
             return ComputedReadout(json.loads(output), cpu)
-        problem = errors.decode(errors="replace").strip().rpartition("\n")[2] or f"exit status {process.returncode}"
+        last_error_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
+        problem = last_error_line or f"exit status {process.returncode}"
         if problem != self._problems.get(flag_key) and not self._is_stopped:
             log.warning("the next step of %s is not known: %s", flag_key, problem)
         self._problems[flag_key] = problem
@@ -73,5 +75,6 @@ class ReadoutProcess:
 
 
 def _cpu_of_children() -> int:
+    """Return the CPU time of all finished child processes, in µs."""
     times = os.times()
     return round((times.children_user + times.children_system) * 1_000_000)

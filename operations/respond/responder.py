@@ -89,12 +89,15 @@ class IncidentUpdate(NamedTuple):
 
 @dataclass(slots=True)
 class _Incident:
+    """The signals about one variation of a flag, and the state of the response. A time is 0 until it happens."""
+
     signals: list[Signal]
     opened_at: int
     target: str
     """The variation that a rollback serves."""
     retry_at: int = 0
     change: str = ""
+    """What was done to the flag, as a sentence; empty while the flag is unchanged."""
     changed_at: int = 0
     last_exposed_at: int = 0
     closed_at: int = 0
@@ -131,8 +134,8 @@ class Responder:
         self._released = ReleasedFlags()
         self._flags_read_at = 0
         self._signals = TopicTail(reader, settings.signals_topic, _SIGNAL_LOOK_BACK)
-        self._seen: set[str] = set()
-        self._ended: set[str] = set()
+        self._seen_signal_ids: set[str] = set()
+        self._ended_signal_ids: set[str] = set()
         self._incidents: list[_Incident] = []
         self._exposures: RecentExposures | None = None
         self._heartbeats: RecentHeartbeats | None = None
@@ -165,28 +168,33 @@ class Responder:
         try:
             self._respond(clock)
             self._journal.save()
-            self._record_steps()
+            self._record_release_steps()
             self._verify_all(clock())
             self.succeeded_at = clock()
         finally:
             self._report_unverified(clock())
             self._record_rollbacks(clock())
             self._journal.save()
-            self._record_steps()
+            self._record_release_steps()
 
     def _respond(self, clock: Callable[[], int]) -> None:
         """Roll back for new signals, and for approved stops even while Kafka is unavailable."""
         try:
             self._assign_to_incidents(read_signals(self._signals), clock())
         finally:
-            stops = [stop for stop in self._releases.requested(clock()) if stop.id not in self._seen]
+            stops = [stop for stop in self._releases.requested_stops(clock()) if stop.id not in self._seen_signal_ids]
             self._assign_to_incidents(stops, clock())
             for incident in self._incidents:
                 if not incident.change and not incident.closed_at and clock() >= incident.retry_at:
                     self._attempt_rollback(incident, clock)
 
     def _assign_to_incidents(self, signals: list[Signal], now: int) -> None:
-        self._ended.update(signal.id for signal in signals if signal.ended is not None)
+        """Add each new signal to an incident. Also note which signals have ended, and reread the flag files.
+
+        A signal is skipped if it is over, or older than a day. The journal says what was done before a restart of the
+        responder, so a flag that was already changed is only verified.
+        """
+        self._ended_signal_ids.update(signal.id for signal in signals if signal.ended is not None)
         if signals or now - self._flags_read_at >= MINUTE:
             self._read_flag_files()
             self._flags_read_at = now
@@ -198,18 +206,21 @@ class Responder:
         ]
 
         for signal in signals:
-            if signal.id in self._seen or signal.time < now - DAY:
+            if signal.id in self._seen_signal_ids or signal.time < now - DAY:
                 continue
-            self._seen.add(signal.id)
-            change = self._journal.read(signal, "changed")
-            is_over = signal.time < self._releases.restarted_at(signal.flag_key) if change else signal.id in self._ended
+            self._seen_signal_ids.add(signal.id)
+            earlier_change = self._journal.read(signal, "changed")
+            if earlier_change:
+                is_over = signal.time < self._releases.restarted_at(signal.flag_key)
+            else:
+                is_over = signal.id in self._ended_signal_ids
             if is_over or self._journal.read(signal, "closed"):
                 continue
 
             incident = self._incident_of(signal, now)
             incident.signals.append(signal)
-            if change:
-                incident.change = change
+            if earlier_change:
+                incident.change = earlier_change
                 incident.changed_at = now
             elif incident.closed_at:
                 self._journal.write(signal, "closed", "rolled_back")
@@ -220,14 +231,18 @@ class Responder:
     def _incident_of(self, signal: Signal, now: int) -> _Incident:
         """Return the incident that a signal joins. After a failed rollback, a new signal opens a new incident."""
         for incident in self._incidents:
-            is_current = "still_exposed" not in incident.reported or incident.closed_at
-            if is_current and _incident_key(incident.signals[0]) == _incident_key(signal):
+            has_failed = "still_exposed" in incident.reported and not incident.closed_at
+            if not has_failed and _incident_key(incident.signals[0]) == _incident_key(signal):
                 return incident
         incident = _Incident([], now, rollback_target(self.book.flags.get(signal.flag_key)))
         self._incidents.append(incident)
         return incident
 
     def _attempt_rollback(self, incident: _Incident, clock: Callable[[], int]) -> None:
+        """Try to roll the flag back, and record the result in the incident.
+
+        If the flag service is unavailable, a retry is scheduled. If the rollback is refused, a person is asked to act.
+        """
         try:
             incident.change = self._roll_back(incident, clock)
         except FlagServiceUnavailable as error:
@@ -251,16 +266,23 @@ class Responder:
             self._show(IncidentUpdate(incident.signals[0], "changed", f"{incident.change}."))
 
     def _roll_back(self, incident: _Incident, clock: Callable[[], int]) -> str:
+        """Change the flag in the flag service, and return a description of the change.
+
+        Raises RollbackRefused if the signal does not justify a rollback, or the service refuses it. Raises
+        FlagServiceUnavailable if a retry may help.
+        """
         now = clock()
+        # Act on the strongest signal: prefer an open signal, then a signal that a rollback helps, then the newest.
         signal = max(
-            incident.signals, key=lambda signal: (signal.id not in self._ended, signal.rollback_helps, signal.time)
+            incident.signals,
+            key=lambda signal: (signal.id not in self._ended_signal_ids, signal.rollback_helps, signal.time),
         )
         objections = {
             "the signal is only a warning": signal.severity != "severe",
             f"only the segment {signal.segment} is affected": signal.segment is not None,
             f"a rollback would serve {incident.target}, which is itself affected": signal.variation == incident.target,
             f"a rollback would serve {incident.target}, which is no healthier": not signal.rollback_helps,
-            "the signal ended before the flag could be changed": signal.id in self._ended,
+            "the signal ended before the flag could be changed": signal.id in self._ended_signal_ids,
             "the signal is more than an hour old": signal.time < now - HOUR,
         }
         for objection, applies in objections.items():
@@ -287,6 +309,7 @@ class Responder:
         return change
 
     def _verify_all(self, now: int) -> None:
+        """Read new exposures and heartbeats, and verify each rollback. The topics are followed only while needed."""
         self._incidents = [incident for incident in self._incidents if _is_watched(incident, now)]
         changed = [incident for incident in self._incidents if incident.change]
         if all(incident.closed_at for incident in changed):
@@ -306,6 +329,10 @@ class Responder:
             self._verify(incident, self._evidence_for(incident, self._exposures), now)
 
     def _evidence_for(self, incident: _Incident, recent: RecentExposures) -> RollbackEvidence:
+        """Return the recent traffic of an incident's flag, divided into harmful and harmless.
+
+        A variation is harmless only if no incident of the flag is about it.
+        """
         signal = incident.signals[0]
         contract = self.book.flags.get(signal.flag_key)
         exposures = recent.of(signal)
@@ -313,9 +340,9 @@ class Responder:
 
         variations = {*exposures, *(contract.variations if contract else ())}
         harmless = set(variations)
-        for other in self._incidents:
-            if other.signals[0].flag_key == signal.flag_key:
-                harmless -= _harmful_variations(other, variations, contract)
+        for any_incident in self._incidents:
+            if any_incident.signals[0].flag_key == signal.flag_key:
+                harmless -= _harmful_variations(any_incident, variations, contract)
         harmful = _harmful_variations(incident, variations, contract)
         return weigh_traffic(exposures, heartbeats, contract, harmful=harmful, harmless=harmless)
 
@@ -332,12 +359,15 @@ class Responder:
                 self._incidents.remove(incident)
             return
 
-        last = max(incident.changed_at, evidence.harmful_heartbeat_at, *evidence.harmful_arrivals)
-        incident.last_exposed_at = last
-        if now - last >= max(self._policy.quiet, _significant_pause(evidence.harmful_arrivals)):
-            if evidence.harmless_answer_at > last + self._policy.quiet // 2:
+        last_harm_at = max(incident.changed_at, evidence.harmful_heartbeat_at, *evidence.harmful_arrivals)
+        incident.last_exposed_at = last_harm_at
+        required_pause = max(self._policy.quiet, _significant_pause(evidence.harmful_arrivals))
+        if now - last_harm_at >= required_pause:
+            if evidence.harmless_answer_at > last_harm_at + self._policy.quiet // 2:
                 incident.closed_at = now
-                self._report(incident, "rolled_back", f"{incident.change}. No exposures for {duration(now - last)}.")
+                self._report(
+                    incident, "rolled_back", f"{incident.change}. No exposures for {duration(now - last_harm_at)}."
+                )
             else:
                 why = "Its exposures have stopped, but no harmless variation is known to answer. Check the service."
                 self._report(incident, "unverified", f"{incident.change}. {why}")
@@ -351,10 +381,11 @@ class Responder:
             problem = "requests without an assignment still run the harmful route. Check the default in your code"
         else:
             return
-        self.failed_at[incident.signals[0].flag_key] = last
+        self.failed_at[incident.signals[0].flag_key] = last_harm_at
         self._report(incident, "still_exposed", f"{incident.change}, but {problem}.")
 
     def _report_unverified(self, now: int) -> None:
+        """Report each rollback that has been neither verified nor seen to fail in the time that this should take."""
         for incident in self._incidents:
             is_undecided = incident.change and not incident.closed_at and "still_exposed" not in incident.reported
             silence = now - max(incident.changed_at, incident.last_exposed_at)
@@ -363,7 +394,7 @@ class Responder:
                 self._report(incident, "unverified", f"{incident.change}. {why}")
 
     def _report(self, incident: _Incident, status: IncidentStatus, detail: str) -> None:
-        """Show and send a status, once per incident."""
+        """Print an incident's status and notify people, unless that was already done, even before a restart."""
         if status in incident.reported:
             return
         incident.reported.add(status)
@@ -400,7 +431,7 @@ class Responder:
                     )
                     self._journal.write_rollback(record)
 
-    def _record_steps(self) -> None:
+    def _record_release_steps(self) -> None:
         """Record each rollback of a release as a step, so that no later step is taken without a new approval."""
         for incident in self._incidents:
             is_verified = "rolled_back" in incident.reported
@@ -411,6 +442,7 @@ class Responder:
                         self._deadline.call(partial(self._releases.record, rollback))
 
     def _read_flag_files(self) -> None:
+        """Update `book` from the lake's flag files and the local flag files. If either fails, use what is known."""
         with suppress(EvidenceError, FileNotFoundError):  # on an error, keep the versions that were read last
             self._released = self._deadline.call(partial(read_released, self._contracts))
             if self._released.planned:  # another responder may just have taken a step
@@ -445,32 +477,34 @@ def _is_watched(incident: _Incident, now: int) -> bool:
     return now - incident.opened_at < DAY
 
 
-def _significant_pause(exposures: list[int]) -> int:
+def _significant_pause(exposure_times: list[int]) -> int:
     """Return how long a pause must last to be more than chance, given the times of recent exposures.
 
     In a Poisson process, a gap of seven times the mean has a probability of e^-7, about 0.1%. So if exposures came
     every 10 s on average, a pause of 70 s shows that they have stopped.
     """
-    gaps = len(exposures) - 1
-    if gaps < 1:
+    gap_count = len(exposure_times) - 1
+    if gap_count < 1:
         return 0
-    return min(_QUIET_GAP_FACTOR * (exposures[-1] - exposures[0]) // gaps, _MAX_QUIET)
+    return min(_QUIET_GAP_FACTOR * (exposure_times[-1] - exposure_times[0]) // gap_count, _MAX_QUIET)
 
 
 def _notification(signals: list[Signal], status: IncidentStatus, detail: str, pages_url: str) -> Notification:
-    first = max(signals, key=lambda signal: signal.rollback_helps)
-    lines = [
-        f"{'The release was' if is_stop(signal) else f'Rule {signal.rule}:'} {signal.summary}." for signal in signals
-    ]
+    """Return the message about an incident: its signals, what was done, the flag file's advice, and a link."""
+    main_signal = max(signals, key=lambda signal: signal.rollback_helps)
+    lines = []
+    for signal in signals:
+        opening = "The release was" if is_stop(signal) else f"Rule {signal.rule}:"
+        lines.append(f"{opening} {signal.summary}.")
     lines.append(detail)
 
-    advice = first.action.scoped if first.segment else first.action.immediate
+    advice = main_signal.action.scoped if main_signal.segment else main_signal.action.immediate
     if status == "rolled_back":
-        advice = first.action.aftercare
+        advice = main_signal.action.aftercare
     if advice:
         lines.append(f"Next: {advice}")
 
-    subject = " of ".join(filter(None, (first.variation, first.flag_key)))
-    page = quote(first.flag_key, safe="") if is_stop(first) else f"signals/{quote(first.id, safe='')}"
+    subject = " of ".join(filter(None, (main_signal.variation, main_signal.flag_key)))
+    page = quote(main_signal.flag_key, safe="") if is_stop(main_signal) else f"signals/{quote(main_signal.id, safe='')}"
     link = f"{pages_url.rstrip('/')}/{page}"
     return Notification(f"{STATUS_TITLES[status]}: {subject}", lines, link, needs_action=status != "rolled_back")

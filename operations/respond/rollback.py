@@ -52,12 +52,13 @@ class RollbackRequest:
 
     def variations(self, name: str | None, value: object) -> set[str]:
         """Return the flag file's variations that match a flag service's variation, by its name or else its value."""
-        text = value if isinstance(value, str) else json.dumps(value)
-        known = {self.target, self.signal.variation, *(self.contract.variations if self.contract else ())}
-        if name is not None and name in known:
+        value_text = value if isinstance(value, str) else json.dumps(value)
+        known_names = {self.target, self.signal.variation, *(self.contract.variations if self.contract else ())}
+        if name is not None and name in known_names:
             return {name}
-        by_value = variations_serving(self.contract, text) if self.contract else []
-        return {*by_value} or ({text} if text in known else set())
+        if self.contract and (by_value := variations_serving(self.contract, value_text)):
+            return set(by_value)
+        return {value_text} if value_text in known_names else set()
 
     def is_target(self, name: str | None, value: object) -> bool:
         """Return whether a flag service's variation is the target, and cannot be the harmful variation."""
@@ -81,7 +82,10 @@ class RollbackRequest:
             )
 
     def may_undo_restart(self, changed_at: int) -> bool:
-        """Return whether a change of the flag at this time, in µs, came after the signal and was not our own."""
+        """Return whether someone else changed the flag after the signal. `changed_at` is its last change, in µs.
+
+        That change may be a deliberate restart, which a rollback would undo.
+        """
         is_own = any(began - _CLOCK_SKEW <= changed_at <= ended + _CLOCK_SKEW for began, ended in self.own_changes)
         return changed_at > self.signal.time and not is_own
 
@@ -113,13 +117,13 @@ class PolledFlagService(Protocol):
 
 def roll_back(service: FlagService, rollback: RollbackRequest) -> str:
     """Like `FlagService.roll_back`; an answer in an unknown form counts as an unavailable service."""
-    with expected_answers():
+    with malformed_answers_as_outage():
         return service.roll_back(rollback)
 
 
 @contextmanager
-def expected_answers() -> Iterator[None]:
-    """Raise FlagServiceUnavailable for the errors that an answer in an unknown form causes."""
+def malformed_answers_as_outage() -> Iterator[None]:
+    """Turn the errors from parsing a malformed response, such as KeyError, into FlagServiceUnavailable."""
     try:
         yield
     except (AttributeError, LookupError, TypeError, ValueError) as error:

@@ -37,6 +37,7 @@ class TargetingRule:
 
     @property
     def attribute(self) -> str:
+        """The attribute that all segments of the rule share."""
         return self.segments[0].attribute
 
     @property
@@ -69,6 +70,7 @@ class ServiceSplit:
     targeting: Targeting
 
     def serves(self, split: Split) -> bool:
+        """Return whether the flag is on and has exactly this split."""
         return self.targeting.is_on and self.split == split
 
     def __str__(self) -> str:
@@ -86,8 +88,12 @@ class SplitService(Protocol):
         """Set the step's split, unless the flag has changed since `read_split` returned `current`."""
 
 
-def understand(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit:
-    """Return the split that a flag's targeting stands for. Raises TargetingNotUnderstood."""
+def interpret_targeting(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit:
+    """Return the split that a flag's targeting stands for: the candidate's share, and who is included or excluded.
+
+    A rule that serves the candidate includes its segments, and a rule that serves another variation excludes its
+    segments. Other rules are only fingerprinted. Raises TargetingNotUnderstood if it is unclear who gets the candidate.
+    """
     included: list[AttributeValue] = []
     excluded: list[AttributeValue] = []
     other_rules = []
@@ -108,23 +114,26 @@ def understand(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit:
             excluded += rule.segments
 
     split = Split.of(_candidate_share(flag, targeting.weights), included, excluded)
-    kept = json.dumps([other_rules, targeting.conditions], sort_keys=True, default=str)
-    return ServiceSplit(split, hashlib.sha256(kept.encode()).hexdigest()[:16], targeting)
+    other_rules_json = json.dumps([other_rules, targeting.conditions], sort_keys=True, default=str)
+    return ServiceSplit(split, hashlib.sha256(other_rules_json.encode()).hexdigest()[:16], targeting)
 
 
 def rules_for(flag: PlannedFlag, split: Split, current: Targeting) -> list[TargetingRule]:
     """Return the rules that a split needs: new exclusions, the current rules that stay, and new inclusions.
 
-    A rollback turns the rule for internal users into an exclusion. That rule is the only kind that does not stay.
+    A current rule is dropped only if it excludes a segment that the split does not exclude. That happens at a restart,
+    because a rollback turns the rule for internal users into an exclusion.
     """
     kept = [rule for rule in current.rules if rule.variation == flag.candidate or {*rule.segments} <= {*split.excluded}]
 
-    def missing(segments: Iterable[AttributeValue], variation: str) -> list[TargetingRule]:
-        peers = [rule for rule in kept if (rule.variation == flag.candidate) == (variation == flag.candidate)]
-        covered = {segment for rule in peers for segment in rule.segments}
+    def new_rules(segments: Iterable[AttributeValue], variation: str) -> list[TargetingRule]:
+        """Return a new rule for each segment that no kept rule already includes or excludes in the same way."""
+        is_inclusion = variation == flag.candidate
+        similar_rules = [rule for rule in kept if (rule.variation == flag.candidate) == is_inclusion]
+        covered = {segment for rule in similar_rules for segment in rule.segments}
         return [TargetingRule(variation, [segment]) for segment in segments if segment not in covered]
 
-    return [*missing(split.excluded, flag.control), *kept, *missing(split.included, flag.candidate)]
+    return [*new_rules(split.excluded, flag.control), *kept, *new_rules(split.included, flag.candidate)]
 
 
 def weights_for(flag: PlannedFlag, split: Split, current: Targeting, total: int) -> list[tuple[str, int]]:
@@ -136,6 +145,7 @@ def weights_for(flag: PlannedFlag, split: Split, current: Targeting, total: int)
     weights[flag.control] = total - weights[flag.candidate]
     served = [name for name, weight in current.weights if weight]
     listed = [name for name, _ in current.weights]
+    # Take the order from the first of these lists that has both variations.
     order = next(names for names in (served, listed, [*weights]) if weights.keys() <= {*names})
     return [(name, weights[name]) for name in dict.fromkeys(order) if name in weights]
 
@@ -145,18 +155,23 @@ def name_variations(flag: PlannedFlag, variations: Sequence[Mapping[str, Any]], 
 
     Raises TargetingNotUnderstood unless there is exactly one control and one candidate.
     """
-    own_names = [str(variation.get("name")) for variation in variations]
+    service_names = [str(variation.get("name")) for variation in variations]
     names = []
-    for name, variation in zip(own_names, variations, strict=True):
+    for name, variation in zip(service_names, variations, strict=True):
         value = variation.get("value")
         by_value = variations_serving(flag.file, value if isinstance(value, str) else json.dumps(value))
-        unclaimed = [other for other in by_value if other not in own_names]
+        unclaimed = [file_name for file_name in by_value if file_name not in service_names]
         names.append(unclaimed[0] if unclaimed and name not in flag.file.variations else name)
 
-    for wanted in (flag.control, flag.candidate):
-        if names.count(wanted) != 1:
-            raise TargetingNotUnderstood(f"it needs one variation {wanted} in {service}; use the flag file's names")
+    for required in (flag.control, flag.candidate):
+        if names.count(required) != 1:
+            raise TargetingNotUnderstood(f"it needs one variation {required} in {service}; use the flag file's names")
     return names
+
+
+def only_variation(served: set[str]) -> str | None:
+    """Return the variation of a rule that serves exactly one; otherwise None."""
+    return next(iter(served)) if len(served) == 1 else None
 
 
 def segments_of(attribute: object, values: object) -> list[AttributeValue]:
@@ -167,6 +182,11 @@ def segments_of(attribute: object, values: object) -> list[AttributeValue]:
 
 
 def _candidate_share(flag: PlannedFlag, weights: Sequence[tuple[str, float]]) -> float:
+    """Return the candidate's share of a percentage split: 0.05 for the weights 5 and 95.
+
+    Raises TargetingNotUnderstood if the split serves a third variation, or lists a variation twice beside the
+    candidate.
+    """
     served = [name for name, weight in weights if weight]
     expected = {flag.control, flag.candidate if flag.candidate in served else rollback_target(flag.file)}
     if others := sorted({*served} - expected):

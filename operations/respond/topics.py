@@ -73,6 +73,7 @@ class RecentExposures:
         return by_experiment | self._traffic[signal.flag_key]
 
     def _add(self, exposure: _Exposure, arrived_at: int) -> None:
+        """Update the traffic of the exposure's variation: its latest arrivals, its last request and its last answer."""
         traffic = self._traffic[exposure.flag].setdefault(exposure.variation, VariationTraffic())
         traffic.arrivals = sorted([*traffic.arrivals, arrived_at])[-_MAX_TIMES:]
         traffic.last_began_at = max(traffic.last_began_at, arrived_at - exposure.duration)
@@ -81,25 +82,30 @@ class RecentExposures:
             traffic.last_route = exposure.route or traffic.last_route
 
     def _decode(self, records: Sequence[Record], now: int) -> Iterator[_Exposure]:
+        """Yield an exposure for each record: first the valid events, then what can be read from refused records."""
         decoded = self._decoder.decode("exposure", self._topic, records, now)
         events = decoded.events
         rows = events.select(["flag_key", "variation", "failed", "cancelled", "fallback_used", *ROUTE_COLUMNS])
         times = (events[name].cast(pa.int64()).to_pylist() for name in ("event_time", "record_time"))
         for row, began_at, published_at in zip(rows.to_pylist(), *times, strict=True):
             duration = published_at - began_at  # both are usually from the producer's clock, so its skew cancels out
+            is_plausible = 0 < duration < _MAX_REQUEST
+            reported_route = ReportedRoute(*(row[name] for name in ROUTE_COLUMNS))
+            route = None if row["fallback_used"] else reported_route
             yield _Exposure(
                 row["flag_key"],
                 row["variation"],
                 published_at,
-                duration if 0 < duration < _MAX_REQUEST else 0,
+                duration if is_plausible else 0,
                 was_answered=not (row["failed"] or row["cancelled"]),
-                route=None if row["fallback_used"] else ReportedRoute(*(row[name] for name in ROUTE_COLUMNS)),
+                route=route,
             )
 
         book = self._decoder.book
         for refusal in decoded.refused:
             names = extract_names(refusal.record, book)
-            contract = book.flags.get(names.flag or "") or book.experiments.get(names.flag or "")
+            flag_or_experiment = names.flag or ""
+            contract = book.flags.get(flag_or_experiment) or book.experiments.get(flag_or_experiment)
             flag = contract.flag_key if contract else names.flag
             yield _Exposure(
                 flag,
@@ -151,7 +157,7 @@ def _heartbeat_route(record: Record) -> ReportedRoute | None:
     """Return the route in a heartbeat's attributes; None if the record is malformed."""
     try:
         attributes = Outcome.model_validate_json(record.value or b"").attributes or {}
-        msgspec.json.decode(attributes.get("settings", "{}"), type=dict[str, str])
+        msgspec.json.decode(attributes.get("settings", "{}"), type=dict[str, str])  # only validates
     except (ValidationError, msgspec.DecodeError):
         return None
     return ReportedRoute(*(attributes.get(name) for name in (*ROUTE_DIMENSIONS.values(), "settings")))

@@ -55,12 +55,12 @@ def weigh_traffic(
     harmful_heartbeats = [0]
     harmless_answers = [0, *(exposures[name].last_answered_at for name in harmless if name in exposures)]
     for reported, seen_at in heartbeats.items():
-        fitting = {name for name, route in routes.items() if _fits(reported, route)}
-        if not fitting:
+        matching_variations = {name for name, route in routes.items() if _matches_route(reported, route)}
+        if not matching_variations:
             continue
-        if fitting.issubset(harmless):
+        if matching_variations.issubset(harmless):
             harmless_answers.append(seen_at)
-        elif fitting.isdisjoint(harmless) and fitting.intersection(harmful):
+        elif matching_variations.isdisjoint(harmless) and matching_variations.intersection(harmful):
             harmful_heartbeats.append(seen_at)
 
     harmful_traffic = [exposures[name] for name in harmful if name in exposures]
@@ -82,6 +82,7 @@ def _known_routes(
     return routes
 
 
-def _fits(reported: ReportedRoute, route: Route) -> bool:
+def _matches_route(reported: ReportedRoute, route: Route) -> bool:
+    """Return whether a reported route matches a variation's route: they share a part, and no part differs."""
     has_common_part = bool(route.parts.keys() & Route.reported(*reported).parts.keys())
     return has_common_part and not route.drift(*reported)

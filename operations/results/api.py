@@ -34,38 +34,38 @@ _WIDTH: Final = 100  # characters
 class Readout:
     """The readout of a flag. It prints as `evidence readout` does, and a notebook shows its page."""
 
-    def __init__(self, figures: result.BaseReadout) -> None:
-        self._figures = figures
+    def __init__(self, content: result.BaseReadout) -> None:
+        self._content = content
 
     @property
     def headline(self) -> str:
         """The recommendation in one sentence."""
-        return explanation.headline(self._figures)
+        return explanation.headline(self._content)
 
     @property
     def next_step(self) -> str | None:
         """The recommendation for programs, such as `expand`; None if there is none yet."""
-        return self._figures.next_step
+        return self._content.next_step
 
     @property
     def metrics(self) -> pa.Table:
         """A row for each metric and candidate, with its values, interval and verdict."""
-        return metrics_table(self._figures)
+        return metrics_table(self._content)
 
     def to_dict(self) -> dict[str, Any]:
         """Return the whole readout, as `evidence readout --json` prints it."""
-        return msgspec.json.decode(msgspec.json.encode(self._figures), type=dict[str, Any])
+        return msgspec.json.decode(msgspec.json.encode(self._content), type=dict[str, Any])
 
     def __repr__(self) -> str:
         console = Console(width=_WIDTH, color_system=None, force_jupyter=False, highlight=False)
         with console.capture() as captured:
-            console.print(render_readout(self._figures, _WIDTH))
+            console.print(render_readout(self._content, _WIDTH))
         return "\n".join(line.rstrip() for line in captured.get().splitlines())
 
     def _repr_html_(self) -> str:
         """Return the page in a frame, so that its styles and the notebook's do not mix."""
         style = "width: 100%; height: 720px; border: 1px solid #8884; border-radius: 6px; resize: vertical"
-        return f'<iframe title="Readout" sandbox style="{style}" srcdoc="{html.escape(page(self._figures))}"></iframe>'
+        return f'<iframe title="Readout" sandbox style="{style}" srcdoc="{html.escape(page(self._content))}"></iframe>'
 
 
 class Lake:

@@ -53,7 +53,10 @@ class ExportDestination:
 
 
 def export_flag(lake: str, flag_key: str, destination: ExportDestination, now: datetime) -> ExportedFlag:
-    """Replace each of a flag's files atomically. All files are computed first, from one snapshot of the lake."""
+    """Write a flag's units, calls and metrics as Parquet files, and return where they are and their row counts.
+
+    All files are computed first, from one snapshot of the lake. Then each file is replaced atomically.
+    """
     folder = _folder_of(flag_key)
     with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
         files = {table: Path(scratch) / f"{table}.parquet" for table in TABLES}
@@ -78,6 +81,7 @@ def export_flag(lake: str, flag_key: str, destination: ExportDestination, now: d
 
 
 def _resolve_location(place: str) -> str:
+    """Return a bucket's normalized URL, or a directory's absolute path."""
     return location_of(place) if is_bucket(place) else str(Path(place).expanduser().resolve())
 
 

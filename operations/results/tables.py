@@ -50,6 +50,7 @@ def metrics_table(readout: BaseReadout) -> pa.Table:
 
 
 def _arrow_type(annotation: object) -> pa.DataType:
+    """Return the Arrow type for a field's annotation. `X | None` has the type of `X`."""
     info = msgspec.inspect.type_info(annotation)
     if isinstance(info, msgspec.inspect.UnionType):
         [info] = (member for member in info.types if not isinstance(member, msgspec.inspect.NoneType))

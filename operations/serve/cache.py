@@ -54,6 +54,7 @@ class CachedResult(Generic[_T]):
         return self.value
 
     async def _run(self, executor: Executor) -> None:
+        """Compute the value in the executor, and store it or the error. A storage outage keeps the previous value."""
         began = datetime.now(UTC)
         try:
             self.value = await asyncio.get_running_loop().run_in_executor(executor, self._compute)

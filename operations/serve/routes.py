@@ -65,18 +65,22 @@ class SiteRoutes:
         app.middlewares.append(self._explain_errors)
 
     async def _overview(self, request: web.Request) -> web.Response:
+        """Serve the list of all flags, or the page of one unit if the query has `?unit=ID`."""
         if unit_id := request.query.get("unit", "").strip():
-            return _html(await self._site.look_up(partial(render_unit, self._site.lake, unit_id, self._site.trace_url)))
-        rows = await self._rows()
+            return _html_response(
+                await self._site.look_up(partial(render_unit, self._site.lake, unit_id, self._site.trace_url))
+            )
+        rows = await self._overview_rows()
         page = overview_page(rows, datetime.now(UTC), await self._letters_without_flag())
         return self._live_html(page, self._site.catalog)
 
     async def _overview_json(self, _: web.Request) -> web.Response:
-        rows = await self._rows()
+        """Serve the overview as JSON: a row for each flag, and the number of dead letters without a known flag."""
+        rows = await self._overview_rows()
         catalog = self._site.catalog
         letters = await self._letters_without_flag()
         overview = {"as_of": catalog.computed_at, "flags": rows, "dead_letters_without_flag": letters}
-        return _json(msgspec.json.encode(overview), catalog)
+        return _json_response(msgspec.json.encode(overview), catalog)
 
     async def _letters_without_flag(self) -> int | None:
         """Return how many dead letters name no known flag; None while that is not known."""
@@ -88,15 +92,20 @@ class SiteRoutes:
         known = (await self._site.current_catalog()).experiments
         return sum(count for flag_key, count in counts.items() if flag_key not in known)
 
-    async def _rows(self) -> list[FlagRow]:
+    async def _overview_rows(self) -> list[FlagRow]:
+        """Return the overview's row for each flag, the most urgent first."""
         entries = await self._site.all_readouts(_FIRST_OVERVIEW_S)
         catalog = await self._site.current_catalog()
-        rows = [_row(flag_key, entry) for flag_key, entry in entries.items()]
+        rows = [_overview_row(flag_key, entry) for flag_key, entry in entries.items()]
         return by_urgency(rows, catalog.urgent_signals(Clock().now()))
 
     async def _readout(self, request: web.Request) -> web.Response:
+        """Serve a flag's cached readout, with the last hour's requests brought up to date.
+
+        A path with further slashes is redirected to the flag's escaped key.
+        """
         flag_key = request.match_info["flag"]
-        if (root := self._root(request)) != "./":  # the page's links are relative to the root
+        if (root := self._link_to_root(request)) != "./":  # the page's links are relative to the root
             flag_key = flag_key.strip("/")
             await self._site.check_known(flag_key)
             raise web.HTTPFound(f"{root}{path_segment(flag_key)}?{request.rel_url.raw_query_string}".rstrip("?"))
@@ -108,25 +117,27 @@ class SiteRoutes:
 
     async def _readout_json(self, request: web.Request) -> web.Response:
         rendered, entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
-        return _json(rendered.json, entry)
+        return _json_response(rendered.json, entry)
 
     async def _signals(self, _: web.Request) -> web.Response:
+        """Serve the list of all signals, with the urgent signals first."""
         catalog = await self._site.current_catalog()
         now = Clock().now()
         page = signals_page(catalog.urgent_signals(now), [*catalog.signals.values()], catalog.reviews, now)
         return _cached_html(page, self._site.catalog)
 
     async def _signal(self, request: web.Request) -> web.Response:
+        """Serve the page of the signal whose ID begins with the given text. A slow or failed chart is left out."""
         id_prefix = request.match_info["id"]
         catalog = await self._site.current_catalog()
         if _SIGNAL_ID.fullmatch(id_prefix) and not any(key.startswith(id_prefix) for key in catalog.signals):
             catalog = await self._site.newest_catalog()
         matches = [signal for key, signal in catalog.signals.items() if key.startswith(id_prefix)]
         if len(matches) != 1:
-            return self._error(request, HTTPStatus.NOT_FOUND, "No signal has this ID.")
+            return self._error_response(request, HTTPStatus.NOT_FOUND, "No signal has this ID.")
         (signal,) = matches
 
-        page = partial(
+        render_page = partial(
             signal_page,
             signal,
             catalog.reviews.get(signal.id),
@@ -137,14 +148,15 @@ class SiteRoutes:
         try:
             details, entry = await asyncio.wait_for(self._site.detail(("signal", signal.id), explain), _CHART_S)
         except TimeoutError:
-            response = _cached_html(page("The chart is being computed."), self._site.catalog)
+            response = _cached_html(render_page("The chart is being computed."), self._site.catalog)
             response.headers["Refresh"] = _PENDING_RELOAD
             return response
         except EvidenceError as error:
-            return _cached_html(page(f"There is no chart: {error}."), self._site.catalog)
-        return self._live_html(page(details, self._site.trace_url), entry)
+            return _cached_html(render_page(f"There is no chart: {error}."), self._site.catalog)
+        return self._live_html(render_page(details, self._site.trace_url), entry)
 
     async def _dead_letters(self, request: web.Request) -> web.Response:
+        """Serve the page of dead letters, of one flag or of all flags."""
         flag_key = request.match_info.get("flag")
         if flag_key is not None:
             await self._site.check_known(flag_key)
@@ -152,35 +164,38 @@ class SiteRoutes:
         return _cached_html(*await self._site.detail(("dead letters", flag_key), compute))
 
     async def _manual(self, request: web.Request) -> web.Response:
+        """Serve a page of the manual."""
         name = request.match_info["page"].removesuffix(".md")
         if name not in manual_pages():
-            return self._error(request, HTTPStatus.NOT_FOUND, "The manual has no such page.")
-        return _html(await asyncio.to_thread(manual_page, name))
+            return self._error_response(request, HTTPStatus.NOT_FOUND, "The manual has no such page.")
+        return _html_response(await asyncio.to_thread(manual_page, name))
 
     async def _add_slash(self, _: web.Request) -> web.Response:
         raise web.HTTPFound(f"{self._prefix}/")
 
     @web.middleware
     async def _explain_errors(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Turn our errors into responses: 404 for an unknown flag or unit, and otherwise 503."""
         try:
             return await handler(request)
         except (UnknownFlag, UnknownUnit) as error:
-            return self._error(request, HTTPStatus.NOT_FOUND, str(error))
+            return self._error_response(request, HTTPStatus.NOT_FOUND, str(error))
         except EvidenceError as error:
-            return self._error(request, HTTPStatus.SERVICE_UNAVAILABLE, str(error))
+            return self._error_response(request, HTTPStatus.SERVICE_UNAVAILABLE, str(error))
 
     def _live_html(self, page: str, entry: CachedResult[Any]) -> web.Response:
         """Return a cached page with its age. It keeps refreshing itself while it is open."""
         page = with_age(page, entry.computed_at, datetime.now(UTC), entry.error)
-        return _html(with_refresh(page, self._site.live_s))
+        return _html_response(with_refresh(page, self._site.live_s))
 
-    def _error(self, request: web.Request, status: HTTPStatus, text: str) -> web.Response:
+    def _error_response(self, request: web.Request, status: HTTPStatus, text: str) -> web.Response:
+        """Return an error as JSON for API paths, and otherwise as a page."""
         if request.path.startswith(f"{self._prefix}/api/"):
             return web.json_response({"error": text}, status=status)
         title = "Not found" if status == HTTPStatus.NOT_FOUND else "The lake cannot be read"
-        return _html(render("message.html", root=self._root(request), title=title, text=text), status)
+        return _html_response(render("message.html", root=self._link_to_root(request), title=title, text=text), status)
 
-    def _root(self, request: web.Request) -> str:
+    def _link_to_root(self, request: web.Request) -> str:
         """Return the relative link from the requested page to the overview."""
         depth = request.rel_url.raw_path.count("/") - self._prefix.count("/") - 1
         return "../" * depth or "./"
@@ -191,7 +206,8 @@ async def health(_: web.Request) -> web.Response:
     return web.json_response({"live": True})
 
 
-def _row(flag_key: str, entry: CachedResult[RenderedReadout]) -> FlagRow:
+def _overview_row(flag_key: str, entry: CachedResult[RenderedReadout]) -> FlagRow:
+    """Return a flag's row of the overview from its cached readout, or a placeholder if there is none."""
     error = str(entry.error) if entry.error else None
     if entry.value is not None:
         return replace(entry.value.row, error=error)
@@ -200,18 +216,19 @@ def _row(flag_key: str, entry: CachedResult[RenderedReadout]) -> FlagRow:
     return FlagRow(flag_key, "pending", "Computing…")
 
 
-def _html(page: str, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
+def _html_response(page: str, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
     return web.Response(body=page.encode(errors="replace"), status=status, content_type="text/html", charset="utf-8")
 
 
 def _cached_html(page: str, entry: CachedResult[Any]) -> web.Response:
     """Return a cached page with its age. An outdated page reloads itself until its refresh has ended."""
-    response = _html(with_age(page, entry.computed_at, datetime.now(UTC), entry.error))
+    response = _html_response(with_age(page, entry.computed_at, datetime.now(UTC), entry.error))
     if entry.staleness > _OUTDATED_S:
         response.headers["Refresh"] = _PENDING_RELOAD
     return response
 
 
-def _json(body: bytes, entry: CachedResult[Any]) -> web.Response:
+def _json_response(body: bytes, entry: CachedResult[Any]) -> web.Response:
+    """Return cached JSON, with its age in seconds in the header `Age`."""
     age = max((datetime.now(UTC) - entry.computed_at).total_seconds(), 0)
     return web.Response(body=body, content_type="application/json", headers={"Age": f"{age:.0f}"})

@@ -44,7 +44,7 @@ _HEADERS: Final = {
 
 
 async def serve(site: AbstractAsyncContextManager[str], on_start: Callable[[str], None]) -> None:
-    """Run the result of `serving` until SIGTERM or SIGINT; `on_start` is called with the address of the overview."""
+    """Keep a server open until SIGTERM or SIGINT. `site` comes from `serving`; `on_start` gets its address."""
     stopped = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -78,7 +78,8 @@ async def serving(
     _, port = addresses[0]
     async with site.refreshing():
         try:
-            yield f"http://{f'[{host}]' if ':' in host else host}:{port}{prefix}/"
+            url_host = f"[{host}]" if ":" in host else host  # an IPv6 address needs brackets
+            yield f"http://{url_host}:{port}{prefix}/"
         finally:
             await server.close()
 
@@ -95,6 +96,8 @@ def warn_if_exposed(settings: Settings, addresses: list[str]) -> None:
 
 
 def _authentication(settings: Settings) -> Middleware:
+    """Return a middleware that requires the proxy's user header and the password, if set. `/healthz` is exempt."""
+
     @web.middleware
     async def authenticate(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.match_info.handler is health:
@@ -110,6 +113,7 @@ def _authentication(settings: Settings) -> Middleware:
 
 
 def _has_password(request: web.Request, password: str) -> bool:
+    """Return whether the request has this password in HTTP Basic authentication, with any user name."""
     scheme, _, credentials = request.headers.get("Authorization", "").partition(" ")
     try:
         _, _, submitted = base64.b64decode(credentials).partition(b":")

@@ -72,7 +72,9 @@ class SiteContent:
 
     async def current_catalog(self) -> SiteCatalog:
         """Return the catalog, or raise the error that prevented reading it."""
-        return await self.catalog.get(self._threads["catalog"], math.inf if self.catalog.value else _RETRY_S)
+        # Once there is a catalog, only the background task refreshes it.
+        fresh_s = math.inf if self.catalog.value else _RETRY_S
+        return await self.catalog.get(self._threads["catalog"], fresh_s)
 
     async def newest_catalog(self) -> SiteCatalog:
         """Return a catalog that is at most a second old, for the link to a signal that was just raised."""
@@ -92,7 +94,7 @@ class SiteContent:
     async def readout(self, flag_key: str, experiment: str | None) -> tuple[RenderedReadout, CachedResult[Any]]:
         """Return a readout and its cache entry, or raise the error that prevented computing it."""
         await self.check_known(flag_key, experiment)
-        entry = self._entry(flag_key, experiment)
+        entry = self._readout_entry(flag_key, experiment)
         fresh_s = self.fresh_s * max(entry.duration_s / _SLOW_READOUT_S, 1)
         return await entry.get(self._threads["viewed"], fresh_s), entry
 
@@ -115,7 +117,7 @@ class SiteContent:
         with suppress(TimeoutError):
             await asyncio.wait_for(self._is_warm.wait(), timeout_s)
         self._is_warm.set()
-        return {flag_key: self._entry(flag_key) for flag_key in catalog.experiments}
+        return {flag_key: self._readout_entry(flag_key) for flag_key in catalog.experiments}
 
     async def detail(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, CachedResult[Any]]:
         """Return the content of a page that is computed on request, and its cache entry."""
@@ -132,26 +134,34 @@ class SiteContent:
         async with self._lookups:
             return await asyncio.get_running_loop().run_in_executor(self._threads["lookups"], compute)
 
-    def _entry(self, flag_key: str, experiment: str | None = None) -> CachedResult[RenderedReadout]:
+    def _readout_entry(self, flag_key: str, experiment: str | None = None) -> CachedResult[RenderedReadout]:
+        """Return the cache entry of a readout, and create it on first use."""
         compute = partial(self._render, flag_key, experiment)
         return self._readouts.setdefault((flag_key, experiment), CachedResult(compute))
 
     def _render(self, flag_key: str, experiment: str | None) -> RenderedReadout:
+        """Compute a readout. For the current experiment, remember its inputs, so that `_is_due` can detect changes."""
         if experiment is None and (catalog := self.catalog.value):
             self._inputs[flag_key] = catalog.inputs.get(flag_key)
         return render_readout(self.lake, flag_key, experiment, self.trace_url)
 
     def _is_due(self, flag_key: str, catalog: SiteCatalog) -> bool:
         """Return whether a readout needs a refresh although nobody has opened it."""
-        entry = self._entry(flag_key)
-        used = self._inputs.get(flag_key)
-        current = catalog.inputs.get(flag_key)
-        if used and current and used.state != current.state:
+        entry = self._readout_entry(flag_key)
+        cached_inputs = self._inputs.get(flag_key)
+        current_inputs = catalog.inputs.get(flag_key)
+        if cached_inputs and current_inputs and cached_inputs.state != current_inputs.state:
             return True
-        is_outdated = entry.error is not None or entry.value is None or current is None or current.outdate(used)
+        is_outdated = (
+            entry.error is not None
+            or entry.value is None
+            or current_inputs is None
+            or current_inputs.outdate(cached_inputs)
+        )
         return is_outdated and entry.staleness > self.fresh_s
 
     async def _refresh_catalog(self) -> None:
+        """Refresh the catalog periodically, and drop expired pages from the cache."""
         while True:
             await self.catalog.refresh(self._threads["catalog"])
             for key, entry in [*self._details.items()]:
@@ -163,7 +173,9 @@ class SiteContent:
         """Refresh one readout at a time, the stalest first."""
         while True:
             if catalog := self.catalog.value:
-                due = [self._entry(flag_key) for flag_key in catalog.experiments if self._is_due(flag_key, catalog)]
+                due = [
+                    self._readout_entry(flag_key) for flag_key in catalog.experiments if self._is_due(flag_key, catalog)
+                ]
                 if due:
                     stalest = max(due, key=lambda entry: entry.staleness)
                     await stalest.refresh(self._threads["background"])

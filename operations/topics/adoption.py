@@ -70,9 +70,9 @@ class TopicAdoption:
 
     def plan(self) -> AdoptionPlan:
         """Return what `apply` would do, and write nothing. Raises TopicsUnfit if the partition counts differ."""
-        manifests = self._manifests()
+        manifests = self._newest_manifests()
         topics = self.topic_offsets()
-        partition_count(topics)
+        partition_count(topics)  # raises if the counts differ
         if not manifests:
             return AdoptionPlan()
 
@@ -95,13 +95,13 @@ class TopicAdoption:
 
         It works from the state of the lake and the topics at this time. After any error, call it again.
         """
-        self._manifests()
+        self._newest_manifests()
         topics = self.topic_offsets()
         gaps = []
         for lineage in lineages(self.storage):
             gaps += self._record_losses(lineage.partition, topics)
 
-        manifests = self._manifests()
+        manifests = self._newest_manifests()
         if manifests and any(self._topic_changes(manifests, topics)):
             change = GenerationChange(self.storage, self.clock, self.new_id(), self.allowed_lateness, self.on_step)
             sealed = change.seal(manifests, partition_count(topics))
@@ -113,7 +113,8 @@ class TopicAdoption:
             gaps += next_generation.gaps
         return gaps
 
-    def _manifests(self) -> list[Manifest]:
+    def _newest_manifests(self) -> list[Manifest]:
+        """Return each partition's newest manifest. Raises WrongLake if one belongs to another lake."""
         lake_id = read_lake_id(self.storage)
         manifests = newest_manifests(self.storage)
         for manifest in manifests:
@@ -144,6 +145,7 @@ class TopicAdoption:
             yield f"The partition count changed from {old_count} to {partition_count(topics)}."
 
     def _replaced_kinds(self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> list[Kind]:
+        """Return the kinds of event whose topic was renamed, recreated or truncated, so that old offsets are void."""
         return [
             kind
             for kind in KINDS
@@ -177,6 +179,7 @@ class TopicAdoption:
         return manifest.model_copy(update={"segments": segments})
 
     def _record_losses(self, partition: int, topics: Mapping[str, TopicOffsets]) -> list[Gap]:
+        """Commit a partition's losses, first unreadable files and then expired records, and return the new gaps."""
         gaps: list[Gap] = []
         while True:
             base = take_over(self.storage, partition, version=VERSION, clock=self.clock, new_id=self.new_id)
@@ -193,6 +196,7 @@ class TopicAdoption:
                     return gaps
 
     def _expiry_gaps(self, manifest: Manifest, topics: Mapping[str, TopicOffsets]) -> Iterator[Gap]:
+        """Yield a gap for each topic in which records of this partition expired before a worker read them."""
         for kind in KINDS:
             if not self._offsets_still_valid(manifest, kind, topics):
                 continue
@@ -231,7 +235,10 @@ class TopicAdoption:
                 yield self._gap(manifest, kind, "topic_replaced", None, self.clock())
 
     def _gap(self, manifest: Manifest, kind: Kind, reason: GapReason, end: int | None, until: int) -> Gap:
-        """Return the gap from a partition's next offset to `end`."""
+        """Return the gap from a partition's next offset to the offset `end`, which is None if unknown.
+
+        In event time, the gap lasts from the partition's watermark to `until`.
+        """
         committed = manifest.topics[kind]
         return Gap(
             **manifest.log(committed.name)._asdict(),
@@ -248,6 +255,7 @@ class TopicAdoption:
     # The next generation
 
     def _find_mirrored(self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> MirroredOffsets:
+        """Return the offsets in the replaced topics whose records the lake has already read."""
         kinds = {self.names[kind]: kind for kind in self._replaced_kinds(manifests, topics)}
         spans = {
             (name, partition): OffsetSpan(first, topics[name].end[partition])
@@ -260,6 +268,11 @@ class TopicAdoption:
     def _next_generation(
         self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets], mirrored: MirroredOffsets
     ) -> NextGeneration:
+        """Return where each partition starts in the next generation, which offsets it skips, and what is lost.
+
+        A topic that stays continues at its next offset. A replaced topic starts at its first offset, and skips the
+        mirrored records. If it is no mirror, the unread records of the old topic are a gap.
+        """
         replaced = self._replaced_kinds(manifests, topics)
         count = partition_count(topics)
         is_resized = count != manifests[0].topics["exposure"].partitions
@@ -275,19 +288,21 @@ class TopicAdoption:
                 if kind not in replaced and partition in previous:
                     first = previous[partition].topics[kind].next_offset
                     to_skip = self._still_to_skip(previous[partition], name, first)
-                if to_skip and to_skip[0][0] <= first:
-                    first = to_skip[0][1]
-                    to_skip = to_skip[1:]
+                if to_skip:
+                    skip_start, skip_end = to_skip[0]
+                    if skip_start <= first:  # start after the first range, instead of reading and skipping it
+                        first = skip_end
+                        to_skip = to_skip[1:]
 
                 offsets = dict.fromkeys(("first_offset", "next_offset", "closed_offset"), first)
                 offsets["backlog_end"] = topics[name].end[partition] if has_backlog else 0
                 starts[partition][kind] = initial_topic_state(name, topics[name], partition).model_copy(update=offsets)
                 skipped[PartitionLog(manifests[0].generation + 1, name, partition)] = to_skip
 
-        mirrors = {name for name, _ in mirrored}
+        mirror_topics = {name for name, _ in mirrored}
         gaps: list[Gap] = []
         for kind in replaced:
-            if self.names[kind] not in mirrors or self.names[kind] in self.truncated:
+            if self.names[kind] not in mirror_topics or self.names[kind] in self.truncated:
                 gaps += self._unread_in_old_topic(manifests, kind)
         return NextGeneration(starts, skipped, gaps)
 

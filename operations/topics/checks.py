@@ -47,6 +47,7 @@ def other_readers(settings: Settings, topics: Mapping[str, TopicOffsets]) -> dic
 
 
 def _warn_of_readers(settings: Settings, topics: Mapping[str, TopicOffsets]) -> Iterator[TopicProblem]:
+    """Yield a warning for each topic that other consumer groups read, since rerouting shows them duplicates."""
     remedy = "set EVIDENCE_REROUTE=false, or give the workers topics of their own (docs/changing-topics.md)"
     try:
         readers = other_readers(settings, topics)
@@ -63,6 +64,7 @@ def _warn_of_readers(settings: Settings, topics: Mapping[str, TopicOffsets]) -> 
 
 
 def _as_problem(error: EvidenceError, settings: Settings) -> TopicProblem:
+    """Turn an error of the form "problem; fix" into a problem of the topic that it names, or else of the lake."""
     message, _, remedy = str(error).partition("; ")
     subject = next((name for name in settings.topics if name in message.split()), "lake")
     return TopicProblem("error", subject, message, remedy)

@@ -38,6 +38,7 @@ _RULES: Final = (files(__package__) / "mirrors.sql").read_text(encoding="utf-8")
 
 
 def _event_fields(*names: str) -> list[pa.Field]:
+    """Return these fields of the event schema, made nullable."""
     return [plain_schema(EVENT).field(name).with_nullable(True) for name in names]  # noqa: FBT003 - pyarrow's signature
 
 
@@ -60,12 +61,13 @@ class MirrorSearch:
     """Compares new topics with the lake's content as of the given manifests."""
 
     def __init__(self, storage: Storage, manifests: Sequence[Manifest], decoder: BatchDecoder, now: int) -> None:
+        """Prepare the search, and compute for each flag the event time before which retention has deleted events."""
         self._storage = storage
         self._manifests = manifests
         self._decoder = decoder
         self._now = now
         self._suppression = SuppressionRules(TombstoneStore(storage, manifests[0].lake_id))
-        self._oldest = MAX_TIME  # the earliest event time or record time in the new topics
+        self._oldest_time = MAX_TIME  # the earliest event time or record time in the new topics
         self._expired_before = max(manifest.expired_before for manifest in manifests)
 
         # Retention deletes events by the start date of their metric window, which may be earlier than the event's date.
@@ -73,8 +75,8 @@ class MirrorSearch:
         for manifest in manifests:
             for flag, horizon in manifest.horizons.items():
                 if manifest.expired_before:
-                    limit = max(manifest.expired_before, horizon.events_since + horizon.longest_window)
-                    limit = min(limit, max(manifest.expired_before, horizon.decided_through + horizon.longest_window))
+                    deleted_through = min(horizon.events_since, horizon.decided_through) + horizon.longest_window
+                    limit = max(manifest.expired_before, deleted_through)
                     self._expired_events[flag] = max(self._expired_events[flag], limit)
 
     def find(
@@ -110,11 +112,15 @@ class MirrorSearch:
     def _store_records(
         self, scratch: ScratchTables, kind: Kind, topic: str, partition: int, records: Sequence[Record]
     ) -> None:
+        """Decode records of a new topic into the tables `arrived` (valid) and `rejected` (refused).
+
+        Records that the lake would have deleted by now also go to `deleted`.
+        """
         decoded = self._decoder.decode(kind, topic, records, self._now)
-        self._oldest = min(self._oldest, record_time(min(record.timestamp for record in records)))
+        self._oldest_time = min(self._oldest_time, record_time(min(record.timestamp for record in records)))
 
         for events in filter(len, (decoded.events, decoded.unit_events)):
-            self._oldest = min(self._oldest, pc.min(events["event_time"]).value)
+            self._oldest_time = min(self._oldest_time, pc.min(events["event_time"]).value)
             rows = build_table(pa.Table.from_batches([events]), {"partition": partition}, _SCHEMAS["arrived"])
             scratch.add_table("arrived", rows)
             scratch.add_table("deleted", rows.filter(pa.array(self._are_deleted(events))))
@@ -132,9 +138,12 @@ class MirrorSearch:
         scratch.add("deleted", deleted)
 
     def _are_deleted(self, events: pa.RecordBatch) -> Booleans:
+        """Return for each event whether the lake would have deleted it, by retention or because it was forgotten."""
         flags = DictionaryColumn.encode(events["flag_key"])
-        is_expired = to_microseconds(events["event_time"]) < flags.map_to_integers(self._expired_events.__getitem__)
-        is_expired |= flags.where("".__eq__) & (to_microseconds(events["record_time"]) < self._expired_before)
+        expired_before = flags.map_to_integers(lambda flag: self._expired_events[flag])
+        is_expired = to_microseconds(events["event_time"]) < expired_before
+        has_no_flag = flags.where(lambda flag: flag == "")
+        is_expired |= has_no_flag & (to_microseconds(events["record_time"]) < self._expired_before)
         return is_expired | self._suppression.are_forgotten(events)
 
     def _lake_rows(self, manifest: Manifest) -> Iterator[tuple[str, pa.Table]]:
@@ -149,7 +158,7 @@ class MirrorSearch:
         kinds = {(span.generation, span.topic): span.kind for peer in self._manifests for span in peer.logs()}
         longest_window = max((horizon.longest_window for horizon in manifest.horizons.values()), default=0)
         for file in table_files(self._storage, manifest):
-            if file.table == "facts" or day_of(file) + DAY + longest_window < self._oldest:
+            if file.table == "facts" or day_of(file) + DAY + longest_window < self._oldest_time:
                 continue
             table = "refused" if file.table == "refused" else "known"
             columns = {"generation", "topic", *_SCHEMAS[table].names} - {"kind"}  # not all files have the kind
@@ -159,5 +168,6 @@ class MirrorSearch:
 
 
 def _with_all_columns(rows: pa.Table, schema: pa.Schema) -> pa.Table:
+    """Return the rows in this schema, with nulls for the columns that they lack."""
     missing = {field.name: pa.nulls(len(rows), field.type) for field in schema if field.name not in rows.column_names}
     return build_table(rows, missing, schema)

@@ -52,20 +52,25 @@ class ApiClient:
     """Additional statuses that mean a transient problem in this service."""
     pause_s: float = 0.0
     """The minimum time between the starts of two requests, across all threads."""
-    _next_at: float = 0.0  # monotonic seconds
+    _next_request_at: float = 0.0  # monotonic seconds
     _limited_until: float = 0.0  # monotonic seconds
-    _turn: threading.Lock = field(default_factory=threading.Lock)
+    _rate_limit_lock: threading.Lock = field(default_factory=threading.Lock)
 
     def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
+        """Send a GET request, and return the parsed JSON of the response."""
         return json.loads(self.send("GET", path))
 
     def send(self, method: str, path: str, body: object = None, content_type: str = "application/json") -> bytes:
-        """Return the body of a successful response. Raises RollbackRefused or FlagServiceUnavailable."""
+        """Send a request with a JSON body, and return the body of the successful response.
+
+        Raises RollbackRefused if a retry would not help, and otherwise FlagServiceUnavailable. A change that gets no
+        clear answer raises the subclass ChangeUnconfirmed, because the service may have applied it.
+        """
         data = None if body is None else json.dumps(body).encode()
         headers = {"Content-Type": content_type, "User-Agent": "evidence-pipeline", **self.headers}
         request = Request(self.url + path, data, headers, method=method)  # noqa: S310 - the scheme was checked
-        unavailable = FlagServiceUnavailable if method == "GET" else ChangeUnconfirmed
-        self._await_turn()
+        outage_error = FlagServiceUnavailable if method == "GET" else ChangeUnconfirmed
+        self._wait_for_rate_limit()
         try:
             with build_opener(_NoRedirects).open(request, timeout=_TIMEOUT_S) as response:
                 return bytes(response.read())
@@ -74,21 +79,23 @@ class ApiClient:
             if (seconds := error.headers.get("Retry-After", "")).isdecimal():
                 self._limited_until = time.monotonic() + min(int(seconds), _MAX_RETRY_AFTER_S)
             if error.code >= HTTPStatus.INTERNAL_SERVER_ERROR:
-                raise unavailable(f"the flag service answered HTTP {error.code}") from None
+                raise outage_error(f"the flag service answered HTTP {error.code}") from None
             raise _error_for_status(error.code, _RETRIED | self.retried) from None
         except (OSError, HTTPException) as error:
             cause = type(getattr(error, "reason", error)).__name__
-            raise unavailable(f"the flag service cannot be reached ({cause})") from None
+            raise outage_error(f"the flag service cannot be reached ({cause})") from None
 
-    def _await_turn(self) -> None:
+    def _wait_for_rate_limit(self) -> None:
+        """Sleep until `pause_s` after the last request. Raises FlagServiceUnavailable during a Retry-After pause."""
         if time.monotonic() < self._limited_until:
             raise FlagServiceUnavailable("the flag service has asked for a pause (Retry-After)")
-        with self._turn:
-            time.sleep(max(self._next_at - time.monotonic(), 0))
-            self._next_at = time.monotonic() + self.pause_s
+        with self._rate_limit_lock:
+            time.sleep(max(self._next_request_at - time.monotonic(), 0))
+            self._next_request_at = time.monotonic() + self.pause_s
 
 
 def _error_for_status(status: int, retried: Collection[int]) -> Exception:
+    """Return the error for an HTTP status below 500. Only the statuses in `retried` count as transient."""
     problem = f"the flag service answered HTTP {status}"
     if status in retried:
         return FlagServiceUnavailable(problem)

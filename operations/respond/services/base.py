@@ -42,7 +42,7 @@ def check_environment(environment: str, known: Collection[str]) -> None:
 
 
 def find_target(rollback: RollbackRequest, variations: Sequence[Json], service: str) -> Json:
-    """Return the target among a flag's variations, by its name or else by its value."""
+    """Return the rollback target among the service's variations. A match by name wins over a match by value."""
     matching = [
         variation for variation in variations if rollback.is_target(variation.get("name"), variation.get("value"))
     ]
@@ -68,9 +68,11 @@ def find_harmful(rollback: RollbackRequest, variations: Sequence[Json], service:
 
 
 def url_path(template: str, *names: object) -> str:
+    """Fill each `{}` of a path template with a URL-escaped name."""
     return template.format(*(quote(str(name), safe="") for name in names))
 
 
 def parse_timestamp(text: str) -> int:
+    """Return an ISO 8601 time in µs since the epoch. A time without a zone is UTC."""
     time = datetime.fromisoformat(text)
     return round(time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1_000_000)

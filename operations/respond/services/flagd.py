@@ -20,7 +20,7 @@ from operations.respond.rollback import CODE_DEFAULT, FlagServiceUnavailable, Ro
 from operations.respond.services.base import find_harmful, find_target
 from operations.respond.services.flagd_splits import read_targeting, write_targeting
 from operations.respond.services.flagd_targeting import gives_only, replace_variants, variant_name
-from operations.respond.splits import ServiceSplit, name_variations, understand
+from operations.respond.splits import ServiceSplit, interpret_targeting, name_variations
 
 _LOCK: Final = threading.Lock()  # rollbacks, access checks and release steps each have a thread
 
@@ -32,6 +32,7 @@ class _FlagVersion(NamedTuple):
 
     @property
     def revision(self) -> str:
+        """A short hash of the definition."""
         return hashlib.sha256(self.definition.encode()).hexdigest()[:16]
 
 
@@ -44,8 +45,8 @@ class FlagdFile:
         self._path = path
         self._is_yaml = path.suffix in {".yaml", ".yml"}
         self._versions: dict[str, _FlagVersion] = {}
-        self._read_text = ""
-        self._read_modified_at = 0
+        self._last_read_text = ""
+        self._last_modified_at = 0
         self.poll()
 
     def poll(self) -> None:
@@ -55,14 +56,15 @@ class FlagdFile:
         flag would block the rollback of all flags.
         """
         with _LOCK, suppress(OSError, ValueError, YAMLError, LookupError, TypeError, AttributeError):
-            if _modified_at(self._path) != self._read_modified_at:
+            if _modified_at(self._path) != self._last_modified_at:
                 self._read(YAML())
 
     def roll_back(self, rollback: RollbackRequest) -> str:
         with self._editing() as yaml:
-            return self._change(yaml, rollback)
+            return self._roll_back_in_file(yaml, rollback)
 
     def read_split(self, flag: PlannedFlag) -> ServiceSplit:
+        """Return the split that the flag has in the file. Raises RollbackRefused if the flag is disabled."""
         with self._editing() as yaml:
             key = flag.file.flag_key
             definition = _find_flag(self._read(yaml)["flags"], key, self._path.name)
@@ -73,9 +75,11 @@ class FlagdFile:
         variants = _variants(definition)
         file_names = name_variations(flag, variants, self._path.name)
         names = {variant["name"]: name for variant, name in zip(variants, file_names, strict=True)}
-        return understand(flag, read_targeting(flag, json.loads(json.dumps(definition, default=str)), names, revision))
+        plain_definition = json.loads(json.dumps(definition, default=str))  # without the YAML parser's types
+        return interpret_targeting(flag, read_targeting(flag, plain_definition, names, revision))
 
     def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
+        """Write the step's split into the flag's targeting, unless the flag has changed since `current` was read."""
         with self._editing() as yaml:
             key = flag.file.flag_key
             document = self._read(yaml)
@@ -99,16 +103,21 @@ class FlagdFile:
             raise FlagServiceUnavailable(f"{self._path} has a syntax error") from None
 
     def _read(self, yaml: YAML) -> Any:  # noqa: ANN401 - JSON or YAML
-        text = self._read_text = self._path.read_text(encoding="utf-8-sig")
-        self._read_modified_at = _modified_at(self._path)
+        """Parse the file, and record the file's modification time for each flag whose definition has changed."""
+        text = self._last_read_text = self._path.read_text(encoding="utf-8-sig")
+        self._last_modified_at = _modified_at(self._path)
         document = yaml.load(text) if self._is_yaml else json.loads(text)
         for key, flag in _flags_by_key(document["flags"]):
-            definition = _definition(flag, document)
+            definition = _canonical_definition(flag, document)
             if key not in self._versions or self._versions[key].definition != definition:
-                self._versions[key] = _FlagVersion(definition, self._read_modified_at)
+                self._versions[key] = _FlagVersion(definition, self._last_modified_at)
         return document
 
-    def _change(self, yaml: YAML, rollback: RollbackRequest) -> str:
+    def _roll_back_in_file(self, yaml: YAML, rollback: RollbackRequest) -> str:
+        """Replace the harmful variants by the target in the flag's default and targeting, and say what was done.
+
+        If the flag then serves only the target, its targeting is removed, unless a release plan needs it to restart.
+        """
         path = self._path.resolve()
         document = self._read(yaml)
         key = rollback.signal.flag_key
@@ -124,20 +133,22 @@ class FlagdFile:
         for part in flag.keys() & {"defaultVariant", "targeting"}:
             rule = json.loads(json.dumps(flag[part]))  # a copy, because flags may share a rule through a YAML anchor
             flag[part] = replace_variants(rule, harmful, target)
-        serves_only_target = variant_name(flag.get("defaultVariant")) == target and gives_only(
-            flag.get("targeting"), target
-        )
+        is_target_default = variant_name(flag.get("defaultVariant")) == target
+        serves_only_target = is_target_default and gives_only(flag.get("targeting"), target)
         if serves_only_target and not rollback.may_restart:
             flag.pop("targeting", None)
 
         self._write(document, yaml)
-        self._versions[key] = _FlagVersion(_definition(flag, document), edited_at)
+        self._versions[key] = _FlagVersion(_canonical_definition(flag, document), edited_at)
         if serves_only_target:
             return f"Set the flag to {rollback.target} in {self._path.name}"
         return f"Replaced {' and '.join(sorted(harmful))} by {target} in {self._path.name}"
 
     def _write(self, document: object, yaml: YAML) -> None:
-        """Replace the file, unless somebody has changed it since it was read."""
+        """Replace the file atomically, and keep a backup.
+
+        Raises FlagServiceUnavailable if it changed since the read.
+        """
         path = self._path.resolve()
         draft = path.with_name(f".{path.name}.{os.getpid()}.tmp")
         with draft.open("w", encoding="utf-8") as file:
@@ -146,8 +157,8 @@ class FlagdFile:
             else:
                 print(json.dumps(document, indent=2, ensure_ascii=False), file=file)
         shutil.copymode(path, draft)
-        shutil.copy(path, f"{path}.{self._read_modified_at}.bak")
-        if path.read_text(encoding="utf-8-sig") != self._read_text:
+        shutil.copy(path, f"{path}.{self._last_modified_at}.bak")
+        if path.read_text(encoding="utf-8-sig") != self._last_read_text:
             draft.unlink()
             raise FlagServiceUnavailable(f"{self._path} has just been changed")
         draft.replace(path)
@@ -162,21 +173,25 @@ def _flags_by_key(flags: Any) -> list[tuple[str, Any]]:  # noqa: ANN401 - JSON o
     return [(flag.get("key"), flag) for flag in flags] if isinstance(flags, list) else [*flags.items()]
 
 
-def _definition(flag: object, document: Any) -> str:  # noqa: ANN401 - JSON or YAML
+def _canonical_definition(flag: object, document: Any) -> str:  # noqa: ANN401 - JSON or YAML
     """Return a text that changes with the flag and the shared rules that it uses, but not with the file's layout."""
     text = json.dumps(flag, default=str)
     shared_rules = [rule for name, rule in document.get("$evaluators", {}).items() if json.dumps(name) in text]
     return json.dumps([json.loads(text), shared_rules], sort_keys=True, default=str)
 
 
-def _find_flag(flags: Any, key: str, file: str) -> Any:  # noqa: ANN401 - JSON or YAML
+def _find_flag(flags: Any, key: str, file_name: str) -> Any:  # noqa: ANN401 - JSON or YAML
+    """Return the definition of the flag with this key. Raises RollbackRefused unless there is exactly one."""
     matches = [flag for name, flag in _flags_by_key(flags) if name == key]
     if not matches:
-        raise RollbackRefused(f"{file} does not have this flag")
+        raise RollbackRefused(f"{file_name} does not have this flag")
     if len(matches) > 1:
-        raise RollbackRefused(f"{file} has this flag in {len(matches)} flag sets; change the affected flag by hand")
+        raise RollbackRefused(
+            f"{file_name} has this flag in {len(matches)} flag sets; change the affected flag by hand"
+        )
     return matches[0]
 
 
 def _modified_at(path: Path) -> int:
+    """Return the file's modification time in µs."""
     return path.stat().st_mtime_ns // 1000

@@ -29,25 +29,34 @@ class _FlagdDetails(NamedTuple):
 
 
 def read_targeting(flag: PlannedFlag, definition: Json, names: Mapping[str, str], revision: str) -> Targeting:
-    """Return the targeting of a flag's definition. `names` has the flag file's name of each variant."""
+    """Parse a flag's JsonLogic into its rules and its percentage split. Raises TargetingNotUnderstood.
+
+    `names` maps flagd's variant names to the flag file's variation names.
+    """
     default = names.get(variant_name(definition.get("defaultVariant")), flag.control)
 
     def served_by(result: Rule) -> str | None:
+        """Return the variation that a branch serves; None if the branch is a further expression."""
         if isinstance(result, dict | list):
             return None
         return default if result is None else names.get(variant_name(result), variant_name(result))
 
+    # `if` has the form [condition, result, condition, result, …, otherwise]. Its `otherwise` may be another `if`.
     rules = []
-    rest = definition.get("targeting") or None
-    while isinstance(rest, dict) and rest.keys() == {"if"}:
-        arguments = rest["if"]
+    remaining_logic = definition.get("targeting") or None
+    while isinstance(remaining_logic, dict) and remaining_logic.keys() == {"if"}:
+        arguments = remaining_logic["if"]
         for condition, result in zip(arguments[::2], arguments[1::2], strict=False):
             rules.append(TargetingRule(served_by(result), _segments(condition), [condition, result]))
-        rest = arguments[-1] if len(arguments) % 2 else None
+        remaining_logic = arguments[-1] if len(arguments) % 2 else None
 
-    buckets = rest["fractional"] if isinstance(rest, dict) and rest.keys() == {"fractional"} else [[rest, 1]]
+    buckets: list[Rule] = [[remaining_logic, 1]]  # a single variant is a split with one bucket
+    if isinstance(remaining_logic, dict) and remaining_logic.keys() == {"fractional"}:
+        buckets = remaining_logic["fractional"]
+    weighted_buckets = [bucket for bucket in buckets if isinstance(bucket, list)]
     weights = []
-    for result, weight, *_ in ([*bucket, 1] for bucket in buckets if isinstance(bucket, list)):
+    for bucket in weighted_buckets:
+        result, weight, *_ = [*bucket, 1]  # the default weight is 1
         variation = served_by(result)
         if variation is None or not isinstance(weight, int):
             raise TargetingNotUnderstood("it must end in a variant, or in a fractional with whole-number weights")
@@ -61,9 +70,10 @@ def read_targeting(flag: PlannedFlag, definition: Json, names: Mapping[str, str]
 
 
 def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> Rule:
-    """Return the JsonLogic for a split."""
+    """Return the JsonLogic for a split: an `if` with the rules, which ends in a `fractional` with the weights."""
     variants, bucket_by = current.native
-    total = 1000 if round(split.share * 1000) % 10 else 100
+    is_whole_percent = round(split.share * 1000) % 10 == 0
+    total = 100 if is_whole_percent else 1000
     buckets = [[variants[name], weight] for name, weight in weights_for(flag, split, current, total)]
     fractional = {"fractional": [*bucket_by, *buckets]}
 
@@ -74,6 +84,7 @@ def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> Rule
 
 
 def _segments(condition: Rule) -> list[AttributeValue]:
+    """Return the segments that a condition matches; empty unless it compares one attribute with fixed values."""
     match condition:
         case {"in": [{"var": attribute}, values]}:
             return segments_of(attribute, values)

@@ -10,7 +10,7 @@ _BOOLEANS: Final = {"true": True, "false": False}  # a condition's result select
 
 
 def variant_name(key: object) -> str:
-    """Return a name that YAML may have read as a boolean or a number."""
+    """Return a variant's name as text. YAML reads names such as `true` or `1` as a boolean or a number."""
     return key if isinstance(key, str) else json.dumps(key)
 
 
@@ -19,6 +19,7 @@ def replace_variants(rule: Rule, harmful: Collection[str], target: str) -> Rule:
     if not isinstance(rule, dict):
         return target if variant_name(rule) in harmful else rule
     if _is_computed(rule):
+        # The result is known only at run time, so wrap the rule: "if its result is harmful, serve the target".
         results = [*sorted(harmful), *(value for name, value in _BOOLEANS.items() if name in harmful)]
         return {"if": [{"in": [json.loads(json.dumps(rule)), results]}, target, rule]}
 
@@ -40,7 +41,10 @@ def _is_computed(rule: Rule) -> bool:
 
 
 def _branches(rule: Rule) -> Iterator[tuple[list[Rule], int]]:
-    """Yield the position of each result in `if: [condition, result, …, otherwise]` or `fractional`."""
+    """Yield the list and the index of each result of a rule, so that the caller can read or replace the result.
+
+    The forms are `if: [condition, result, …, otherwise]` and `fractional: [[result, weight], …]`.
+    """
     arguments = rule.get("if", [])
     for index in range(len(arguments)):
         if index % 2 or index == len(arguments) - 1:

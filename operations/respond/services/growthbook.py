@@ -19,6 +19,7 @@ class GrowthBook(HttpService):
     retried = frozenset({HTTPStatus.CONFLICT})  # another request changed the feature at the same time
 
     def roll_back(self, rollback: RollbackRequest) -> str:
+        """Disable the feature in the configured environment, and say what was done."""
         path, feature = self._read(rollback.signal.flag_key)
         if environments := feature.get("environments"):
             check_environment(self.environment, environments)
@@ -30,7 +31,7 @@ class GrowthBook(HttpService):
         return f"Disabled the feature in GrowthBook, so users get {_SERVED}"
 
     def _read(self, key: str) -> tuple[str, Json]:
-        """Return the feature and its path. Servers before 4.4 have the same requests only under `/api/v1`."""
+        """Return the feature's API path, and the feature. Servers before 4.4 have it only under `/api/v1`."""
         path = url_path("/api/v2/features/{}", key)
         try:
             return path, self.api.get(path)["feature"]

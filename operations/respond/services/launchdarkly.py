@@ -10,7 +10,7 @@ from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused,
 from operations.respond.services.api import BadRequest
 from operations.respond.services.base import HttpService, Json, check_environment, find_harmful, find_target, url_path
 from operations.respond.services.launchdarkly_splits import read_targeting, write_targeting
-from operations.respond.splits import ServiceSplit, understand
+from operations.respond.splits import ServiceSplit, interpret_targeting
 
 _SEMANTIC_PATCH: Final = "application/json; domain-model=launchdarkly.semanticpatch"
 _DEPENDENTS: Final = "and the off variation of any flag that has this one as a prerequisite"
@@ -26,10 +26,15 @@ class LaunchDarkly(HttpService):
     retried = frozenset({HTTPStatus.CONFLICT})  # another request changed the flag at the same time
 
     def roll_back(self, rollback: RollbackRequest) -> str:
+        """Replace the harmful variations by the target in all rules, and say what was done.
+
+        If LaunchDarkly refuses that, the flag is turned off instead, unless it also serves a third variation.
+        """
         key = rollback.signal.flag_key
         flag, state = self._read(key)
-        target = flag["variations"].index(find_target(rollback, flag["variations"], "LaunchDarkly"))
-        harmful = {*map(flag["variations"].index, find_harmful(rollback, flag["variations"], "LaunchDarkly"))}
+        variations = flag["variations"]  # rules refer to a variation by its index in this list
+        target = variations.index(find_target(rollback, variations, "LaunchDarkly"))
+        harmful = {variations.index(variation) for variation in find_harmful(rollback, variations, "LaunchDarkly")}
         served = _served_variations(state)
         if not served:
             return self._turn_off(rollback, flag, target)
@@ -39,9 +44,10 @@ class LaunchDarkly(HttpService):
         if not patch:
             return "No rule in LaunchDarkly serves the variation any more"
         try:
-            warning = self._force(key, self._in_environment(patch))
+            warning = self._force_patch(key, self._in_environment(patch))
         except RollbackRefused:
-            if self._read(key)[1] != state:
+            _, current_state = self._read(key)
+            if current_state != state:
                 raise FlagServiceUnavailable("the flag in LaunchDarkly has just been changed") from None
             if served - {*harmful, target}:
                 raise
@@ -50,22 +56,23 @@ class LaunchDarkly(HttpService):
 
     def read_split(self, flag: PlannedFlag) -> ServiceSplit:
         definition, state = self._read(flag.file.flag_key)
-        return understand(flag, read_targeting(flag, definition["variations"], state))
+        return interpret_targeting(flag, read_targeting(flag, definition["variations"], state))
 
     def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
         patch = write_targeting(flag, step.split, current.targeting)
-        self.api.send("PATCH", self._path(flag.file.flag_key), self._in_environment(patch))
+        self.api.send("PATCH", self._flag_path(flag.file.flag_key), self._in_environment(patch))
 
-    def _path(self, key: str) -> str:
+    def _flag_path(self, key: str) -> str:
         return url_path("/api/v2/flags/{}/{}", self.project, key)
 
     def _read(self, key: str) -> tuple[Json, Json]:
         """Return a flag, and its state in the environment."""
-        flag = self.api.get(self._path(key))
+        flag = self.api.get(self._flag_path(key))
         check_environment(self.environment, flag["environments"])
         return flag, flag["environments"][self.environment]
 
     def _in_environment(self, patch: list[Json]) -> list[Json]:
+        """Prefix the paths of a JSON Patch, so that it applies to the configured environment."""
         return [{**operation, "path": f"/environments/{self.environment}/{operation['path']}"} for operation in patch]
 
     def _turn_off(self, rollback: RollbackRequest, flag: Json, target: int) -> str:
@@ -78,15 +85,18 @@ class LaunchDarkly(HttpService):
         if state.get("offVariation") != target:
             instructions.insert(0, {"kind": "updateOffVariation", "variationId": flag["variations"][target]["_id"]})
         change = {"environmentKey": self.environment, "instructions": instructions}
-        warning = self._force(rollback.signal.flag_key, change, _SEMANTIC_PATCH)
+        warning = self._force_patch(rollback.signal.flag_key, change, _SEMANTIC_PATCH)
         return f"Turned the flag off in LaunchDarkly, so users get {served}{warning}"
 
-    def _force(self, key: str, patch: object, content_type: str = "application/json") -> str:
-        """Send a patch, even if it conflicts with a scheduled change or an approval request. Then return a warning."""
+    def _force_patch(self, key: str, patch: object, content_type: str = "application/json") -> str:
+        """Send a patch, even if it conflicts with a scheduled change or an approval request.
+
+        Returns a warning to append to the rollback's description if there was a conflict, and otherwise "".
+        """
         try:
-            self.api.send("PATCH", self._path(key), patch, content_type)
+            self.api.send("PATCH", self._flag_path(key), patch, content_type)
         except BadRequest:
-            self.api.send("PATCH", f"{self._path(key)}?ignoreConflicts=true", patch, content_type)
+            self.api.send("PATCH", f"{self._flag_path(key)}?ignoreConflicts=true", patch, content_type)
             return ". That conflicts with a scheduled change or an approval request of the flag; delete it"
         return ""
 
@@ -99,15 +109,17 @@ def _rules(state: Json) -> Iterator[tuple[str, Json]]:
             yield f"{kind}/{number}", rule
 
 
-def _shares(rule: Json) -> list[Json]:
+def _rollout_entries(rule: Json) -> list[Json]:
+    """Return the entries of a rule's percentage rollout, each with `variation` and `weight`; empty if it has none."""
     return [*(rule.get("rollout") or {}).get("variations", ())]
 
 
 def _served_variations(state: Json) -> set[int | None]:
     """Return the indexes of the variations that an environment serves."""
-    served = {state.get("offVariation")} if state.get("on") is False or state.get("prerequisites") else set()
+    serves_off_variation = state.get("on") is False or state.get("prerequisites")
+    served = {state.get("offVariation")} if serves_off_variation else set()
     for _, rule in _rules(state):
-        served.update(share["variation"] for share in _shares(rule) if share["weight"])
+        served.update(share["variation"] for share in _rollout_entries(rule) if share["weight"])
         if rule.get("variation") is not None:
             served.add(rule["variation"])
     return served
@@ -130,13 +142,14 @@ def _replacements(state: Json, harmful: Collection[int], target: int) -> Iterato
             yield from replace(f"{pointer}/variation", rule["variation"], target)
 
         # Moving weights keeps each variation listed once, but would shift the users of a third variation.
-        shares = _shares(rule)
-        others = [share for share in shares if share["variation"] not in harmful]
-        moves_weights = [share["variation"] for share in others] == [target]
+        shares = _rollout_entries(rule)
+        harmless_shares = [share for share in shares if share["variation"] not in harmful]
+        moves_weights = [share["variation"] for share in harmless_shares] == [target]
+        total_weight = sum(share["weight"] for share in shares)
         for number, share in enumerate(shares):
-            place = f"{pointer}/rollout/variations/{number}"
-            weight = 0 if share["variation"] in harmful else sum(each["weight"] for each in shares)
-            if moves_weights and share["weight"] != weight:
-                yield from replace(f"{place}/weight", share["weight"], weight)
+            share_pointer = f"{pointer}/rollout/variations/{number}"
+            new_weight = 0 if share["variation"] in harmful else total_weight
+            if moves_weights and share["weight"] != new_weight:
+                yield from replace(f"{share_pointer}/weight", share["weight"], new_weight)
             elif share["weight"] and share["variation"] in harmful:
-                yield from replace(f"{place}/variation", share["variation"], target)
+                yield from replace(f"{share_pointer}/variation", share["variation"], target)

@@ -12,6 +12,7 @@ from operations.respond.splits import (
     TargetingNotUnderstood,
     TargetingRule,
     name_variations,
+    only_variation,
     rules_for,
     segments_of,
     weights_for,
@@ -21,6 +22,7 @@ _TOTAL_WEIGHT: Final = 100_000
 
 
 def read_targeting(flag: PlannedFlag, variations: Sequence[Json], state: Json) -> Targeting:
+    """Parse the state of an environment into its rules and its percentage split. Raises TargetingNotUnderstood."""
     names = name_variations(flag, variations, "LaunchDarkly")
     rollout = state["fallthrough"].get("rollout") or {}
     if rollout.get("kind") == "experiment" or rollout.get("experimentAllocation") or rollout.get("seed"):
@@ -32,10 +34,15 @@ def read_targeting(flag: PlannedFlag, variations: Sequence[Json], state: Json) -
     for rule in state.get("rules") or ():
         served = {name for name, weight in _weights(rule, names) if weight}
         segments = _segments(rule, _context_kind(state))
-        rules.append(TargetingRule(served.pop() if len(served) == 1 else None, segments, rule))
+        rules.append(TargetingRule(only_variation(served), segments, rule))
     weights = _weights(state["fallthrough"], names)
     return Targeting(
-        rules, weights, state["on"], str(state["version"]), (state, names), state.get("prerequisites") or []
+        rules,
+        weights,
+        is_on=state["on"],
+        revision=str(state["version"]),
+        native=(state, names),
+        conditions=state.get("prerequisites") or [],
     )
 
 
@@ -61,6 +68,7 @@ def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> list
 
 
 def _weights(rule: Json, names: Sequence[str]) -> list[tuple[str, float]]:
+    """Return the name and weight of each variation that a rule serves. A fixed variation has the total weight."""
     if rule.get("variation") is not None:
         return [(names[rule["variation"]], _TOTAL_WEIGHT)]
     return [(names[share["variation"]], share["weight"]) for share in rule["rollout"]["variations"]]
@@ -72,15 +80,17 @@ def _context_kind(state: Json) -> str:
 
 
 def _segments(rule: Json, context_kind: str) -> list[AttributeValue]:
+    """Return the segments that a rule matches; empty unless its only clause lists values of one attribute."""
     match rule["clauses"]:
         case [{"attribute": str(reference), "op": "in", "values": values} as clause] if not clause.get("negate"):
-            is_of_split = (clause.get("contextKind") or "user") == context_kind
-            return segments_of(_attribute_name(reference), values) if is_of_split else []
+            is_same_context_kind = (clause.get("contextKind") or "user") == context_kind
+            return segments_of(_attribute_name(reference), values) if is_same_context_kind else []
         case _:
             return []
 
 
 def _new_rule(rule: TargetingRule, variation: int, context_kind: str) -> Json:
+    """Return a new rule in LaunchDarkly's format, which serves the variation with this index to its segments."""
     clause = {"contextKind": context_kind, "attribute": _reference(rule.attribute), "op": "in", "values": rule.values}
     return {
         "description": f"Release: {rule.variation} by {rule.attribute}",

@@ -25,6 +25,7 @@ class Statsig(HttpService):
     needs = ("FLAGS_TOKEN",)
 
     def roll_back(self, rollback: RollbackRequest) -> str:
+        """Disable the experiment's harmful groups, and say what was done. If the flag is a gate, disable the gate."""
         path = url_path("/console/v1/experiments/{}", rollback.signal.flag_key)
         try:
             experiment = self.api.get(path)["data"]
@@ -40,6 +41,7 @@ class Statsig(HttpService):
         return f"Disabled {groups}, so its users get {_DEFAULTS}"
 
     def _disable_gate(self, rollback: RollbackRequest) -> str:
+        """Roll back a flag that is a feature gate, by disabling it, and say what was done."""
         path = url_path("/console/v1/gates/{}", rollback.signal.flag_key)
         gate = self.api.get(path)["data"]
         rollback.check_disabling()
@@ -56,13 +58,18 @@ def _changed_at(entity: Json) -> int:
 
 def _harmful_groups(rollback: RollbackRequest, groups: Sequence[Json]) -> list[str]:
     """Return the names of the groups to disable. With only two groups, the non-control group may have any name."""
-    variations = {group["name"]: _variations(rollback, group) for group in groups}
-    if harmful := [name for name in variations if variations[name] == {rollback.signal.variation}]:
+    variations_by_group = {group["name"]: _variations(rollback, group) for group in groups}
+    if harmful := [name for name in variations_by_group if variations_by_group[name] == {rollback.signal.variation}]:
         return harmful
 
-    others = [name for name in variations if name.lower() != "control" and rollback.target not in variations[name]]
-    if len(others) == len(groups) - 1 == 1 and not variations[others[0]]:
-        return others
+    non_control_groups = [
+        name
+        for name in variations_by_group
+        if name.lower() != "control" and rollback.target not in variations_by_group[name]
+    ]
+    is_only_other_group = len(non_control_groups) == 1 and len(groups) - len(non_control_groups) == 1
+    if is_only_other_group and not variations_by_group[non_control_groups[0]]:
+        return non_control_groups
     raise RollbackRefused(
         f"no group in Statsig is {rollback.signal.variation}; rename the group to match the flag file"
     )

@@ -17,6 +17,7 @@ from operations.respond.splits import (
     TargetingNotUnderstood,
     TargetingRule,
     name_variations,
+    only_variation,
     segments_of,
 )
 
@@ -33,6 +34,10 @@ def variant_value(variant: Json) -> object:
 
 
 def read_targeting(flag: PlannedFlag, environment: Json) -> Targeting:
+    """Parse an environment's strategies: the last is the percentage split, and the others are the rules.
+
+    Raises TargetingNotUnderstood if the strategies have another shape.
+    """
     strategies = active_strategies(environment)
     if not strategies or not _is_for_everyone(strategies[-1]) or not strategies[-1].get("variants"):
         fix = f"end with a rollout to 100% that has the variants {flag.control} and {flag.candidate}"
@@ -50,11 +55,13 @@ def read_targeting(flag: PlannedFlag, environment: Json) -> Targeting:
         served = {name for name, weight in weights(strategy) if weight}
         if not served:
             raise TargetingNotUnderstood(f"strategy {number} has no variant; give it one")
-        rules.append(TargetingRule(served.pop() if len(served) == 1 else None, _segments(strategy), strategy))
+        rules.append(TargetingRule(only_variation(served), _segments(strategy), strategy))
 
     conditions = [last.get("constraints") or [], last.get("segments") or [], last.get("parameters")]
     revision = hashlib.sha256(json.dumps([environment["enabled"], strategies]).encode()).hexdigest()[:16]
-    return Targeting(rules, weights(last), environment["enabled"], revision, last, conditions)
+    return Targeting(
+        rules, weights(last), is_on=environment["enabled"], revision=revision, native=last, conditions=conditions
+    )
 
 
 def weighted_variants(flag: PlannedFlag, split: Split, current: Targeting) -> list[Json]:
@@ -76,13 +83,14 @@ def new_strategy(rule: TargetingRule, current: Targeting, sort_order: int) -> Js
     """
     if '"' in rule.attribute or any("\\" in str(text) for text in (rule.attribute, *rule.values)):
         raise RollbackRefused(f"Unleash's SDKs cannot match {rule.segments[0]}, because of a backslash or a quote")
-    last = current.native
-    variant = last["variants"][[name for name, _ in current.weights].index(str(rule.variation))]
+    split_strategy = current.native
+    variation_names = [name for name, _ in current.weights]
+    variant = split_strategy["variants"][variation_names.index(str(rule.variation))]
     return {
-        "name": last["name"],
+        "name": split_strategy["name"],
         "title": f"Release: {rule.variation} by {rule.attribute}",
         "sortOrder": sort_order,
-        "parameters": last.get("parameters") or {},
+        "parameters": split_strategy.get("parameters") or {},
         "constraints": [{"contextName": rule.attribute, "operator": "IN", "values": rule.values}],
         "variants": [variant | {"weight": TOTAL_WEIGHT, "weightType": "variable"}],
     }
@@ -100,6 +108,7 @@ def _is_for_everyone(strategy: Json) -> bool:
 
 
 def _segments(strategy: Json) -> list[AttributeValue]:
+    """Return the segments that a strategy matches; empty unless its only condition lists values of one attribute."""
     match strategy.get("constraints"):
         case [{"contextName": attribute, "operator": "IN", "values": values} as constraint]:
             is_plain = _is_for_everyone(strategy) and not strategy.get("segments") and not constraint.get("inverted")

@@ -17,7 +17,8 @@ class Webhook(HttpService):
     needs = ()
 
     def roll_back(self, rollback: RollbackRequest) -> str:
-        rollback.authorize(0, "post the signal to the webhook", "what its receiver chooses")
+        """Post the signal. The flag's last change is unknown here, so only a dry run prevents that."""
+        rollback.authorize(changed_at=0, change="post the signal to the webhook", served="what its receiver chooses")
         self.api.send("POST", "", json.loads(rollback.signal.to_bytes()))
         return "Posted the signal to the webhook"
 
@@ -25,6 +26,7 @@ class Webhook(HttpService):
         """Return None, because a webhook cannot be read."""
 
     def set_split(self, flag: PlannedFlag, step: Step, current: None) -> None:  # noqa: ARG002 - `SplitService`
+        """Post the step, with its new and its previous split, to the webhook."""
         body = {
             "type": "release_step",
             "flagKey": step.flag_key,

@@ -38,7 +38,7 @@ def test_a_stalled_canary_is_found_although_control_has_units():
 
     found, report = stalls(sent, BEGIN + 2 * DAY, newest=10)
     assert found == []
-    assert any("evidence doctor --since 25h" in seen for seen in report.seen(NotChecked))
+    assert any("evidence doctor --since 25h" in seen for seen in report.texts_of(NotChecked))
 
 
 @pytest.mark.parametrize(
