@@ -97,7 +97,7 @@ class LocalWorker:
         """Buffer records, whose offsets continue from `next_offsets`. `at_end` says that their topic ends there."""
         start = self.next_offsets[kind]
         end = start + len(records)
-        part = FetchPart(start, end, records, end, at_end)
+        part = FetchPart(start=start, next_offset=end, records=records, end=end, at_end=at_end)
         self.partition.accept(self.base.topics[kind].name, part, self.clock(), self.mono)
 
     def checkpoint(self, closes: CloseMode = "nothing") -> None:

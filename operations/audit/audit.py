@@ -150,16 +150,7 @@ class _PartitionAuditor:
             return
 
         self.files[partition] = manifest.seq, {*manifest.replaced, *(file.name for file in files)}
-        tables.add(
-            "topics", [(topic.name, topic.first_offset, topic.next_offset, topic.closed_offset) for topic in topics]
-        )
-        if self.earlier_units is not None:
-            tables.add_table("earlier_units", units_of_partition(self.earlier_units, manifest))
-        report.gaps += manifest.gaps
-        for flag, horizon in manifest.horizons.items():
-            tables.add("horizons", [(flag, horizon.decided_through, horizon.events_since, horizon.longest_window)])
-            report.record_retention("events", horizon.events_since)
-            report.record_retention("facts", horizon.facts_since)
+        self._store_manifest(manifest, tables, report)
         store_files(self.storage, manifest, files, tables, report)
         contracts = self._load_contracts(manifest, report)
         tables.add("named_fields", [(name,) for name in self.named_fields])
@@ -185,6 +176,18 @@ class _PartitionAuditor:
             compare_units(tables, partition, PastCloses(manifest, past_closes, contracts), start_offsets, report)
         else:
             report.mark_incomplete(f"contracts of partition {partition} are missing", *UNIT_CHECKS)
+
+    def _store_manifest(self, manifest: Manifest, tables: ScratchTables, report: AuditReport) -> None:
+        """Add a manifest's offsets and horizons to the temporary tables, and its gaps and retention to the report."""
+        for topic in manifest.topics.values():
+            tables.add("topics", [(topic.name, topic.first_offset, topic.next_offset, topic.closed_offset)])
+        if self.earlier_units is not None:
+            tables.add_table("earlier_units", units_of_partition(self.earlier_units, manifest))
+        report.gaps += manifest.gaps
+        for flag, horizon in manifest.horizons.items():
+            tables.add("horizons", [(flag, horizon.decided_through, horizon.events_since, horizon.longest_window)])
+            report.record_retention("events", horizon.events_since)
+            report.record_retention("facts", horizon.facts_since)
 
     def _report_progress(self, offsets: int) -> None:
         """Add to the number of offsets that were read, and report the progress."""

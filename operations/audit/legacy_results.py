@@ -103,11 +103,12 @@ def allow_shares(
 
 def _outcomes(metric: Metric, fact: TableRow, events: RowList) -> Iterator[TableRow]:
     """Yield the fact's outcomes that have the metric's field, up to the end of the metric's window."""
-    window = (fact["variation"], fact["window_start"], "outcome")
+    window_end = fact["window_start"] + metric.window_us
     for row in events:
-        is_of_fact = (row["variation"], row["window_start"], row["kind"]) == window and not row["mismatched"]
-        has_field = is_of_fact and row["event"] == metric.event and metric.field in row["values"]
-        if has_field and row["event_time"] < fact["window_start"] + metric.window_us:
+        is_in_fact = row["variation"] == fact["variation"] and row["window_start"] == fact["window_start"]
+        if not is_in_fact or row["kind"] != "outcome" or row["mismatched"]:
+            continue
+        if row["event"] == metric.event and metric.field in row["values"] and row["event_time"] < window_end:
             yield row
 
 

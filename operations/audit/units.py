@@ -15,7 +15,7 @@ import pyarrow as pa
 from contracts.flags import Contract
 from contracts.times import format_time
 from operations.audit import legacy_results
-from operations.audit.join import FlagClose, InheritedProgress, closes_of, join
+from operations.audit.join import DecidedRows, FlagClose, InheritedProgress, closes_of, join
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import AuditReport
 from operations.audit.rows import ROUNDING, AuditedEvent, TableRow, fact_key, position
@@ -105,32 +105,22 @@ def compare_units(
     `start_offsets` are the offsets from which the topics were read. A unit is left out if the lake has earlier records
     of it, or if some of its rows were removed.
     """
-    for flag_key, units in groupby(_read_units(tables), key=lambda unit: unit[0]):
+    for flag_key, units in groupby(_read_units(tables), key=itemgetter(0)):
         closes = history.closes_of(flag_key)
         have_windows_grown = len({close.longest_window for close in closes if close.longest_window}) > 1
         for _, unit_rows in units:
-            stored_versions = {
-                position(row): intern(row["contract_version"])
-                for table in ("events", "unjoined", "segments")
-                for row in unit_rows[table]
-            }
-            if unit_rows["removed_units"] or any(
-                offset < start_offsets.get(topic, 0) for topic, offset in stored_versions
-            ):
+            stored_versions = _stored_versions(unit_rows)
+            has_unread_records = any(offset < start_offsets.get(topic, 0) for topic, offset in stored_versions)
+            if unit_rows["removed_units"] or has_unread_records:
                 report.count("facts", "units left out")
                 continue
+
             legacy_results.allow_numbers(unit_rows)
             joined, still_open = join(
                 history.arrivals(unit_rows.pop("records"), stored_versions), closes, history.contracts, partition
             )
-            # The metric windows were made longer. By then the worker may have discarded its record of a closed window,
-            # and so have given an unjoined event another reason than the audit does.
-            if have_windows_grown:
-                joined.unjoined = _as_outside_window(joined.unjoined)
-                unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
-            legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], history.contracts)
-            legacy_results.allow_order(joined.facts, joined.events, unit_rows["facts"], history.contracts)
-            legacy_results.allow_shares(joined.facts, joined.events, unit_rows["facts"], history.contracts)
+            _allow_known_differences(joined, unit_rows, history.contracts, have_windows_grown=have_windows_grown)
+
             for table in _KEYS:
                 expected = history.retained_rows(flag_key, table, getattr(joined, table))
                 stored = history.retained_rows(flag_key, table, unit_rows[table])
@@ -139,6 +129,29 @@ def compare_units(
             for event in still_open:
                 if (event.topic, event.offset) not in stored_versions:
                     report.add_fault("open", "missing", f"{event.topic} [{partition}] offset {event.offset}")
+
+
+def _stored_versions(unit_rows: Mapping[str, Any]) -> dict[tuple[str, int], str]:
+    """Return the contract version of each event that the lake has of a unit, by topic and offset."""
+    return {
+        position(row): intern(row["contract_version"])
+        for table in ("events", "unjoined", "segments")
+        for row in unit_rows[table]
+    }
+
+
+def _allow_known_differences(
+    joined: DecidedRows, unit_rows: dict[str, Any], contracts: Mapping[str, Contract], *, have_windows_grown: bool
+) -> None:
+    """Change a unit's expected and stored rows in place, so that differences that are no faults disappear."""
+    # The metric windows were made longer. By then the worker may have discarded its record of a closed window,
+    # and so have given an unjoined event another reason than the audit does.
+    if have_windows_grown:
+        joined.unjoined = _as_outside_window(joined.unjoined)
+        unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
+    legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], contracts)
+    legacy_results.allow_order(joined.facts, joined.events, unit_rows["facts"], contracts)
+    legacy_results.allow_shares(joined.facts, joined.events, unit_rows["facts"], contracts)
 
 
 def _as_outside_window(unjoined: RowList) -> PackedRows:

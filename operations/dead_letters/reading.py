@@ -95,19 +95,7 @@ def read_letters(  # noqa: PLR0913 - what to read, and from where
     `former` are the topics of earlier generations, whose letters may be in any partition of old or new topics.
     Raises TopicsUnfit if a dead-letter topic is missing.
     """
-    spans = {}
-    for source in dict.fromkeys([*sources, *former]):
-        topic = source + DLQ_SUFFIX
-        available = reader.spans(topic)
-        if not available and source in sources:
-            raise TopicsUnfit(f"the topic {topic} does not exist; run: evidence topics create")
-        for partition, (first, end) in available.items():
-            # A record from partition N has its dead letter in partition N of the dead-letter topic.
-            has_chosen_origin = any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins)
-            if has_chosen_origin or former or not chosen.origins:
-                start = first if starts is None else max(first, starts.get((topic, partition), end))
-                spans[topic, partition] = OffsetSpan(start, end)
-
+    spans = _spans_to_read(reader, sources, chosen, starts, former)
     done = 0
     total = sum(end - first for first, end in spans.values())
     seen_origins = set[str]()
@@ -122,3 +110,26 @@ def read_letters(  # noqa: PLR0913 - what to read, and from where
                     yield letter
         done += len(records)
         progress(done, total)
+
+
+def _spans_to_read(
+    reader: TopicReader,
+    sources: Sequence[str],
+    chosen: DeadLetterFilter,
+    starts: Mapping[tuple[str, int], int] | None,
+    former: Sequence[str],
+) -> dict[tuple[str, int], OffsetSpan]:
+    """Return the offsets to read in each dead-letter partition that may have chosen letters."""
+    spans = {}
+    for source in dict.fromkeys([*sources, *former]):
+        topic = source + DLQ_SUFFIX
+        available = reader.spans(topic)
+        if not available and source in sources:
+            raise TopicsUnfit(f"the topic {topic} does not exist; run: evidence topics create")
+        for partition, (first, end) in available.items():
+            # A record from partition N has its dead letter in partition N of the dead-letter topic.
+            has_chosen_origin = any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins)
+            if has_chosen_origin or former or not chosen.origins:
+                start = first if starts is None else max(first, starts.get((topic, partition), end))
+                spans[topic, partition] = OffsetSpan(start, end)
+    return spans

@@ -58,6 +58,7 @@ class ReplaySession:
         old_values: OldValues = defaultdict(Counter)
 
         def decide(letters: Sequence[DeadLetter], sent: AbstractSet[str], now: int) -> list[ReplayDecision]:
+            """Decide on the corrected letters, and count the values that the correction would overwrite."""
             decisions = judge.decide([*map(self._correct, letters)], sent, now)
             for letter, decision in zip(letters, decisions, strict=True):
                 if decision.code == "send":
@@ -65,7 +66,7 @@ class ReplaySession:
                         old_values[name][value] += 1
             return decisions
 
-        ledger = ReplayLedger(self._storage, "")
+        ledger = ReplayLedger(self._storage, replay="")  # it is only read
         sent = ledger.read_sent(partial(find_replayed, self._reader), settle=False)
         summary = replay_letters(
             self._letters_to_replay(ledger), decide, ledger, sent, outbox=None, ends={}, clock=Clock().now

@@ -34,44 +34,43 @@ _MAX_SHOWN: Final = 3
 
 
 def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
-    """Check that the sampled events give each metric of a flag a value. Metrics from tables are skipped.
-
-    Only a metric's first problem is reported. A metric without any value is a problem only if its window has passed and
-    its event is not rare by nature.
-    """
+    """Check that the sampled events give each metric of a flag a value. Metrics from tables are skipped."""
     has_outcomes = flag.outcomes or (flag.exposures and flag.topics.outcomes.unit_events)
     if not has_outcomes or not flag.contract.all_metrics:
         return
-    sample_age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
     delays = _outcome_delays(flag)
-    details: list[FindingDetail] = []
-    unchecked: list[str] = []
-    for metric in flag.metrics:
-        if metric.table:
-            continue
-        events = _events_for(metric, flag)
-        problem = _check_flagless(metric, flag) or _check_conditions(metric, events)
-        events = [event for event in events if event.name != metric.event or _meets_conditions(metric, event)]
-        problem = problem or _check_ignored_field(metric, events) or _check_event_and_field(metric, events, flag)
-        events_with_value = [
-            event for event in events if event.name == metric.event and metric.field in {None, *event.values}
-        ]
-        if not problem and events_with_value:
-            problem = _check_values(metric, events_with_value, delays)
-        elif not problem:
-            has_field = f" has {metric.field}" if metric.field else ""
-            is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None or metric.where
-            if sample_age >= metric.window_us and not is_rare:
-                problem = f"no {metric.event}{has_field}"
-            else:
-                unchecked.append(f"whether {metric.name} can be read, as no {metric.event}{has_field or ' came'} yet")
-        if problem:
-            details.append(FindingDetail(f"{metric.name}: {problem}"))
+    results = [_check_metric(metric, flag, delays) for metric in flag.metrics if not metric.table]
+    details = [result for result in results if isinstance(result, FindingDetail)]
+    unchecked = [result for result in results if isinstance(result, NotChecked)]
     if details:
         yield DoctorFinding("metrics_without_values", "metrics lack values.", details)
-    yield from map(NotChecked, unchecked)
+    yield from unchecked
     if not details and not unchecked:
         yield PassedCheck("outcomes have the values of all metrics, in all variations alike")
+
+
+def _check_metric(metric: Metric, flag: FlagSample, delays: Mapping[str, int]) -> FindingDetail | NotChecked | None:
+    """Return a metric's first problem, or why it cannot be checked yet; None if it is fine."""
+    events = _events_for(metric, flag)
+    problem = _check_flagless(metric, flag) or _check_conditions(metric, events)
+    events = [event for event in events if event.name != metric.event or _meets_conditions(metric, event)]
+    problem = problem or _check_ignored_field(metric, events) or _check_event_and_field(metric, events, flag)
+    if not problem:
+        with_value = [event for event in events if event.name == metric.event and metric.field in {None, *event.values}]
+        if not with_value:
+            return _explain_no_values(metric, flag)
+        problem = _check_values(metric, with_value, delays)
+    return FindingDetail(f"{metric.name}: {problem}") if problem else None
+
+
+def _explain_no_values(metric: Metric, flag: FlagSample) -> FindingDetail | NotChecked:
+    """Judge a metric without any value. That is a problem only if its window has passed, and its event is not rare."""
+    has_field = f" has {metric.field}" if metric.field else ""
+    is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None or metric.where
+    sample_age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
+    if sample_age >= metric.window_us and not is_rare:
+        return FindingDetail(f"{metric.name}: no {metric.event}{has_field}")
+    return NotChecked(f"whether {metric.name} can be read, as no {metric.event}{has_field or ' came'} yet")
 
 
 def _events_for(metric: Metric, flag: FlagSample) -> list[SampledEvent]:
@@ -133,20 +132,12 @@ def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str 
 
 def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """Return a problem if the metric's event or field is misspelt, or the field is missing from some events."""
-    used_fields = {(other.event, other.field) for other in flag.metrics}
     metric_events = [event for event in events if event.name == metric.event]
     if not metric_events:
-        used_events = {other_metric.event for other in flag.topics.flags for other_metric in other.metrics}
-        candidate_names = {event.name for event in events if event.flag or event.name not in used_events}
-        similar_name = closest_name(metric.event, candidate_names - {name for name, _ in used_fields})
-        count = sum(event.name == similar_name for event in events)
-        return (
-            f"no {metric.reads} is named {metric.event}, but {count:,} are named {similar_name}"
-            if similar_name
-            else None
-        )
+        return _check_event_name(metric, events, flag)
     if (field := metric.field) is None:
         return None
+    used_fields = {(other.event, other.field) for other in flag.metrics}
     lacking = [event for event in metric_events if field not in event.values]
     unused_fields = {name for event in lacking for name in event.values if (metric.event, name) not in used_fields}
     if similar_name := closest_name(field, unused_fields):
@@ -160,6 +151,18 @@ def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag:
             or _check_omitted_false(metric, field, metric_events)
         )
     return None
+
+
+def _check_event_name(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
+    """For a metric whose event never occurs, return a problem if an event that no metric reads has a similar name."""
+    read_by_any_flag = {other_metric.event for other in flag.topics.flags for other_metric in other.metrics}
+    unread_names = {event.name for event in events if event.flag or event.name not in read_by_any_flag}
+    unread_names -= {other_metric.event for other_metric in flag.metrics}
+    similar_name = closest_name(metric.event, unread_names)
+    if not similar_name:
+        return None
+    count = sum(event.name == similar_name for event in events)
+    return f"no {metric.reads} is named {metric.event}, but {count:,} are named {similar_name}"
 
 
 def _check_disappearance(field: str, events: Sequence[SampledEvent]) -> str | None:

@@ -2,8 +2,8 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from operator import itemgetter
-from typing import Final
+from operator import attrgetter
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
@@ -31,6 +31,14 @@ _REFUSALS: Final = {
     "route_as_variation": "The variation is the name of a model route in {} records.",
     "wrong_time_unit": "The time is in the wrong unit in {} records.",
 }
+
+
+class _RefusalCause(NamedTuple):
+    """One reason for which many records of a topic and flag are refused."""
+
+    finding_id: str
+    records: int
+    detail: FindingDetail
 
 
 def check_topics(sample: TopicsSample) -> Iterator[CheckResult]:
@@ -141,24 +149,24 @@ def check_refusals(sample: TopicsSample) -> Iterator[CheckResult]:
     model_routes = {route.model_route for contract in sample.book for route in contract.variations.values()}
     model_routes |= {refused.route for refused in sample.exposures.refused}
     causes = [cause for topic in sample.topics for cause in _refusal_causes(topic, sample.book, model_routes)]
-    # A cause is a tuple of finding ID, record count and detail. Show the most frequent cause first.
-    causes.sort(key=itemgetter(1), reverse=True)
+    causes.sort(key=attrgetter("records"), reverse=True)
     total = sum(topic.records for topic in sample.topics)
-    for finding, template in _REFUSALS.items():
-        if counts := [count for finding_id, count, _ in causes if finding_id == finding]:
-            details = [detail for finding_id, _, detail in causes if finding_id == finding]
-            if len(details) > _MAX_SHOWN:
-                details[_MAX_SHOWN:] = [FindingDetail(f"and {len(details) - _MAX_SHOWN} more causes")]
-            yield DoctorFinding(finding, template.format(SampleShare(sum(counts), total)), details)
+    for finding_id, template in _REFUSALS.items():
+        own_causes = [cause for cause in causes if cause.finding_id == finding_id]
+        if not own_causes:
+            continue
+        details = [cause.detail for cause in own_causes[:_MAX_SHOWN]]
+        if len(own_causes) > _MAX_SHOWN:
+            details.append(FindingDetail(f"and {len(own_causes) - _MAX_SHOWN} more causes"))
+        share = SampleShare(sum(cause.records for cause in own_causes), total)
+        yield DoctorFinding(finding_id, template.format(share), details)
     if total and not causes:
         accepted = SampleShare(sum(len(topic.accepted) for topic in sample.topics), total)
         yield PassedCheck(f"{accepted} records are accepted by workers")
 
 
-def _refusal_causes(
-    topic: SampledTopic, book: ContractBook, routes: Collection[str | None]
-) -> Iterator[tuple[str, int, FindingDetail]]:
-    """Yield finding ID, record count and detail for each cause of refusals, for the flags with many refusals."""
+def _refusal_causes(topic: SampledTopic, book: ContractBook, routes: Collection[str | None]) -> Iterator[_RefusalCause]:
+    """Yield each cause of a topic's refusals, for the flags that have many refused records."""
     valid_counts = Counter(event.flag for event in topic.events)
     refusal_counts = Counter(refused.flag for refused in topic.refused)
     records_by_cause = defaultdict[tuple[str, str, str], list[SampledRefusal]](list)
@@ -174,7 +182,7 @@ def _refusal_causes(
             by_variation = f"; by variation: {', '.join(counts)}" if counts else ""
             subject = f"{topic.name}, {flag}" if contract else topic.name
             text = f"{subject}: {SampleShare(len(records), total)} records: {problem}{by_variation}"
-            yield finding, len(records), FindingDetail(text, records[0].position)
+            yield _RefusalCause(finding, len(records), FindingDetail(text, records[0].position))
 
 
 def _classify_refusal(refused: SampledRefusal, book: ContractBook, routes: Collection[str | None]) -> tuple[str, str]:

@@ -134,7 +134,11 @@ def _check_exposures(flag: FlagSample) -> CheckResult:
 
 
 def _check_outcomes(flag: FlagSample) -> CheckResult:
-    """Check that exposed units have outcomes, in all variations alike."""
+    """Check that exposed units have outcomes.
+
+    It is a finding if none of at least 300 units has an outcome after its window has ended, or if the variations differ
+    in the share of units without an outcome.
+    """
     topic = flag.topics.outcomes
     units_without_outcome = (
         flag.first_exposures.keys()
@@ -149,26 +153,23 @@ def _check_outcomes(flag: FlagSample) -> CheckResult:
     ended_windows = [event for event in exposures if event.time + flag.contract.window_us <= flag.topics.now]
     # Leave out units that were exposed near the end of the sample, since their outcomes may be still to come.
     settled_until = max((event.sent for event in topic.events), default=0) - usual_delay(flag)
-    shares = shares_by_variation(
-        flag, (event for event in exposures if event.sent <= settled_until), units_without_outcome
-    )
-    if (
-        topic.complete
-        and len(ended_windows) >= MIN_SILENT_UNITS
-        and units_without_outcome.issuperset(event.unit for event in ended_windows)
-    ):
+    settled = [event for event in exposures if event.sent <= settled_until]
+
+    are_all_silent = units_without_outcome.issuperset(event.unit for event in ended_windows)
+    if topic.complete and len(ended_windows) >= MIN_SILENT_UNITS and are_all_silent:
         shares = shares_by_variation(flag, ended_windows, units_without_outcome)
         summary = f"none of {len(ended_windows):,} exposed units has an outcome."
-    elif are_uneven(shares):
+        return DoctorFinding("exposures_without_outcomes", summary, _share_details(shares))
+
+    shares = shares_by_variation(flag, settled, units_without_outcome)
+    if are_uneven(shares):
         summary = "the variations differ in how many exposed units have no outcome."
-    elif shares:
-        return PassedCheck(
-            f"outcomes were sent for {_sum_of_shares(shares).complement} exposed units, in all variations alike"
-        )
-    else:
-        hours = flag.contract.window_us // HOUR + 1
-        return NotChecked(f"whether exposed units have outcomes; run: evidence doctor --since {hours}h")
-    return DoctorFinding("exposures_without_outcomes", summary, _share_details(shares))
+        return DoctorFinding("exposures_without_outcomes", summary, _share_details(shares))
+    if shares:
+        with_outcome = _sum_of_shares(shares).complement
+        return PassedCheck(f"outcomes were sent for {with_outcome} exposed units, in all variations alike")
+    hours = flag.contract.window_us // HOUR + 1
+    return NotChecked(f"whether exposed units have outcomes; run: evidence doctor --since {hours}h")
 
 
 def usual_delay(flag: FlagSample) -> float:

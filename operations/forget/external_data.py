@@ -2,7 +2,7 @@
 
 import shlex
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -115,19 +115,12 @@ def copies_outside(
     settings: Settings, metrics: Iterable[Metric], topics: Mapping[str, TopicDescription]
 ) -> Iterator[ExternalCopy]:
     """Yield the places outside the lake that may have copies. `topics` lacks any topic that could not be described."""
+    expiry = _describe_expiry(settings.topics, topics)
+    yield ExternalCopy(f"records in {', '.join(settings.topics)}", f"{expiry}; until then, a new lake reads them")
     dlq_topics = [topic + DLQ_SUFFIX for topic in settings.topics]
-    for content, names, until_then in (
-        ("records", settings.topics, "until then, a new lake reads them"),
-        ("dead letters", dlq_topics, "evidence dlq replay skips them"),
-    ):
-        retentions_ms = [topics[name].retention_ms for name in names if name in topics]
-        if len(retentions_ms) < len(names):
-            remedy = "they expire as retention.ms says"
-        elif None in retentions_ms:
-            remedy = "some topics keep them forever: run kafka-delete-records"
-        else:
-            remedy = f"they expire after {duration(1_000 * max(filter(None, retentions_ms), default=0))}"
-        yield ExternalCopy(f"{content} in {', '.join(names)}", f"{remedy}; {until_then}")
+    expiry = _describe_expiry(dlq_topics, topics)
+    yield ExternalCopy(f"dead letters in {', '.join(dlq_topics)}", f"{expiry}; evidence dlq replay skips them")
+
     storage = open_storage(settings.lake)
     if sources := source_topics(settings):
         remedy = "ask their owners to delete them; until then, a relay would copy them into any new lake"
@@ -148,3 +141,14 @@ def copies_outside(
         "backups, exports and notebooks",
         "delete the units from these copies; if you restore a backup of the lake, run this again",
     )
+
+
+def _describe_expiry(names: Sequence[str], topics: Mapping[str, TopicDescription]) -> str:
+    """Say when the records of the named topics expire, by the longest of their retention times."""
+    if any(name not in topics for name in names):
+        return "they expire as retention.ms says"
+    retentions_ms = [topics[name].retention_ms for name in names]
+    if None in retentions_ms:
+        return "some topics keep them forever: run kafka-delete-records"
+    longest_ms = max(filter(None, retentions_ms), default=0)
+    return f"they expire after {duration(1_000 * longest_ms)}"

@@ -67,11 +67,7 @@ def _answers(file: str, task: Json, logged: list[_Sample], columns: EvaluationCo
 
     `task` is the log's header. Raises UnreadableTable if the log lacks a score that the gate needs.
     """
-    epochs = range(1, (task.get("config", {}).get("epochs") or 1) + 1)
-    planned = task.get("dataset", {}).get("sample_ids") or ()
-    placeholders = [_read_sample(task, {"id": case, "epoch": epoch}) for case in planned for epoch in epochs]
-    samples = {(sample.cells["id"], sample.cells["epoch"]): sample for sample in (*placeholders, *logged)}.values()
-
+    samples = _with_planned_samples(task, logged)
     logged_scores = sorted({name for sample in samples for name in sample.values})
     for name, source in columns.scores.items():
         if logged_scores and source not in logged_scores:
@@ -88,6 +84,17 @@ def _answers(file: str, task: Json, logged: list[_Sample], columns: EvaluationCo
             scores = {name: _parse_score(file, source, values.get(source)) for name, source in columns.scores.items()}
             details = {title: hash(cells[title]) for title in ("task", "input") if title in cells}
             yield EvaluationAnswer(case, cells.get(str(label_title)), scores, has_error, details)
+
+
+def _with_planned_samples(task: Json, logged: list[_Sample]) -> list[_Sample]:
+    """Return one sample for each case and epoch: the logged sample, or else an empty one if it was planned."""
+    epoch_count = task.get("config", {}).get("epochs") or 1
+    samples = []
+    for case in task.get("dataset", {}).get("sample_ids") or ():
+        samples += [_read_sample(task, {"id": case, "epoch": epoch}) for epoch in range(1, epoch_count + 1)]
+    samples += logged
+    last_by_key = {(sample.cells["id"], sample.cells["epoch"]): sample for sample in samples}
+    return list(last_by_key.values())
 
 
 def _read_sample(task: Json, sample: Json) -> _Sample:
@@ -107,24 +114,32 @@ def _usage(task: Json, sample: Json, field: str) -> float | None:
 
     If the log has no transcript of the calls, use its totals for the evaluated model.
     """
-    events = sample.get("events") or []
-    solving = [*takewhile(lambda event: event.get("type") not in {"scorers", "scorer"}, events)]
-    calls = [event.get("output", {}).get("usage") for event in solving if event.get("event") == "model"]
-    amounts = [usage.get(field) for usage in calls if usage]
-    if len(solving) < len(events) and amounts and None not in amounts:
-        return float(sum(amounts))
+    from_transcript = _usage_in_transcript(sample, field)
+    return _usage_in_totals(task, sample, field) if from_transcript is None else from_transcript
 
+
+def _usage_in_transcript(sample: Json, field: str) -> float | None:
+    """Add up a usage field over the model calls before scoring began; None if the transcript does not show that."""
+    events = sample.get("events") or []
+    before_scoring = [*takewhile(lambda event: event.get("type") not in {"scorers", "scorer"}, events)]
+    usages = [event.get("output", {}).get("usage") for event in before_scoring if event.get("event") == "model"]
+    amounts = [usage.get(field) for usage in usages if usage]
+    has_scoring = len(before_scoring) < len(events)
+    return float(sum(amounts)) if has_scoring and amounts and None not in amounts else None
+
+
+def _usage_in_totals(task: Json, sample: Json, field: str) -> float | None:
+    """Return the evaluated model's total, minus its work as a judge, plus other models' part in answering."""
     amount = (sample.get("model_usage") or {}).get(task["model"], {}).get(field)
     if amount is None:
         return None
-    # The total is that of the evaluated model. Subtract its work as a judge, and add other models' part in answering.
     for role, usage in (sample.get("role_usage") or {}).items():
         model = (task.get("model_roles") or {}).get(role, {}).get("model")
-        is_included = model == task["model"] or len(sample["model_usage"]) == 1
+        is_in_total = model == task["model"] or len(sample["model_usage"]) == 1
         is_judge = _JUDGE_ROLE.search(role)
-        if is_judge and is_included:
+        if is_judge and is_in_total:
             amount -= usage.get(field) or 0
-        elif not is_judge and not is_included:
+        elif not is_judge and not is_in_total:
             amount += usage.get(field) or 0
     return float(amount)
 

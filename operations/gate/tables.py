@@ -105,9 +105,8 @@ def _answers(sheet: DataSheet, columns: EvaluationColumns, label: str) -> Iterat
     case_sql = ", ".join(sheet.read(title, ID).value for title in columns.case)
     error_columns = _find_columns(sheet, columns.error, "error")
     score_columns = {*map(sheet.column, columns.scores.values())}
-    detail_columns = [column for column in sheet.columns if column not in {*error_columns, *score_columns}][
-        :_MAX_OTHER_COLUMNS
-    ]
+    other_columns = [column for column in sheet.columns if column not in {*error_columns, *score_columns}]
+    detail_columns = other_columns[:_MAX_OTHER_COLUMNS]  # only their hashes are kept, to compare rows
 
     sheet = _with_errors(sheet, error_columns, score_columns)
     scores = ", ".join(read_number(sheet, title).value for title in columns.scores.values())
@@ -120,9 +119,8 @@ def _answers(sheet: DataSheet, columns: EvaluationColumns, label: str) -> Iterat
             raise UnreadableTable(f"{sheet.name}:{line}: the column {cite(columns.case[0])} is empty; name the case")
         if case_name:  # otherwise it is a row of totals
             measured = dict(zip(columns.scores, map(finite_or_none, values), strict=True))
-            yield EvaluationAnswer(
-                case_name, variation, measured, bool(has_error), dict(zip(titles, details, strict=True))
-            )
+            detail_hashes = dict(zip(titles, details, strict=True))
+            yield EvaluationAnswer(case_name, variation, measured, bool(has_error), detail_hashes)
 
 
 def _with_errors(sheet: DataSheet, errors: list[SheetColumn], scores: set[SheetColumn]) -> DataSheet:

@@ -259,17 +259,22 @@ def _numeric_columns(
             try:
                 yield column.title, NumericColumn(sheet.interpret(sheet.column(column.title), NUMBER))
             except UnreadableTable:
-                if name in wanted or not wanted:
+                if name in wanted or not wanted:  # without named metrics, any column may become a metric
                     raise
 
     for metric in metrics:
         if metric.value is not None:
-            column = sheet.column(metric.column)
-            is_yes = f"lower({column.text}) = lower({literal(metric.value)})"
-            if not sheet.select("1", f"WHERE {is_yes} LIMIT 1"):
-                values = ", ".join(map(cite, frequent_values(sheet, column, 5)))
-                raise UnreadableTable(f"no row has {cite(metric.value)} in {cite(column.title)}; it has {values}")
-            yield metric.field, NumericColumn(ParsedColumn(column, NUMBER, f"({is_yes})::DOUBLE", 0))
+            yield metric.field, _indicator_column(sheet, metric.column, metric.value)
+
+
+def _indicator_column(sheet: DataSheet, title: str, value: str) -> NumericColumn:
+    """Return a column that is 1 where a cell has this value, and 0 for other values. Raises an error if none has it."""
+    column = sheet.column(title)
+    is_yes = f"lower({column.text}) = lower({literal(value)})"
+    if not sheet.select("1", f"WHERE {is_yes} LIMIT 1"):
+        examples = ", ".join(map(cite, frequent_values(sheet, column, limit=5)))
+        raise UnreadableTable(f"no row has {cite(value)} in {cite(column.title)}; it has {examples}")
+    return NumericColumn(ParsedColumn(column, NUMBER, f"({is_yes})::DOUBLE", misfits=0))
 
 
 def _read_words(sheet: DataSheet, column: SheetColumn) -> NumericColumn | None:

@@ -118,6 +118,15 @@ class EventReader:
             self._skip(SkippedRow(BadRow(file, line, str(error)), kind, texts.get("variation")), flag)
             return None
 
+        self._add_to_profile(event)
+        flag = event.flag_key or self._flag_of.get(event.experiment_key or "")
+        identity = event.event_id or f"{zlib.crc32(value)}@{event.timestamp}"
+        if SEQUENCE_MARKER in fields:
+            identity += f"@{fields[SEQUENCE_MARKER]}"
+        return SpooledEvent(file, line, kind, flag, event.event, event.unit_id, event.timestamp, identity, value)
+
+    def _add_to_profile(self, event: Event) -> None:
+        """Count an exposure's variation, or note an outcome's numeric fields and whether they are only 0 and 1."""
         profile = self._profiles[event.flag_key, event.experiment_key]
         if type(event) is Exposure:
             profile.variations[event.variation] += 1
@@ -126,12 +135,6 @@ class EventReader:
                 if not name.startswith(MARKER_PREFIX):
                     field_profile = profile.fields.setdefault((event.event, name), FieldProfile())
                     field_profile.is_binary &= number in {0, 1}
-
-        flag = event.flag_key or self._flag_of.get(event.experiment_key or "")
-        identity = event.event_id or f"{zlib.crc32(value)}@{event.timestamp}"
-        if SEQUENCE_MARKER in fields:
-            identity += f"@{fields[SEQUENCE_MARKER]}"
-        return SpooledEvent(file, line, kind, flag, event.event, event.unit_id, event.timestamp, identity, value)
 
 
 def _validate(kind: Kind, fields: Mapping[str, Any]) -> Event:

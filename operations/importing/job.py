@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from contracts.columns import Kind
 from contracts.errors import SettingsError, UnreadableTable
-from contracts.flags import ContractBook
+from contracts.flags import Contract, ContractBook
 from contracts.limits import MAX_MESSAGE_LENGTH
 from contracts.text import shorten
 from operations.importing import replacing
@@ -167,16 +167,23 @@ class ImportJob:
             self._request = replace(self._request, choices=self._request.choices.with_answer(answer))
             plan = self._plan(inputs, flag_choice)
 
-        questions = plan.questions
-        answered_choices = choices_per_answer(self._request.choices, questions)
+        self._report_open_questions(plan.questions)
+        return plan
+
+    def _report_open_questions(self, questions: Sequence[ImportQuestion]) -> None:
+        """Put the questions into the result, with commands that answer the first one.
+
+        Raises an error if the table is unfit, or if the events would go to Kafka, where they cannot be taken back.
+        """
         texts = [*map(str, questions)]
         if len(texts) > 1:
             texts[-1] += " Each command below gives one answer to the first question; add your answers to the others."
+        answered_choices = choices_per_answer(self._request.choices, questions)
+        commands = [replace(self._request, choices=choices).command() for choices in answered_choices]
 
         severities = [question.severity for question in questions]
         open_texts = [text for text, severity in zip(texts, severities, strict=True) if severity != "unused"]
         unused_texts = [text for text, severity in zip(texts, severities, strict=True) if severity == "unused"]
-        commands = [replace(self._request, choices=choices).command() for choices in answered_choices]
         self._result.findings = ImportFindings(open_texts, unused_texts, commands, self._request.choices.single_look)
 
         is_unfit = "unfit" in severities
@@ -187,7 +194,6 @@ class ImportJob:
             if is_unfit:
                 raise UnreadableTable(f"{self._files[0].name} is not one test of independent units. {questions[0]}")
             raise SettingsError(f"nothing is published while a question is open. {questions[0]}")
-        return plan
 
     def _plan(self, inputs: ImportInputs, flag_choice: FlagChooser) -> ImportPlan:
         """Plan the import with the current options: flag files to generate, tables to read, and open questions.
@@ -301,24 +307,13 @@ class ImportJob:
         """Save the generated flag files, record the import, write its events, and complete the result."""
         for table in plan.tables:
             self._dialogue.note("\n".join(table.describe()))
-        book = {**self._book.flags}
-        for starter in plan.starters:
-            flag_key = starter.contract.flag_key
-            if flag_key not in book and not self._lake:
-                self._check_unknown_to_workers(flag_key)
-            if book.get(flag_key) != starter.contract or self._is_rebuild:
-                self._dialogue.note(save_starter(starter))
-            book[flag_key] = starter.contract
-        if not plan.starters and (self._request.choices.control or self._request.choices.metrics) and plan.tables:
-            self._dialogue.note(
-                f"{plan.tables[0].contract.file} defines the control and the metrics; edit it to change them"
-            )
+        contracts = self._save_starters(plan)
         if self._lake:
             # Record the import before its events, so that no readout sees the events without the import's open
             # questions.
             write_import(self._lake.storage, record)
 
-        total = spool.count("true")
+        total = spool.count(condition="true")  # with the placeholders
         refused: list[BadRow] = []
         with self._dialogue.progress() as progress:
 
@@ -330,9 +325,30 @@ class ImportJob:
                     progress(done, total)
                 scratch.close()  # frees memory for the join
 
-            self._destination.write(batches(), ContractBook(book.values()), refused.append)
+            self._destination.write(batches(), ContractBook(contracts), refused.append)
 
         self._result.events = total - len(refused)
+        self._report_bad_rows(refused)
+
+    def _save_starters(self, plan: ImportPlan) -> list[Contract]:
+        """Save the generated flag files that are new or have changed, and return the contracts of all flags."""
+        contracts = {**self._book.flags}
+        for starter in plan.starters:
+            flag_key = starter.contract.flag_key
+            if flag_key not in contracts and not self._lake:
+                self._check_unknown_to_workers(flag_key)
+            if contracts.get(flag_key) != starter.contract or self._is_rebuild:
+                self._dialogue.note(save_starter(starter))
+            contracts[flag_key] = starter.contract
+
+        has_starter_options = self._request.choices.control or self._request.choices.metrics
+        if has_starter_options and plan.tables and not plan.starters:
+            file = plan.tables[0].contract.file
+            self._dialogue.note(f"{file} defines the control and the metrics; edit it to change them")
+        return list(contracts.values())
+
+    def _report_bad_rows(self, refused: Sequence[BadRow]) -> None:
+        """Put the refused and the skipped rows into the result, sorted, with one reason for each file and line."""
         skipped_rows = [skipped.row for skipped, _ in self._skipped.values()]
         bad_rows = {(row.file, row.line): row for row in (*refused, *skipped_rows)}
         self._result.bad_rows = sorted(

@@ -74,8 +74,11 @@ def plan_for_flag(sheets: Sequence[DataSheet], contract: Contract, choices: Impo
 
 
 def plan_new_flag(sheets: Sequence[DataSheet], flag_key: str, file: Path, choices: ImportChoices) -> ImportPlan:
-    """Plan the import of tables with a starter flag file."""
-    layouts = [find_layout(sheet, choices, (), ()) for sheet in sheets]
+    """Plan the import of tables into a new flag, whose file is generated from the data.
+
+    If a table is not one test of independent units, the plan has only that question.
+    """
+    layouts = [find_layout(sheet, choices, fields=(), variations=()) for sheet in sheets]
     profile = FlagProfile(count_variations(layouts))
     if not profile.variations:
         titles = ", ".join(
@@ -85,11 +88,10 @@ def plan_new_flag(sheets: Sequence[DataSheet], flag_key: str, file: Path, choice
     if len(profile.variations) == 1 and "variation" not in layouts[0].roles:
         raise no_variation_error(layouts[0])
 
-    spellings = [respell(layout, profile.variations) for layout in layouts]
-    shapes = [
-        TableShape(layout, variation_sql(layout.variation, spelling), choices)
-        for layout, spelling in zip(layouts, spellings, strict=True)
-    ]
+    shapes = []
+    for layout in layouts:
+        spellings = respell(layout, profile.variations)
+        shapes.append(TableShape(layout, variation_sql(layout.variation, spellings), choices))
     questions = [question for layout in layouts for question in layout.questions]
     for shape in shapes:
         questions += shape.questions()
@@ -141,7 +143,7 @@ def _add_to_profile(profile: FlagProfile, shape: TableShape) -> None:
 def _unused_column_questions(
     table: TableImport, shape: TableShape, metrics: Sequence[MetricChoice] | None
 ) -> Iterator[ImportQuestion]:
-    """Yield questions about unused columns that differ between the variations.
+    """Yield a question for each unused column that differs between the variations; from three on, one for all.
 
     `metrics` are the metrics of a generated flag file, or None if the user wrote the flag file.
     """

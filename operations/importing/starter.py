@@ -120,18 +120,7 @@ def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices
 
     Where the control, a goal or an aggregate is unclear, the file has a guess and the result has a question.
     """
-    # A name with invisible characters or stray quotes does not become a variation, so its rows are skipped.
-    variations = sorted(name for name in profile.variations if not hidden_in_name(name))
-    if not 1 < len(variations) <= MAX_VARIATIONS:
-        rejected_names = profile.variations.keys() - variations
-        if len(variations) <= 1 and rejected_names:
-            name = next(iter(rejected_names))
-            raise SettingsError(f"the variation {cite(name)} {hidden_in_name(name)}")
-        listed = shorten(", ".join(variations), MAX_QUOTED_LENGTH) or "none"
-        raise SettingsError(
-            f"a test needs 2 to {MAX_VARIATIONS} variations, and the data has {listed}; check --variation"
-        )
-
+    variations = _usable_variations(profile)
     metrics = _choose_metrics(profile, choices)
     options = [metric.choice for metric in metrics]
     questions = [*_metric_questions(metrics, options)]
@@ -154,6 +143,23 @@ def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices
     open_questions = "".join(f"{_OPEN_QUESTION_PREFIX}{safe_text(question.text)}\n" for question in questions)
     text = open_questions + format_flag_file(flag, experiment)
     return StarterFile(load_contract(_add_checksum_header(text), str(file), is_new=True), questions, options)
+
+
+def _usable_variations(profile: FlagProfile) -> list[str]:
+    """Return the names of the variations, sorted. Raises SettingsError unless there are 2 to 20.
+
+    A name with invisible characters or stray quotes does not become a variation, so its rows are skipped.
+    """
+    variations = sorted(name for name in profile.variations if not hidden_in_name(name))
+    if 1 < len(variations) <= MAX_VARIATIONS:
+        return variations
+
+    rejected_names = profile.variations.keys() - variations
+    if len(variations) <= 1 and rejected_names:
+        name = next(iter(rejected_names))
+        raise SettingsError(f"the variation {cite(name)} {hidden_in_name(name)}")
+    listed = shorten(", ".join(variations), MAX_QUOTED_LENGTH) or "none"
+    raise SettingsError(f"a test needs 2 to {MAX_VARIATIONS} variations, and the data has {listed}; check --variation")
 
 
 def is_starter(contract: Contract) -> bool:
@@ -210,26 +216,30 @@ def _chosen_control(chosen: str | None, variations: Sequence[str]) -> str | None
 
 def _choose_metrics(profile: FlagProfile, choices: ImportChoices) -> list[_Metric]:
     """Return the fields to compare, the primary metric first. By default, that is a field that should increase."""
+    if choices.metrics:
+        return [_named_metric(profile, choice) for choice in choices.metrics]
+
     ignored = {*map(snake_case, choices.ignored)}
     metrics = []
-    for choice in choices.metrics:
-        matches = [(event, name) for event, name in profile.fields if snake_case(name) == snake_case(choice.field)]
-        if not matches:
-            raise SettingsError(f"--metric {choice.field} is not in the data; check its name")
-        event, name = matches[0]
-        metrics.append(_Metric(event, name, profile.fields[event, name], choice))
-
-    if not choices.metrics:
-        for (event, name), field_profile in profile.fields.items():
-            if snake_case(name) not in ignored:
-                metrics.append(_Metric(event, name, field_profile, MetricChoice(name)))
-        ranks: dict[Goal | None, int] = {"increase": 0, None: 1, "decrease": 2}
-        metrics.sort(key=lambda metric: (ranks[metric.goal], not metric.profile.is_binary))
-        if metrics and metrics[0].goal is None:  # move the columns without a goal and a difference to the end
-            metrics.sort(key=lambda metric: metric.goal is None and not metric.may_differ)
+    for (event, name), field_profile in profile.fields.items():
+        if snake_case(name) not in ignored:
+            metrics.append(_Metric(event, name, field_profile, MetricChoice(name)))
     if not metrics:
         raise SettingsError("the data has no numbers to compare; name a column with --metric COLUMN=VALUE:GOAL")
+
+    ranks: dict[Goal | None, int] = {"increase": 0, None: 1, "decrease": 2}
+    metrics.sort(key=lambda metric: (ranks[metric.goal], not metric.profile.is_binary))
+    if metrics[0].goal is None:  # move the columns without a goal and a difference to the end
+        metrics.sort(key=lambda metric: metric.goal is None and not metric.may_differ)
     return metrics
+
+
+def _named_metric(profile: FlagProfile, choice: MetricChoice) -> _Metric:
+    """Return the field that a --metric option names. Raises SettingsError if the data lacks it."""
+    for (event, name), field_profile in profile.fields.items():
+        if snake_case(name) == snake_case(choice.field):
+            return _Metric(event, name, field_profile, choice)
+    raise SettingsError(f"--metric {choice.field} is not in the data; check its name")
 
 
 def _outcome_question(metrics: Sequence[_Metric]) -> ImportQuestion:
@@ -255,24 +265,35 @@ def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice
         if metric.goal is None and has_success and not metric.may_differ:
             continue
 
-        column = metric.choice.column
-        value = metric.choice.value
         if metric.goal is None:
-            goals: Sequence[Goal] = ("increase", "decrease") if value else ("decrease", "increase")
-            changes = [ImportChoices(metrics=(MetricChoice(column, goal, None, value),)) for goal in goals]
-            changes += [ImportChoices(ignored=(column,))] if len(metrics) > 1 else []
-            figures = f" It differs: {metric.difference}." if metric.difference else ""
-            text = f"Should {cite(metric.name)} decrease or increase?{figures}"
-            yield ImportQuestion(text, [ImportAnswer(change, options) for change in changes])
+            yield _goal_question(metric, options, may_ignore=len(metrics) > 1)
         if metric.aggregate is None:
-            aggregates: Sequence[UnitAggregate] = (
-                ("mean", "any", "all", "last") if metric.profile.is_binary else ("sum", "mean", "max", "last")
-            )
-            changes = [
-                ImportChoices(metrics=(MetricChoice(column, None, aggregate, value),)) for aggregate in aggregates
-            ]
-            text = f"A unit has several rows. How do their values of {cite(metric.name)} combine?"
-            yield ImportQuestion(text, [ImportAnswer(change, options) for change in changes])
+            yield _aggregate_question(metric, options)
+
+
+def _goal_question(metric: _Metric, options: Sequence[MetricChoice], *, may_ignore: bool) -> ImportQuestion:
+    """Ask whether a metric should decrease or increase. `options` are all metrics, which each answer keeps."""
+    column = metric.choice.column
+    value = metric.choice.value
+    goals: Sequence[Goal] = ("increase", "decrease") if value else ("decrease", "increase")
+    changes = [ImportChoices(metrics=(MetricChoice(column, goal, value=value),)) for goal in goals]
+    if may_ignore:
+        changes.append(ImportChoices(ignored=(column,)))
+    figures = f" It differs: {metric.difference}." if metric.difference else ""
+    text = f"Should {cite(metric.name)} decrease or increase?{figures}"
+    return ImportQuestion(text, [ImportAnswer(change, options) for change in changes])
+
+
+def _aggregate_question(metric: _Metric, options: Sequence[MetricChoice]) -> ImportQuestion:
+    """Ask how a unit's values of a metric combine. `options` are all metrics, which each answer keeps."""
+    aggregates: Sequence[UnitAggregate] = (
+        ("mean", "any", "all", "last") if metric.profile.is_binary else ("sum", "mean", "max", "last")
+    )
+    answers = []
+    for aggregate in aggregates:
+        choice = MetricChoice(metric.choice.column, aggregate=aggregate, value=metric.choice.value)
+        answers.append(ImportAnswer(ImportChoices(metrics=(choice,)), options))
+    return ImportQuestion(f"A unit has several rows. How do their values of {cite(metric.name)} combine?", answers)
 
 
 def _experiment_fields(metrics: Sequence[_Metric], span: int, *, is_settled: bool) -> dict[str, Any]:

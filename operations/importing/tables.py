@@ -9,7 +9,7 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Final
+from typing import Any, Final
 
 from contracts.columns import Kind
 from contracts.flags import Contract, Metric, unit_kind
@@ -17,6 +17,7 @@ from contracts.limits import MAX_MESSAGE_LENGTH
 from contracts.source_files import ATTRIBUTE_PREFIX, EventEntry
 from contracts.text import shorten
 from contracts.times import format_time, parse_time
+from operations.importing.choices import ColumnRole
 from operations.importing.columns import TableLayout
 from operations.importing.names import NO_FAILURE, snake_case
 from operations.importing.spool import EventSpool, SkippedRow
@@ -155,14 +156,18 @@ class TableImport:
                 continue
             for batch in layout.sheet.batches(f"file, line, {cell}::VARCHAR, {identity_sql}", f"WHERE {is_bad}"):
                 for file, line, text, *identity in zip(*(column.to_pylist() for column in batch.columns), strict=True):
-                    if reading is not None and text is None:
-                        reason = f"the column {cite(reading.column.title)} is empty"
-                    elif reading is None or role == "variation":
-                        reason = f"the flag {self.contract.flag_key} has no variation {cite(text)}"
-                    else:
-                        reason = reading.explain_misfit(text)
+                    reason = self._explain_bad_value(role, text)
                     skip(SkippedRow(BadRow(file, line, reason), kind, *identity))
             yield f"NOT ({is_bad})"
+
+    def _explain_bad_value(self, role: ColumnRole, text: Any) -> str:  # noqa: ANN401 - a cell, which may be None
+        """Say why a row's unit, time or variation is unusable: it is empty, unknown, or cannot be parsed."""
+        reading = self.layout.roles.get(role)
+        if reading is not None and text is None:
+            return f"the column {cite(reading.column.title)} is empty"
+        if reading is None or role == "variation":
+            return f"the flag {self.contract.flag_key} has no variation {cite(text)}"
+        return reading.explain_misfit(text)
 
     def _report_bad_cells(self, is_good: str, lose_cell: BadRowHandler) -> None:
         """Pass each unparsable value of a metric's column to `lose_cell`. `is_good` selects the imported rows."""

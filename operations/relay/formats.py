@@ -47,7 +47,10 @@ class SourceDecoders:
         return decode
 
     def detect(self, message: Message) -> Format:
-        """Return the format of a record. Raises SettingsError if that needs a schema registry and none is set."""
+        """Return the format of a record: JSON if it has no schema ID or parses as JSON, and else its schema's format.
+
+        Raises SettingsError if that needs a schema registry and none is set.
+        """
         if strip_registry_framing(with_schema_id(message, "value")) is None:
             return "json"
         try:

@@ -318,7 +318,7 @@ class Relay:
             return
         try:
             texts = source_texts(self._settings)
-            if str(texts) == str(self._texts):
+            if str(texts) == str(self._texts):  # an unreadable file is an error object, which has no equality
                 return
             self._texts = texts
             sources = load_sources(texts, self._settings, self._formats)

@@ -188,18 +188,24 @@ def _try_source(
         except (UnreadableRecord, ArithmeticError, ValueError):
             continue
 
-    known_paths = [found_path.path for found_path in _found_paths(records)]
-    for number, entry in enumerate(source.definition.events if records else ()):
-        compiled = source.mapping.entries[number]
-        elements = [element for record in records for element in compiled.elements(record)]
-        matching = [*filter(compiled.matches, elements)]
-        warnings = [*_match_warnings(entry, elements, matching, known_paths), *_counting_warnings(entry, matching)]
-        trial.warnings += [f"events.{number}{warning}" for warning in warnings]
+    if records:
+        trial.warnings += _entry_warnings(source, records)
     trial.warnings += [f"{text} ({count} of the events)" for text, count in unusable.items()]
     for (mapped_field, absence), count in source.mapping.absent.items():
         if absence != "no_value":
             trial.warnings.append(f"{mapped_field.describe(absence)}, in {count} of the records")
     return trial
+
+
+def _entry_warnings(source: RelaySource, records: Sequence[Fields]) -> Iterator[str]:
+    """Yield the warnings about each entry of a source file, prefixed with its place, such as `events.0`."""
+    known_paths = [found_path.path for found_path in _found_paths(records)]
+    for number, entry in enumerate(source.definition.events):
+        compiled = source.mapping.entries[number]
+        elements = [element for record in records for element in compiled.elements(record)]
+        matching = [*filter(compiled.matches, elements)]
+        for warning in (*_match_warnings(entry, elements, matching, known_paths), *_counting_warnings(entry, matching)):
+            yield f"events.{number}{warning}"
 
 
 def _match_warnings(

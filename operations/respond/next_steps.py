@@ -129,7 +129,10 @@ class NextStepWatcher:
         return max(began + interval - clock(), 0)
 
     def _due_flags(self, now: int) -> dict[str, ReadoutInputs]:
-        """Return the current inputs of each flag that has recent events and whose readout may have changed."""
+        """Return the current inputs of each flag whose readout may have changed, and that is still in use.
+
+        A flag is in use if it has had events within the longest metric window plus a day, or is at its offline gate.
+        """
         book = read_released(self._contracts).with_files(self._settings.flags).contracts
         current = self._inputs_reader.read(book, now)
         due = {flag_key: inputs for flag_key, inputs in current.items() if inputs.outdate(self._inputs.get(flag_key))}
@@ -154,18 +157,16 @@ class NextStepWatcher:
         if announced is None or announced.stage != stage:
             announced = _AnnouncedSteps(stage, ["continue"])  # every stage begins with the step "continue"
 
-        before = self._announced[flag_key] = announced
-        if step == announced.steps[-1]:
-            announced = _AnnouncedSteps(stage, announced.steps)
-        elif step in announced.steps and now - (announced.differs_since or now) < _RENOTIFY_AFTER:
-            announced = _AnnouncedSteps(stage, announced.steps, announced.differs_since or now)
-        else:
+        self._announced[flag_key] = announced
+
+        differs_since = None if step == announced.steps[-1] else announced.differs_since or now
+        is_new = step not in announced.steps
+        if is_new or (differs_since is not None and now - differs_since >= _RENOTIFY_AFTER):
             earlier_steps = [other for other in announced.steps if other != step]
             self._announced[flag_key] = _AnnouncedSteps(stage, [*earlier_steps, step])
             self._announce(flag_key, readout)
-            return
-        if announced != before:
-            self._announced[flag_key] = announced
+        elif differs_since != announced.differs_since:
+            self._announced[flag_key] = _AnnouncedSteps(stage, announced.steps, differs_since)
             self._save(flag_key)
 
     def _announce(self, flag_key: str, readout: Mapping[str, Any]) -> None:

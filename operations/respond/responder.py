@@ -189,11 +189,7 @@ class Responder:
                     self._attempt_rollback(incident, clock)
 
     def _assign_to_incidents(self, signals: list[Signal], now: int) -> None:
-        """Add each new signal to an incident. Also note which signals have ended, and reread the flag files.
-
-        A signal is skipped if it is over, or older than a day. The journal says what was done before a restart of the
-        responder, so a flag that was already changed is only verified.
-        """
+        """Add each new signal of the last day to an incident. Also note ended signals, and reread the flag files."""
         self._ended_signal_ids.update(signal.id for signal in signals if signal.ended is not None)
         if signals or now - self._flags_read_at >= MINUTE:
             self._read_flag_files()
@@ -206,27 +202,33 @@ class Responder:
         ]
 
         for signal in signals:
-            if signal.id in self._seen_signal_ids or signal.time < now - DAY:
-                continue
-            self._seen_signal_ids.add(signal.id)
-            earlier_change = self._journal.read(signal, "changed")
-            if earlier_change:
-                is_over = signal.time < self._releases.restarted_at(signal.flag_key)
-            else:
-                is_over = signal.id in self._ended_signal_ids
-            if is_over or self._journal.read(signal, "closed"):
-                continue
+            if signal.id not in self._seen_signal_ids and signal.time >= now - DAY:
+                self._seen_signal_ids.add(signal.id)
+                self._add_to_incident(signal, now)
 
-            incident = self._incident_of(signal, now)
-            incident.signals.append(signal)
-            if earlier_change:
-                incident.change = earlier_change
-                incident.changed_at = now
-            elif incident.closed_at:
-                self._journal.write(signal, "closed", "rolled_back")
-                self._show(IncidentUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
-            elif incident.change:
-                self._journal.write(signal, "changed", incident.change)
+    def _add_to_incident(self, signal: Signal, now: int) -> None:
+        """Add a signal to its incident, unless the signal is over or was already dealt with.
+
+        The journal says what was done before a restart of the responder. A flag that was changed then is only verified.
+        """
+        earlier_change = self._journal.read(signal, "changed")
+        if earlier_change:
+            is_over = signal.time < self._releases.restarted_at(signal.flag_key)
+        else:
+            is_over = signal.id in self._ended_signal_ids
+        if is_over or self._journal.read(signal, "closed"):
+            return
+
+        incident = self._incident_of(signal, now)
+        incident.signals.append(signal)
+        if earlier_change:
+            incident.change = earlier_change
+            incident.changed_at = now
+        elif incident.closed_at:
+            self._journal.write(signal, "closed", "rolled_back")
+            self._show(IncidentUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
+        elif incident.change:
+            self._journal.write(signal, "changed", incident.change)
 
     def _incident_of(self, signal: Signal, now: int) -> _Incident:
         """Return the incident that a signal joins. After a failed rollback, a new signal opens a new incident."""

@@ -90,12 +90,11 @@ class RenderedReadout:
 
 
 def render_readout(lake: str, flag_key: str, experiment: str | None, trace_url: str | None) -> RenderedReadout:
-    """Compute the readout of a flag's current experiment, or of an earlier experiment."""
+    """Compute the readout of a flag's current or named experiment, as a page, as JSON and as an overview row."""
     result = readout(observe(lake, flag_key, datetime.now(UTC), experiment=experiment))
     row = summarize(result, count_dead_letters(lake, flag_key))
-    return RenderedReadout(
-        page(result, home="./", trace_url=trace_url), msgspec.json.encode(result), row, [*result.units]
-    )
+    html = page(result, home="./", trace_url=trace_url)
+    return RenderedReadout(html, msgspec.json.encode(result), row, variations=[*result.units])
 
 
 def render_unit(lake: str, unit_id: str, trace_url: str | None) -> str:

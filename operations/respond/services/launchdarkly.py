@@ -131,25 +131,33 @@ def _replacements(state: Json, harmful: Collection[int], target: int) -> Iterato
     That includes the off variation, in case a person turns the flag off next. The operation `test` fails if somebody
     has just reordered the rules.
     """
-
-    def replace(pointer: str, old: int, new: int) -> list[Json]:
-        return [{"op": "test", "path": pointer, "value": old}, {"op": "replace", "path": pointer, "value": new}]
-
     if state.get("offVariation") in harmful:
-        yield from replace("offVariation", state["offVariation"], target)
+        yield from _checked_replace("offVariation", state["offVariation"], target)
     for pointer, rule in _rules(state):
         if rule.get("variation") in harmful:
-            yield from replace(f"{pointer}/variation", rule["variation"], target)
+            yield from _checked_replace(f"{pointer}/variation", rule["variation"], target)
+        yield from _rollout_replacements(pointer, _rollout_entries(rule), harmful, target)
 
-        # Moving weights keeps each variation listed once, but would shift the users of a third variation.
-        shares = _rollout_entries(rule)
-        harmless_shares = [share for share in shares if share["variation"] not in harmful]
-        moves_weights = [share["variation"] for share in harmless_shares] == [target]
-        total_weight = sum(share["weight"] for share in shares)
-        for number, share in enumerate(shares):
-            share_pointer = f"{pointer}/rollout/variations/{number}"
-            new_weight = 0 if share["variation"] in harmful else total_weight
-            if moves_weights and share["weight"] != new_weight:
-                yield from replace(f"{share_pointer}/weight", share["weight"], new_weight)
-            elif share["weight"] and share["variation"] in harmful:
-                yield from replace(f"{share_pointer}/variation", share["variation"], target)
+
+def _rollout_replacements(
+    rule_pointer: str, shares: list[Json], harmful: Collection[int], target: int
+) -> Iterator[Json]:
+    """Yield the JSON Patch that gives the harmful variations' users in a percentage rollout to the target.
+
+    If the target is the only other variation, it gets all the weight, so that each variation stays listed once.
+    Otherwise that would shift the users of a third variation, so each harmful entry is pointed at the target instead.
+    """
+    is_target_alone = [share["variation"] for share in shares if share["variation"] not in harmful] == [target]
+    total_weight = sum(share["weight"] for share in shares)
+    for number, share in enumerate(shares):
+        pointer = f"{rule_pointer}/rollout/variations/{number}"
+        new_weight = 0 if share["variation"] in harmful else total_weight
+        if is_target_alone and share["weight"] != new_weight:
+            yield from _checked_replace(f"{pointer}/weight", share["weight"], new_weight)
+        elif share["weight"] and share["variation"] in harmful:
+            yield from _checked_replace(f"{pointer}/variation", share["variation"], target)
+
+
+def _checked_replace(pointer: str, old: int, new: int) -> list[Json]:
+    """Return the JSON Patch operations that replace a value, and fail if it is no longer `old`."""
+    return [{"op": "test", "path": pointer, "value": old}, {"op": "replace", "path": pointer, "value": new}]
