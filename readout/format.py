@@ -3,7 +3,7 @@
 import math
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, date, datetime, timedelta
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from contracts.formatting import amount, in_unit
@@ -31,9 +31,9 @@ def capitalize_first(text: str) -> str:
 
 
 def unit_name(unit: str | None) -> str:
-    """Return the plural of the assignment unit."""
-    bare = (unit or "unit").removesuffix("_id").removesuffix("Id").replace("_", " ").lower()
-    return bare[:-1] + "ies" if bare.endswith("y") else bare + "s"
+    """Return the assignment unit as a plural noun: `user_id` gives `users`, and None gives `units`."""
+    noun = (unit or "unit").removesuffix("_id").removesuffix("Id").replace("_", " ").lower()
+    return noun[:-1] + "ies" if noun.endswith("y") else noun + "s"
 
 
 def is_percentage(row: EffectRow | ProvisionalMetric) -> bool:
@@ -53,33 +53,49 @@ def with_unit(number: str, row: EffectRow | ProvisionalMetric) -> str:
 
 
 def change(row: EffectRow) -> str:
-    """Return an effect: in points for proportions, in percent of control, or in the metric's unit if control is 0."""
-    (value, *_), formatter, unit = _choose_display(row)
-    return "–" if value is None else formatter(value) + unit
+    """Format an effect: in points for proportions, in percent of control, or in the metric's unit if control is 0."""
+    display = _choose_display(row)
+    return "–" if display.estimate is None else display.format_number(display.estimate) + display.suffix
 
 
 def interval(row: EffectRow) -> str:
-    """Return the interval of an effect, in the unit of `change`."""
-    (_, low, high), formatter, _ = _choose_display(row)
-    return "" if low is None or high is None else f"{formatter(low)} to {formatter(high)}"
+    """Format the confidence interval of an effect in the unit of `change`, as in −1.0 to +3.2; empty without one."""
+    display = _choose_display(row)
+    if display.low is None or display.high is None:
+        return ""
+    return f"{display.format_number(display.low)} to {display.format_number(display.high)}"
 
 
-def _choose_display(row: EffectRow) -> tuple[Sequence[float | None], Callable[[float], str], str]:
-    """Return the effect and its confidence limits as they are displayed, a formatter for them, and their unit."""
+class _EffectDisplay(NamedTuple):
+    """An effect and its confidence limits, either absolute or relative, and how to write them."""
+
+    estimate: float | None
+    low: float | None
+    high: float | None
+    format_number: Callable[[float], str]
+    suffix: str
+
+
+def _choose_display(row: EffectRow) -> _EffectDisplay:
+    """Choose how an effect is written: as +2.1 points, as +12%, or as +$0.02 if it has no relative size."""
     absolute = row.effect, row.low, row.high
     if is_percentage(row):
-        return absolute, _percent_formatter(absolute, digits=1), " points"
+        return _EffectDisplay(*absolute, _percent_formatter(absolute, digits=1), " points")
     if row.relative is not None:
         relative = row.relative, row.relative_low, row.relative_high
-        return relative, _percent_formatter(relative, digits=0), "%"
-    return absolute, lambda value: _sign(value) + format_value(abs(value), row), ""
+        return _EffectDisplay(*relative, _percent_formatter(relative, digits=0), "%")
+    return _EffectDisplay(*absolute, lambda value: _sign(value) + format_value(abs(value), row), "")
 
 
-def _percent_formatter(figures: Sequence[float | None], digits: int) -> Callable[[float], str]:
-    """Return a formatter for these shares. Small shares get more digits, so that no significant change reads as 0."""
-    largest = 100 * max(abs(figure or 0) for figure in figures)
-    if largest > _NEGLIGIBLE_PERCENT:
-        digits = max(digits, math.ceil(math.log10(2 / largest)))
+def _percent_formatter(shares: Sequence[float | None], digits: int) -> Callable[[float], str]:
+    """Return a function that writes these shares as signed percentages, with at least `digits` decimals.
+
+    Small shares get more decimals, so that no significant change reads as 0. If the largest is 0.3%, they get one.
+    """
+    largest_percent = 100 * max(abs(share or 0) for share in shares)
+    if largest_percent > _NEGLIGIBLE_PERCENT:
+        digits_needed = math.ceil(math.log10(2 / largest_percent))  # the largest is at least 2 in the last decimal
+        digits = max(digits, digits_needed)
     return lambda value: _format_signed(value * 100, digits)
 
 
@@ -99,7 +115,7 @@ def moment(time: datetime) -> str:
 
 
 def to_second(time: datetime) -> datetime:
-    """Return the time as readouts show it."""
+    """Return the time in UTC, without fractions of a second."""
     return time.astimezone(UTC).replace(microsecond=0)
 
 
@@ -115,12 +131,12 @@ def finite_or_none(value: float | None) -> float | None:
 
 def shortlist(names: Sequence[str]) -> str:
     """Join names for a sentence, and shorten a long list: a, b, c and 2 more. Without names, the text is empty."""
-    shown = (
-        names
-        if len(names) <= _MAX_NAMES_IN_SENTENCE + 1
-        else [*names[:_MAX_NAMES_IN_SENTENCE], f"{len(names) - _MAX_NAMES_IN_SENTENCE} more"]
-    )
-    return join_names(shown) if shown else ""
+    if not names:
+        return ""
+    omitted = len(names) - _MAX_NAMES_IN_SENTENCE
+    if omitted <= 1:  # the name is as short as "1 more"
+        return join_names(names)
+    return join_names([*names[:_MAX_NAMES_IN_SENTENCE], f"{omitted} more"])
 
 
 def trace_address(trace_id: str, pattern: str | None) -> str:
@@ -135,6 +151,7 @@ def join_names(names: Iterable[str], conjunction: str = "and") -> str:
 
 
 def _format_signed(value: float, digits: int) -> str:
+    """Format a number with its sign, unless it rounds to 0."""
     text = f"{abs(value):,.{digits}f}"
     return text if float(text.replace(",", "")) == 0 else _sign(value) + text
 

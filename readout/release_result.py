@@ -89,6 +89,7 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
 
     @property
     def pending(self) -> Step | None:
+        """The last step, if it is approved but not applied yet."""
         return self.steps[-1] if self.steps and self.steps[-1].is_pending else None
 
     @property

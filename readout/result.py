@@ -48,19 +48,20 @@ GateStatus = Literal["passed", "worse", "open", "outdated"]
 """A result is `outdated` once a route, a score or a margin has changed."""
 
 ProofName = Literal["assignment", "execution", "evidence", "control"]
+"""The names in the JSON for what users see as traffic split, model calls, data quality and safety."""
 ProofStatus = Literal["shown", "not_shown", "broken"]
 """In order from best to worst."""
 
 ReasonCode = Literal[
-    # Assignment
+    # Traffic split
     "split",
     "balance",
-    # Execution
+    # Model calls
     "route",
     "failures",
     "answers",
     "dilution",
-    # Evidence
+    # Data quality
     "accounted",
     "refused",
     "gap",

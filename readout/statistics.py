@@ -113,6 +113,7 @@ class ErrorBudget:
         return ConfidenceLevel(0.08 / max(self.candidates, 1))
 
     def segments(self, comparisons: int) -> ConfidenceLevel:
+        """Return the level for each of this many comparisons of segments, which share an error rate of 1%."""
         return self._divide(0.01, comparisons)
 
     def segment_difference(self, role: Role, comparisons: int) -> ConfidenceLevel:
@@ -137,6 +138,7 @@ class ErrorBudget:
         return ConfidenceLevel(0.00046 / max(metrics * self.candidates, 1))
 
     def _divide(self, alpha: float, comparisons: int = 1) -> ConfidenceLevel:
+        """Return the sequential level that divides the error rate `alpha` equally among comparisons and candidates."""
         return ConfidenceLevel(alpha / max(comparisons, 1) / max(self.candidates, 1), self.tuned_to)
 
 
@@ -173,28 +175,40 @@ class CandidateEffect:
 def mean_bounds(
     control: SummaryStats, candidate: SummaryStats, errors: float, rare: float = 0.0
 ) -> tuple[ErrorBounds, ErrorBounds]:
-    """Return how far two means may be off; `squared_error_margins` explains the arguments."""
+    """Return the error bounds of control's mean and of the candidate's mean, at `errors` standard errors.
+
+    `rare` is the size of an event that most units do not have, such as 1 for a proportion. It widens the bounds.
+    """
     control_error, candidate_error = map(math.sqrt, squared_error_margins(control, candidate, errors, rare))
-    return ErrorBounds(control.value, control_error, control_error), ErrorBounds(
-        candidate.value, candidate_error, candidate_error
-    )
+    control_bounds = ErrorBounds(control.value, down=control_error, up=control_error)
+    candidate_bounds = ErrorBounds(candidate.value, down=candidate_error, up=candidate_error)
+    return control_bounds, candidate_bounds
 
 
-def quantile_bounds(ladder: Sequence[float], errors: float) -> ErrorBounds:
+def single_mean_bounds(summary: SummaryStats, errors: float, rare: float = 0.0) -> ErrorBounds:
+    """Return the error bounds of one variation's mean, for a comparison with a fixed threshold."""
+    bounds, _ = mean_bounds(summary, summary, errors, rare)
+    return bounds
+
+
+def quantile_bounds(limits: Sequence[float], errors: float) -> ErrorBounds:
     """Return the error bounds of a quantile at `errors` standard errors.
 
-    `errors` is rounded up to one of `RUNGS`. Interpolating would be unsafe, because quantiles can change in jumps.
+    `limits` has the quantile's confidence limit for each of `RUNGS`, so the estimate is in the middle. `errors` is
+    rounded up to one of `RUNGS`. Interpolating would be unsafe, because quantiles can change in jumps.
     """
-    middle = len(ladder) // 2
+    middle = len(limits) // 2
     steps = min(math.ceil(errors / _RUNG), middle)
-    return ErrorBounds(ladder[middle], ladder[middle] - ladder[middle - steps], ladder[middle + steps] - ladder[middle])
+    estimate = limits[middle]
+    return ErrorBounds(estimate, down=estimate - limits[middle - steps], up=limits[middle + steps] - estimate)
 
 
 def effect_of(control: ErrorBounds, candidate: ErrorBounds) -> CandidateEffect:
-    """Combine the limits of two variations, which may be asymmetric.
+    """Return the candidate's difference from control, with an absolute and a relative confidence interval.
 
-    The method of variance estimates recovery: Zou and Donner, "Construction of confidence limits about effect
-    measures", Statistics in Medicine 27 (2008). With symmetric limits, the relative interval is Fieller's. It excludes
+    There is no relative interval if control's value may be 0. The error bounds may be asymmetric, so they are combined
+    by the method of variance estimates recovery: Zou and Donner, "Construction of confidence limits about effect
+    measures", Statistics in Medicine 27 (2008). With symmetric bounds, the relative interval is Fieller's. It excludes
     "no change" exactly when the absolute interval does.
     """
     difference = candidate.value - control.value
@@ -247,7 +261,7 @@ def rates_differ(counts: Sequence[int], units: Sequence[int], level: float = SPL
 
 
 def _fieller(control: float, control_error: float, candidate: float, candidate_error: float) -> tuple[float, float]:
-    """Return the limits of the change as a share of control."""
+    """Return the lower and upper limit of `(candidate - control) / abs(control)`, by Fieller's theorem for a ratio."""
     denominator = control**2 - control_error**2
     middle = math.copysign(1, control) * (control * (candidate - control) + control_error**2) / denominator
     half_width = math.sqrt(control_error**2 * candidate**2 + candidate_error**2 * denominator) / denominator
@@ -255,4 +269,5 @@ def _fieller(control: float, control_error: float, candidate: float, candidate_e
 
 
 def _log_beta(parameters: Sequence[float]) -> float:
+    """Return the logarithm of the multivariate beta function, which normalises a Dirichlet distribution."""
     return sum(map(math.lgamma, parameters)) - math.lgamma(sum(parameters))

@@ -37,10 +37,12 @@ class CandidateAssessment:
 
     @property
     def stats(self) -> CandidateStats:
+        """The observed statistics of this candidate and of control."""
         return self.observed.candidates[self.names.candidate]
 
     @cached_property
     def budget(self) -> ErrorBudget:
+        """How the readout's error rate is divided among its candidates and metrics."""
         observed = self.observed
         return ErrorBudget(
             candidates=len(observed.candidates),
@@ -57,6 +59,7 @@ class CandidateAssessment:
 
     @cached_property
     def verdicts(self) -> dict[str, MetricVerdict]:
+        """The verdict of each metric, by the metric's name."""
         return {
             metric.name: self._judge(metric, self.stats.metrics[metric.name])
             for metric in metrics_by_role(self.contract)
@@ -96,11 +99,17 @@ class CandidateAssessment:
 
     @cached_property
     def _exposed_shares(self) -> ControlAndCandidate[float]:
-        units = [self.observed.units[name] for name in self.names]
-        if self.has_unequal_refusals or not exposed_unequally(self.unexposed, units):  # one objection per cause
+        """The share of each variation's units that have an exposure; 1 for both unless the shares differ significantly.
+
+        Refused records can cause such a difference too. They have their own objection, so the shares are then also 1.
+        """
+        exposed = ControlAndCandidate(*(self.observed.units[name] for name in self.names))
+        unexposed = self.unexposed
+        if self.has_unequal_refusals or not exposed_unequally(unexposed, exposed):
             return ControlAndCandidate(1.0, 1.0)
         return ControlAndCandidate(
-            *(count / max(count + outside, 1) for count, outside in zip(units, self.unexposed, strict=True))
+            control=exposed.control / max(exposed.control + unexposed.control, 1),
+            candidate=exposed.candidate / max(exposed.candidate + unexposed.candidate, 1),
         )
 
     @property
@@ -114,6 +123,7 @@ class CandidateAssessment:
 
     @property
     def gains_units(self) -> bool:
+        """Whether new units still enter the comparison: the test is live, and both variations get traffic."""
         return not self.is_decided and all(self.stats.calls.is_running) and self.observed.imported is None
 
     @property
@@ -140,27 +150,33 @@ class CandidateAssessment:
         """When the primary metric's values will cover `minimumDays` of traffic; None if they already do."""
         if self.primary is None:
             return None
-        days = self.stats.metrics[self.primary.name].days
-        if self.has_minimum_days(days):
+        covered_days = self.stats.metrics[self.primary.name].days
+        if self.has_minimum_days(covered_days):
             return None
 
-        as_of = self.observed.as_of
-        first_value = (self.observed.first_entry or as_of) + timedelta(microseconds=self.primary.window.minimum)
-        return to_second(max(as_of, first_value) + timedelta(days=self._minimum_days - days))
+        now = self.observed.as_of
+        first_value_at = (self.observed.first_entry or now) + timedelta(microseconds=self.primary.window.minimum)
+        remaining = timedelta(days=self._minimum_days - covered_days)
+        return to_second(max(now, first_value_at) + remaining)
 
     def has_minimum_days(self, days: float) -> bool:
+        """Return whether this many days of traffic satisfy the flag file's `minimumDays`."""
         return days + DAY_TOLERANCE >= self._minimum_days
 
     def objection(
         self, cause: str, metrics: Sequence[str] = (), *, breaks: bool = False, **figures: object
     ) -> ReleaseObjection:
-        """Return an objection whose figures include the names of the two variations."""
+        """Return an objection about these metrics. `cause` is a key of `CAUSES`, and `figures` fill in its sentence.
+
+        The names of control and of the candidate are added to the figures. An objection that `breaks` its proof stops
+        the rollout; any other objection only delays the next step.
+        """
         return ReleaseObjection(cause, self.names._asdict() | figures, metrics, breaks)
 
     def judge_subgroup(self, metric: Metric | RatioMetric, pair: SamplePair, level: ConfidenceLevel) -> MetricVerdict:
         """Judge a metric for a subgroup of the units, such as a segment, with the metric's usual margin."""
-        standard = ComparisonCriteria(level, contrast=self.stats.metrics[metric.name].contrast)
-        return judge(metric, MetricStats(pair), standard, self.subgroup_context)
+        criteria = ComparisonCriteria(level, contrast=self.stats.metrics[metric.name].contrast)
+        return judge(metric, MetricStats(pair), criteria, self.subgroup_context)
 
     @cached_property
     def subgroup_context(self) -> VerdictContext:
@@ -173,6 +189,7 @@ class CandidateAssessment:
         )
 
     def row(self, metric: Metric | RatioMetric) -> MetricRow:
+        """Return a metric's row in the readout's table."""
         return self._row(metric, self.verdicts[metric.name])
 
     def clean_row(self, metric: Metric | RatioMetric) -> MetricRow:
@@ -183,6 +200,7 @@ class CandidateAssessment:
         return self._row(metric, self._judge(metric, stats))
 
     def segment_rows(self, metric: Metric | RatioMetric) -> Iterator[SegmentRow]:
+        """Yield a row with the metric's effect and verdict for each segment."""
         level = self.budget.segments(self.segment_count)
         for segment in self.stats.metrics[metric.name].segments:
             yield segment_row(metric, self.names.candidate, self.judge_subgroup(metric, segment.pair, level), segment)
@@ -193,16 +211,22 @@ class CandidateAssessment:
         return sum(len(stats.segments) for stats in self.stats.metrics.values())
 
     def trends(self) -> Iterator[EffectTrend]:
-        """Yield for each metric how its effect has developed."""
+        """Yield for each metric how its effect has developed over time."""
         for metric in metrics_by_role(self.contract):
-            points = []
-            for point in self.stats.metrics[metric.name].trend:
-                if effect := compare(point.pair, metric, self.criteria(metric)).effect:
-                    figures = map(
-                        round_significant, (effect.absolute.estimate, effect.absolute.low, effect.absolute.high)
-                    )
-                    points.append(TrendPoint(to_second(point.at), sum(sample.units for sample in point.pair), *figures))
-            yield EffectTrend(metric.name, self.names.candidate, points)
+            yield EffectTrend(metric.name, self.names.candidate, [*self._trend_points(metric)])
+
+    def _trend_points(self, metric: Metric | RatioMetric) -> Iterator[TrendPoint]:
+        """Yield the effect on all units that had entered by each time, except where there are too few values."""
+        for samples in self.stats.metrics[metric.name].trend:
+            effect = compare(samples.pair, metric, self.criteria(metric)).effect
+            if effect:
+                yield TrendPoint(
+                    at=to_second(samples.at),
+                    units=sum(sample.units for sample in samples.pair),
+                    effect=round_significant(effect.absolute.estimate),
+                    low=round_significant(effect.absolute.low),
+                    high=round_significant(effect.absolute.high),
+                )
 
     def count_relay_losses(self, metric: Metric | RatioMetric) -> int:
         """Return how many of a metric's records the relay lost; 0 if they are too few to matter."""
@@ -220,21 +244,26 @@ class CandidateAssessment:
         )
 
     def _judge(self, metric: Metric | RatioMetric, stats: MetricStats) -> MetricVerdict:
-        first = self.observed.first_entry
-        last = self.observed.last_entry
-        circumstances = replace(
+        """Judge a metric for all units, taking lost records and the final analysis into account."""
+        first_entry = self.observed.first_entry
+        last_entry = self.observed.last_entry
+        entry_span = last_entry - first_entry if first_entry and last_entry else timedelta(0)
+        context = replace(
             self.subgroup_context,
             has_unequal_refusals=self.has_unequal_refusals or self.count_relay_losses(metric) > 0,
-            has_waited=first is not None and last is not None and last - first > MAX_SOURCE_DELAY,
+            has_waited=entry_span > MAX_SOURCE_DELAY,
         )
+        final_criteria = self._final_criteria(metric) if self.has_final_analysis else None
+        return judge(metric, stats, self.criteria(metric), context, final_criteria)
 
-        standard = self.criteria(metric)
-        final = replace(standard, limit=self.budget.final_guardrail_limit)
+    def _final_criteria(self, metric: Metric | RatioMetric) -> ComparisonCriteria:
+        """Return the criteria that a metric must meet in the single analysis at the planned end of the test."""
         if metric.role == "primary":
-            final = replace(standard, level=self.budget.final)
-        return judge(metric, stats, standard, circumstances, final if self.has_final_analysis else None)
+            return replace(self.criteria(metric), level=self.budget.final)
+        return replace(self.criteria(metric), limit=self.budget.final_guardrail_limit)
 
     def _row(self, metric: Metric | RatioMetric, verdict: MetricVerdict) -> MetricRow:
+        """Return a metric's row. An open metric also gets a forecast, and advice on how to settle it sooner."""
         stats = self.stats.metrics[metric.name]
         comparison = verdict.comparison
         is_open = verdict.name in {"open", "too_few"}

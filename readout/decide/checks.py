@@ -3,7 +3,7 @@
 The table is informational: decisions use the proofs.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from readout.observed import INCIDENTS, ObservedRelease
 from readout.result import CheckRow, Grade
@@ -12,29 +12,25 @@ from readout.thresholds import MAX_REFUSAL_GAP
 
 
 def check_rows(observed: ObservedRelease, *, is_split_as_declared: bool) -> Iterator[CheckRow]:
+    """Yield the rows of the table of checks. A check of counts is ok unless the variations differ significantly."""
     units = observed.units
+    losses = observed.losses
     total = max(sum(units.values()), 1)
-    yield CheckRow("split", is_split_as_declared, units, {name: count / total for name, count in units.items()})
+    shares = {name: count / total for name, count in units.items()}
+    yield CheckRow("split", is_split_as_declared, units, shares)
 
-    for check, mark in {"answered": "answered", **INCIDENTS}.items():
-        counts = _by_variation(observed.marks.get(mark, {}), units)
-        yield CheckRow(
-            check, not proportions_differ([*counts.values()], [*units.values()]), counts, _rates(counts, units)
-        )
+    for check, column in {"answered": "answered", **INCIDENTS}.items():
+        yield _compare_counts(check, observed.marks.get(column, {}), units, proportions_differ)
 
-    refused = _by_variation(observed.losses.refused, units)
-    is_alike = not refused_unequally([*refused.values()], [*units.values()])
-    yield CheckRow("refused", is_alike, refused, _rates(refused, units))
-    yield CheckRow("accounted", observed.losses.unaccounted == 0, {}, {})
-
-    unexposed = _by_variation(observed.losses.unexposed, units)
-    is_alike = not exposed_unequally([*unexposed.values()], [*units.values()])
-    yield CheckRow("unexposed", is_alike, unexposed, _rates(unexposed, units))
+    yield _compare_counts("refused", losses.refused, units, refused_unequally)
+    yield CheckRow("accounted", losses.unaccounted == 0, {}, {})
+    yield _compare_counts("unexposed", losses.unexposed, units, exposed_unequally)
 
 
-def exposed_unequally(unexposed: Sequence[int], units: Sequence[int]) -> bool:
-    """Return whether variations differ beyond chance in their units without an exposure."""
-    return proportions_differ(unexposed, [count + outside for count, outside in zip(units, unexposed, strict=True)])
+def exposed_unequally(unexposed: Sequence[int], exposed: Sequence[int]) -> bool:
+    """Return whether variations differ beyond chance in their share of units without an exposure."""
+    all_units = [sum(counts) for counts in zip(exposed, unexposed, strict=True)]
+    return proportions_differ(unexposed, all_units)
 
 
 def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
@@ -50,9 +46,14 @@ def grade_evidence(faults: Collection[str]) -> Grade:
     return "contaminated" if faults else "clean"
 
 
-def _by_variation(counts: Mapping[str, int], units: Mapping[str, int]) -> dict[str, int]:
-    return {name: counts.get(name, 0) for name in units}
-
-
-def _rates(counts: Mapping[str, int], units: Mapping[str, int]) -> dict[str, float]:
-    return {name: count / max(units[name], 1) for name, count in counts.items()}
+def _compare_counts(
+    check: str,
+    counts: Mapping[str, int],
+    units: Mapping[str, int],
+    differ: Callable[[Sequence[int], Sequence[int]], bool],
+) -> CheckRow:
+    """Return a check's row with each variation's count and rate per unit. `differ` tests counts against units."""
+    by_variation = {name: counts.get(name, 0) for name in units}
+    rates = {name: count / max(units[name], 1) for name, count in by_variation.items()}
+    is_alike = not differ([*by_variation.values()], [*units.values()])
+    return CheckRow(check, is_alike, by_variation, rates)

@@ -8,6 +8,7 @@ values could hide another 1.5 points, the finding is `open`.
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Final, Literal
 
 from contracts.comparison import ControlAndCandidate, SummaryStats, units_needed
@@ -82,61 +83,45 @@ class MetricComparison:
 
 
 def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: ComparisonCriteria) -> MetricComparison:
-    """Compare a candidate with control. Without a margin in the flag file, any significant harm counts as worse."""
+    """Compare a candidate with control: estimate the effect, and find whether it is worse, as good, better or open.
+
+    Without a margin in the flag file, any significant harm counts as worse.
+    """
     if margin_problem(metric):
         metric = replace(metric, margin=None)
     pair = among_respondents(pair, metric)
     missing_data = find_missing_data(pair, metric, criteria.level.alpha, criteria.exposed)
     margin = metric.margin or DEFAULT_MARGIN
     control, candidate = map(_summary, pair)
-    min_count = min(control.count, candidate.count)
-    if min_count < 2:  # noqa: PLR2004 - no variance
+    if min(control.count, candidate.count) < 2:  # noqa: PLR2004 - no variance
         return MetricComparison(pair, margin, missing_data)
 
-    strict = _estimate(pair, metric, criteria.level)
-    effect = strict
-    if criteria.limit:
-        lenient = _estimate(pair, metric, criteria.limit)
-        effect = _with_bad_end_of(lenient, strict, metric.goal) if criteria.limit.tuned_to else lenient
+    strict_effect = _estimate_effect(pair, metric, criteria.level)
+    effect = _effect_for_margin_test(pair, metric, criteria.limit, strict_effect)
     if margin.is_relative and not effect.relative:
         margin = Margin(margin.in_unit_of(control.value), is_relative=False)
 
-    favourable_bias = sum(missing.max_favourable_bias(metric.goal) for missing in missing_data)
-    adverse_bias = sum(missing.max_adverse_bias(metric.goal) for missing in missing_data)
-    is_better = strict.absolute.towards(metric.goal).low > favourable_bias
-    has_unaccepted_harm = metric.margin is None and strict.absolute.towards(metric.goal).high < -adverse_bias
-
-    # From here on, figures are in the unit of the margin, and an improvement is positive.
-    scale = abs(control.value) if margin.is_relative else 1
-    improvement = _improvement(effect, metric, margin)
-    loss = favourable_bias / scale - improvement.low
-    hidden = 0.0
-    if undiluted := _undiluted_pair(pair):
-        bound = _estimate(undiluted, metric, criteria.limit or criteria.level)
-        observed = effect.absolute.towards(metric.goal).estimate
-        worst = bound.absolute.towards(metric.goal).estimate
-        hidden = max(min(observed, 0) - worst, 0)
-        loss = favourable_bias / scale - _improvement(bound, metric, margin, scale).low
-    elif loss > 0:
-        loss /= max(criteria.contrast, _CONTRAST_FLOOR)
-
-    needed_contrast = _MIN_CONTRAST_WITHOUT_BOUND if metric.quantile and not undiluted else MIN_CONTRAST
+    analysis = _WorstCaseAnalysis(pair, metric, criteria, margin, missing_data, effect, strict_effect)
     has_enough = all(has_enough_values(sample, metric) for sample in pair)
-    finding: IntervalFinding = "open"
-    if has_enough and (has_unaccepted_harm or improvement.high + adverse_bias / scale < -margin.amount):
-        finding = "worse"
-    elif has_enough and is_better:
-        finding = "better"
-    elif has_enough and loss < margin.amount and has_margin(metric) and criteria.contrast >= needed_contrast:
-        finding = "as_good"
-    effect = _clip_to_possible_range(effect, pair, metric)
-    return MetricComparison(pair, margin, missing_data, effect, loss, has_enough, finding, hidden)
+    return MetricComparison(
+        pair,
+        margin,
+        missing_data,
+        effect=_clip_to_possible_range(effect, pair, metric),
+        loss=analysis.possible_loss,
+        has_enough=has_enough,
+        finding=analysis.finding if has_enough else "open",
+        hidden_loss=analysis.hidden_loss,
+    )
 
 
 def looks_worse(
     comparison: MetricComparison, metric: Metric | RatioMetric, overall: MetricComparison | None = None
 ) -> bool:
-    """Return whether the estimate is worse than the margin allows, and the comparison `falls_behind`."""
+    """Return whether harm is likely: the estimate is beyond the margin, and the whole interval is worse than 0.
+
+    For a subgroup, the whole interval must instead be worse than the `overall` effect.
+    """
     if comparison.effect is None:
         return False
     improvement = comparison.effect.absolute.towards(metric.goal)
@@ -177,15 +162,115 @@ def has_enough_values(sample: MetricSample, metric: Metric | RatioMetric) -> boo
     return units >= units_needed("mean") and max(units, sample.effective_calls) >= needed_for_tail
 
 
-def _estimate(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceLevel) -> CandidateEffect:
-    """Return the effect with its confidence limits; each side needs two values."""
-    control, candidate = map(_summary, pair)
-    errors = level.critical_value(control.count + candidate.count)
-    if pair.control.quantile_limits and pair.candidate.quantile_limits:
-        return effect_of(*(quantile_bounds(sample.quantile_limits, errors) for sample in pair))
+@dataclass(frozen=True)
+class _WorstCaseAnalysis:
+    """Tests an effect against 0 and against the margin, allowing for missing values and for calls of other routes."""
 
-    rare = max(_typical_reading(sample, metric) for sample in pair)
-    return effect_of(*mean_bounds(control, candidate, errors, rare))
+    pair: SamplePair
+    metric: Metric | RatioMetric
+    criteria: ComparisonCriteria
+    margin: Margin
+    missing_data: Sequence[MissingData]
+    effect: CandidateEffect
+    """For the test against the margin."""
+    strict_effect: CandidateEffect
+    """For the test against 0. It differs from `effect` only for a guardrail."""
+
+    @property
+    def finding(self) -> IntervalFinding:
+        """What the interval shows, however the missing values would have turned out."""
+        if self._is_worse:
+            return "worse"
+        if self.strict_effect.absolute.towards(self.metric.goal).low > self._favourable_bias:
+            return "better"
+
+        is_within_margin = has_margin(self.metric) and self.possible_loss < self.margin.amount
+        return "as_good" if is_within_margin and self._has_enough_contrast else "open"
+
+    @property
+    def possible_loss(self) -> float:
+        """How much worse the candidate could still be, in the unit of the margin; negative if it is surely better.
+
+        Calls of other routes dilute a loss. If the contrast is 0.5, an observed loss of 2 points may really be 4.
+        """
+        bias = self._favourable_bias / self._margin_scale
+        if self._undiluted_effect:
+            return bias - _improvement(self._undiluted_effect, self.metric, self.margin, self._margin_scale).low
+
+        loss = bias - _improvement(self.effect, self.metric, self.margin).low
+        return loss / max(self.criteria.contrast, _CONTRAST_FLOOR) if loss > 0 else loss
+
+    @property
+    def hidden_loss(self) -> float:
+        """For a quantile: the loss that calls of other routes may hide, beyond any loss that is observed."""
+        if self._undiluted_effect is None:
+            return 0.0
+        observed_gain = self.effect.absolute.towards(self.metric.goal).estimate
+        worst_case_gain = self._undiluted_effect.absolute.towards(self.metric.goal).estimate
+        return max(min(observed_gain, 0) - worst_case_gain, 0)
+
+    @property
+    def _is_worse(self) -> bool:
+        """Whether even the best case is beyond the margin, or is any harm at all if the flag file names no margin."""
+        goal = self.metric.goal
+        adverse_bias = sum(missing.max_adverse_bias(goal) for missing in self.missing_data)
+        if self.metric.margin is None and self.strict_effect.absolute.towards(goal).high < -adverse_bias:
+            return True
+
+        best_case = _improvement(self.effect, self.metric, self.margin).high + adverse_bias / self._margin_scale
+        return best_case < -self.margin.amount
+
+    @property
+    def _has_enough_contrast(self) -> bool:
+        """Whether the routes that ran differ enough to show that the candidate is as good."""
+        is_unbounded_quantile = self.metric.quantile and not self._undiluted_effect
+        return self.criteria.contrast >= (_MIN_CONTRAST_WITHOUT_BOUND if is_unbounded_quantile else MIN_CONTRAST)
+
+    @property
+    def _favourable_bias(self) -> float:
+        """By how much the missing data may make the candidate look better than it is, in the metric's unit."""
+        return sum(missing.max_favourable_bias(self.metric.goal) for missing in self.missing_data)
+
+    @property
+    def _margin_scale(self) -> float:
+        """The divisor that converts from the metric's unit to the unit of the margin."""
+        return abs(_summary(self.pair.control).value) if self.margin.is_relative else 1
+
+    @cached_property
+    def _undiluted_effect(self) -> CandidateEffect | None:
+        """For a quantile: the worst-case effect if each variation had run only its own route; None if both did."""
+        if not any(sample.undiluted_limits for sample in self.pair):
+            return None
+        control, candidate = (
+            replace(sample, quantile_limits=sample.undiluted_limits or sample.quantile_limits) for sample in self.pair
+        )
+        level = self.criteria.limit or self.criteria.level
+        return _estimate_effect(ControlAndCandidate(control, candidate), self.metric, level)
+
+
+def _estimate_effect(pair: SamplePair, metric: Metric | RatioMetric, level: ConfidenceLevel) -> CandidateEffect:
+    """Return the effect with its confidence intervals. Each variation needs at least two values."""
+    control, candidate = map(_summary, pair)
+    standard_errors = level.critical_value(control.count + candidate.count)
+    if pair.control.quantile_limits and pair.candidate.quantile_limits:
+        return effect_of(*(quantile_bounds(sample.quantile_limits, standard_errors) for sample in pair))
+
+    rare_event_size = max(_typical_reading(sample, metric) for sample in pair)
+    return effect_of(*mean_bounds(control, candidate, standard_errors, rare_event_size))
+
+
+def _effect_for_margin_test(
+    pair: SamplePair, metric: Metric | RatioMetric, guardrail_level: ConfidenceLevel | None, strict: CandidateEffect
+) -> CandidateEffect:
+    """Return the effect that is tested against the margin: `strict`, unless a guardrail has a more lenient level.
+
+    A sequential test uses the lenient level only for the harmful end of the interval.
+    """
+    if guardrail_level is None:
+        return strict
+    lenient = _estimate_effect(pair, metric, guardrail_level)
+    is_sequential = bool(guardrail_level.tuned_to)
+    return _combine_ends(lenient, strict, metric.goal) if is_sequential else lenient
 
 
 def _improvement(
@@ -198,32 +283,21 @@ def _improvement(
     if margin.is_relative and effect.relative:
         return effect.relative.towards(metric.goal)
     absolute = effect.absolute
-    return ConfidenceInterval(absolute.estimate / scale, absolute.low / scale, absolute.high / scale).towards(
-        metric.goal
-    )
-
-
-def _undiluted_pair(pair: SamplePair) -> SamplePair | None:
-    """Return the samples with the worst-case quantiles that each variation could have if only its own route had run.
-
-    Returns None if no variation ran a mix of routes.
-    """
-    if not any(sample.undiluted_limits for sample in pair):
-        return None
-    return ControlAndCandidate(
-        *(replace(sample, quantile_limits=sample.undiluted_limits or sample.quantile_limits) for sample in pair)
-    )
+    scaled = ConfidenceInterval(absolute.estimate / scale, absolute.low / scale, absolute.high / scale)
+    return scaled.towards(metric.goal)
 
 
 def _summary(sample: MetricSample) -> SummaryStats:
     return sample.summary or SummaryStats(0, 0.0, 0.0)
 
 
-def _with_bad_end_of(lenient: CandidateEffect, strict: CandidateEffect, goal: str) -> CandidateEffect:
-    def combine(bad: ConfidenceInterval, good: ConfidenceInterval) -> ConfidenceInterval:
+def _combine_ends(lenient: CandidateEffect, strict: CandidateEffect, goal: str) -> CandidateEffect:
+    """Return an effect whose intervals have the harmful end of `lenient`, and the favourable end of `strict`."""
+
+    def combine(harmful: ConfidenceInterval, favourable: ConfidenceInterval) -> ConfidenceInterval:
         if goal == "increase":
-            return ConfidenceInterval(good.estimate, bad.low, good.high)
-        return ConfidenceInterval(good.estimate, good.low, bad.high)
+            return ConfidenceInterval(favourable.estimate, harmful.low, favourable.high)
+        return ConfidenceInterval(favourable.estimate, favourable.low, harmful.high)
 
     relative = combine(lenient.relative, strict.relative) if lenient.relative and strict.relative else None
     return CandidateEffect(combine(lenient.absolute, strict.absolute), relative)
@@ -246,18 +320,17 @@ def _clip_to_possible_range(effect: CandidateEffect, pair: SamplePair, metric: M
 
 
 def _typical_reading(sample: MetricSample, metric: Metric | RatioMetric) -> float:
-    """Return the typical size of a reading.
-
-    For a rare event such as a refund, this estimates how much one more occurrence would add to the total.
-    """
+    """Estimate how much one more occurrence of a rare event, such as a refund, would add to the metric's total."""
     summary = _summary(sample)
     if metric.kind == "proportion":
-        # A unit's value is normally 0 or 1, so one more occurrence adds 1. If later visits count, a unit's value is a
-        # share of its visits instead, and the typical size of that share is E[x²] / E[x].
-        share = min(summary.value, 1 - summary.value)
-        return min(share + summary.variance / share, 1) if metric.window.grows and share > 0 else 1
+        rarer_share = min(summary.value, 1 - summary.value)
+        if not metric.window.grows or rarer_share <= 0:
+            return 1  # a unit's value is 0 or 1
+        # Later visits count, so a unit's value is a share of its visits. Its typical size is E[x²] / E[x].
+        return min(rarer_share + summary.variance / rarer_share, 1)
+
     if not sample.units_with_rows:
         return 0.0
-    return math.sqrt(summary.variance * sample.units * sample.value_share / sample.units_with_rows) or abs(
-        summary.value
-    )
+    # Nearly all of the variance comes from the few units that have the event.
+    sum_of_squares = summary.variance * sample.units * sample.value_share
+    return math.sqrt(sum_of_squares / sample.units_with_rows) or abs(summary.value)

@@ -11,11 +11,11 @@ from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
 from readout.decide.halts import EnrolmentHalt, awaits_values, find_halt
 from readout.decide.objections import ReleaseObjection
-from readout.decide.proofs.data_quality import prove_evidence
-from readout.decide.proofs.model_calls import prove_execution, with_one_failure_rate
+from readout.decide.proofs.data_quality import prove_data_quality
+from readout.decide.proofs.model_calls import prove_model_calls, with_one_failure_rate
 from readout.decide.proofs.proof import Proof
 from readout.decide.proofs.safety import prove_safety
-from readout.decide.proofs.traffic_split import prove_assignment
+from readout.decide.proofs.traffic_split import prove_traffic_split
 from readout.format import change, future_day, plain, shortlist, unit_name
 from readout.observed import metrics_by_role
 from readout.result import GOOD_VERDICTS, NextStep, ProofName, Proposal, ReasonCode, ReasonRow
@@ -50,12 +50,12 @@ class CandidateAdvice(NamedTuple):
 
 
 def prove(assessment: CandidateAssessment) -> list[Proof]:
-    """Return the four proofs.
+    """Check the traffic split, the model calls, the data quality and the safety, and return these four proofs.
 
     In the state `internal`, comparisons break no proof, because employees are not a random sample.
     """
-    proofs = [check(assessment) for check in (prove_assignment, prove_execution, prove_evidence, prove_safety)]
-    proofs = with_one_failure_rate(proofs)
+    checks = (prove_traffic_split, prove_model_calls, prove_data_quality, prove_safety)
+    proofs = with_one_failure_rate([check(assessment) for check in checks])
     if assessment.observed.phase != "internal":
         return proofs
 
@@ -74,7 +74,7 @@ def advise(assessment: CandidateAssessment, proofs: Sequence[Proof]) -> Candidat
         return CandidateAdvice(None, [])
 
     adviser = _Adviser(assessment, proofs, STATE_POLICIES[assessment.state])
-    harm = adviser.on_harm()
+    harm = adviser.stop_harm()
     is_in_use = assessment.stats.calls.is_running.candidate and not assessment.observed.is_superseded
     if harm and (is_in_use or not assessment.is_decided):
         return harm
@@ -83,7 +83,7 @@ def advise(assessment: CandidateAssessment, proofs: Sequence[Proof]) -> Candidat
         return adviser.after_cleanup()
     if harm:
         return CandidateAdvice("keep_control", harm.reasons)
-    return adviser.after_test() if assessment.observed.phase == "ab" else adviser.before_test()
+    return adviser.during_or_after_test() if assessment.observed.phase == "ab" else adviser.before_test()
 
 
 def reasons_of(assessment: CandidateAssessment, objections: Iterable[ReleaseObjection]) -> list[ReasonRow]:
@@ -106,11 +106,13 @@ def _is_confined_to_segments(broken: Sequence[ReleaseObjection], worse: Sequence
 
     That requires a harmed segment for every metric that is worse overall or in recent traffic, and no other fault.
     """
-    explained = {metric for objection in broken if objection.rule == "segment" for metric in objection.metrics}
-    harmed = {metric.name for metric in worse}
-    harmed.update(metric for objection in broken for metric in objection.metrics)
-    has_other_fault = any(objection.rule not in {"segment", "recent"} for objection in broken)
-    return bool(explained) and harmed == explained and not has_other_fault
+    if any(objection.rule not in {"segment", "recent"} for objection in broken):
+        return False
+
+    harmed_in_segment = {name for objection in broken if objection.rule == "segment" for name in objection.metrics}
+    harmed_recently = {name for objection in broken if objection.rule == "recent" for name in objection.metrics}
+    harmed_overall = {metric.name for metric in worse}
+    return bool(harmed_in_segment) and harmed_in_segment >= harmed_recently | harmed_overall
 
 
 @dataclass(frozen=True)
@@ -119,10 +121,14 @@ class _Adviser:
 
     assessment: CandidateAssessment
     proofs: Sequence[Proof]
-    stage: StatePolicy
+    policy: StatePolicy
 
-    def on_harm(self) -> CandidateAdvice | None:
-        """Return how to stop the candidate, if a deciding metric is worse or a proof is broken."""
+    def stop_harm(self) -> CandidateAdvice | None:
+        """Return how to stop the candidate; None unless a deciding metric is worse or a proof is broken.
+
+        A worse primary metric gives `roll_back`, unless the data is faulty. Harm that is confined to segments gives
+        `exclude_segment`. All other harm gives `pause`.
+        """
         assessment = self.assessment
         broken = [objection for proof in self.proofs for objection in proof.objections if objection.breaks]
         worse = [metric for metric in assessment.deciding_metrics if assessment.verdict(metric) == "worse"]
@@ -130,80 +136,94 @@ class _Adviser:
         if not reasons:
             return None
         if not assessment.stats.calls.is_running.candidate:
-            reasons += self._reasons_for("stopped")
+            reasons += self._explain("stopped")
 
-        is_sound = not any(objection.rule in _DATA_INTEGRITY_RULES for objection in broken)
-        if is_sound and assessment.primary in worse:
+        has_sound_data = not any(objection.rule in _DATA_INTEGRITY_RULES for objection in broken)
+        if has_sound_data and assessment.primary in worse:
             return CandidateAdvice("roll_back", reasons)
         return CandidateAdvice("exclude_segment" if _is_confined_to_segments(broken, worse) else "pause", reasons)
 
     def before_test(self) -> CandidateAdvice:
         """Return the next step in the states `internal` and `canary`, in which control need not get traffic."""
         assessment = self.assessment
-        if self.stage.good is None:
+        if self.policy.good is None:
             return CandidateAdvice(None, [])
         halt = find_halt(assessment)
         if halt and (assessment.is_decided or not assessment.stats.calls.is_running.candidate):
             return self._after_halt(halt)
 
         is_internal = assessment.state == "internal"
-        blockers = self._objections_to(self.stage.proofs)
-        blockers += self._too_few(MIN_UNITS_FOR_ROUTE) if is_internal else self._canary_blockers()
+        blockers = self._objections_to(self.policy.proofs)
+        blockers += self._too_few_units(MIN_UNITS_FOR_ROUTE) if is_internal else self._canary_blockers()
         if blockers:
-            return CandidateAdvice(self.stage.waiting, blockers)
-        return CandidateAdvice(
-            self.stage.good, [*self._reasons_for("route_runs" if is_internal else "harmless_canary")]
-        )
+            return CandidateAdvice(self.policy.waiting, blockers)
+        return CandidateAdvice(self.policy.good, self._explain("route_runs" if is_internal else "harmless_canary"))
 
-    def after_test(self) -> CandidateAdvice:
+    def during_or_after_test(self) -> CandidateAdvice:
+        """Return the next step from the A/B test onwards, for a candidate that shows no harm.
+
+        The candidate wins if nothing blocks it. Otherwise the test waits for more data, or ends without a winner.
+        """
         assessment = self.assessment
         blockers = self._blockers()
-        reasons = blockers or self._gains()
+        reasons = blockers or self._gain_reasons()
         if assessment.state == "cleanup":
             loser = assessment.names.candidate if blockers else assessment.names.control
-            reasons = [*self._reasons_for("still_runs", variation=loser), *reasons]
+            reasons = [*self._explain("still_runs", variation=loser), *reasons]
 
-        if self.stage.good is None or any(reason.rule == "import" for reason in blockers):
+        is_import_incomplete = any(blocker.rule == "import" for blocker in blockers)
+        if self.policy.good is None or is_import_incomplete:
             return CandidateAdvice(None, reasons)
-        if not blockers:
-            is_rolled_out = not assessment.stats.calls.is_running.control
-            return CandidateAdvice("make_default" if is_rolled_out else self.stage.good, reasons)
+        if blockers:
+            return self._without_win(reasons)
+
+        is_rolled_out = not assessment.stats.calls.is_running.control
+        return CandidateAdvice("make_default" if is_rolled_out else self.policy.good, reasons)
+
+    def _without_win(self, reasons: Sequence[ReasonRow]) -> CandidateAdvice:
+        """Return the step of a candidate that has not won: wait while data can come, or else end or resume the test."""
+        assessment = self.assessment
         if assessment.has_final_analysis and not self._has_gain:
             return self._after_halt(EnrolmentHalt(assessment.objection("final_analysis")), reasons)
 
         halt = find_halt(assessment)
         if halt is None:
-            return CandidateAdvice(self.stage.waiting, reasons)
+            return CandidateAdvice(self.policy.waiting, reasons)
         if awaits_values(assessment):
-            return CandidateAdvice(self.stage.waiting, [*self._reasons_for("last_values", halt=halt.reason), *reasons])
-        return self._after_halt(halt, reasons if halt.may_resume else [*reasons, *self._offer_choice(reasons)])
+            return CandidateAdvice(self.policy.waiting, [*self._explain("last_values", halt=halt.reason), *reasons])
+        if halt.may_resume:
+            return self._after_halt(halt, reasons)
+        return self._after_halt(halt, [*reasons, *self._offer_choice(reasons)])
 
     def _offer_choice(self, blockers: Sequence[ReasonRow]) -> list[ReasonRow]:
         """Return reasons that leave the choice to the owner, if only inconclusive guardrails prevent a win."""
-        verdicts = self.assessment.verdicts
-        if not self._has_gain or any(blocker.rule not in {"open", "dominant"} for blocker in blockers):
+        has_other_blocker = any(blocker.rule not in {"open", "dominant"} for blocker in blockers)
+        if not self._has_gain or has_other_blocker:
             return []
-        names = [blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric]
-        if not all(verdicts[name].is_inconclusive for name in names):
+
+        open_metrics = [blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric]
+        if not all(self.assessment.verdicts[name].is_inconclusive for name in open_metrics):
             return []
-        return [*self._gains(), *reasons_of(self.assessment, [self.assessment.objection("open_guardrail", names)])]
+        choice = self.assessment.objection("open_guardrail", open_metrics)
+        return [*self._gain_reasons(), *reasons_of(self.assessment, [choice])]
 
     def is_cleaned_up(self, *, is_harmful: bool) -> bool:
-        """Return whether the losing variation is out of use."""
+        """Return whether the losing variation has had no calls for a day. An unused control always counts as loser."""
         quiet_days = self.assessment.stats.calls.quiet_days
         if quiet_days.control:
             return True
         return bool(quiet_days.candidate and (is_harmful or self._blockers()))
 
     def after_cleanup(self) -> CandidateAdvice:
+        """Return the step `remove_route`, for the variation that has been unused for longer."""
         assessment = self.assessment
         quiet_days = assessment.stats.calls.quiet_days
         unused = assessment.names.candidate if quiet_days.candidate > quiet_days.control else assessment.names.control
-        results = [
+        decided_metrics = [
             metric for metric in assessment.deciding_metrics if assessment.verdict(metric) in {"better", "worse"}
         ]
         return CandidateAdvice(
-            "remove_route", [*self._reasons_for("unused_route", variation=unused), *self._verdict_reasons(results)]
+            "remove_route", [*self._explain("unused_route", variation=unused), *self._verdict_reasons(decided_metrics)]
         )
 
     @property
@@ -220,16 +240,19 @@ class _Adviser:
         primary = self.assessment.primary
         return primary is not None and self.assessment.verdict(primary) in GOOD_VERDICTS and bool(self._better_metrics)
 
-    def _gains(self) -> list[ReasonRow]:
-        return self._verdict_reasons(dict.fromkeys(filter(None, [self.assessment.primary, *self._better_metrics])))
+    def _gain_reasons(self) -> list[ReasonRow]:
+        """Return the reasons for a win: the verdict of the primary metric, and of all other metrics that are better."""
+        primary = self.assessment.primary
+        others = [metric for metric in self._better_metrics if metric != primary]
+        return self._verdict_reasons([primary, *others] if primary else others)
 
     def _blockers(self) -> list[ReasonRow]:
         """Return the reasons why the candidate has not won yet."""
         assessment = self.assessment
         primary = self.assessment.primary
-        blockers = self._objections_to(self.stage.proofs)
+        blockers = self._objections_to(self.policy.proofs)
         if primary is None:
-            return [*blockers, *self._reasons_for("no_primary_metric")]
+            return [*blockers, *self._explain("no_primary_metric")]
 
         undecided = [
             metric
@@ -247,51 +270,50 @@ class _Adviser:
             figures = {"variation": deficit.variation, "units": deficit.units, "minimum": deficit.minimum, "unit": unit}
             if deficit.ready_at:
                 date = future_day(deficit.ready_at, assessment.observed.as_of)
-                yield from self._reasons_for("too_early_until", date=date, **figures)
+                yield from self._explain("too_early_until", date=date, **figures)
             else:
-                yield from self._reasons_for("too_early" if assessment.gains_units else "too_small", **figures)
+                yield from self._explain("too_early" if assessment.gains_units else "too_small", **figures)
 
         if assessment.runs_until:
             cause = "too_young" if assessment.gains_units else "too_short"
-            yield from self._reasons_for(
+            yield from self._explain(
                 cause, days=assessment.stats.metrics[primary.name].days, date=assessment.runs_until
             )
 
     def _canary_blockers(self) -> Iterator[ReasonRow]:
+        """Yield why a canary must go on: it is too small or too short, lacks control, or a metric looks worse."""
         assessment = self.assessment
-        yield from self._too_few(MIN_UNITS_FOR_ABSENCE)
+        observed = assessment.observed
+        yield from self._too_few_units(MIN_UNITS_FOR_ABSENCE)
         if not assessment.is_concurrent:
             yield from self._objections_to(["assignment"])
 
-        first = assessment.observed.first_entry
-        last = assessment.observed.last_entry
-        planned = assessment.observed.plan.canary_time if assessment.observed.plan else None
-        if first and last and last - first < (planned or MIN_CANARY_TIME):
-            length = duration(planned / timedelta(microseconds=1)) if planned else "a whole day"
-            yield from self._reasons_for("short_canary", length=length)
+        planned_time = observed.plan.canary_time if observed.plan else None
+        elapsed = observed.last_entry - observed.first_entry if observed.first_entry and observed.last_entry else None
+        if elapsed is not None and elapsed < (planned_time or MIN_CANARY_TIME):
+            length = duration(planned_time / timedelta(microseconds=1)) if planned_time else "a whole day"
+            yield from self._explain("short_canary", length=length)
 
-        suspects = [
-            f"{plain(metric.name)} ({change(assessment.row(metric))})"
-            for metric in assessment.deciding_metrics
-            if looks_worse(
-                compare(assessment.stats.metrics[metric.name].overall, metric, ComparisonCriteria(CANARY_HARM_LEVEL)),
-                metric,
-            )
-        ]
-        if suspects:
-            yield from self._reasons_for("suspect", changes=shortlist(suspects))
+        changes = []
+        for metric in assessment.deciding_metrics:
+            pair = assessment.stats.metrics[metric.name].overall
+            if looks_worse(compare(pair, metric, ComparisonCriteria(CANARY_HARM_LEVEL)), metric):
+                changes.append(f"{plain(metric.name)} ({change(assessment.row(metric))})")
+        if changes:
+            yield from self._explain("suspect", changes=shortlist(changes))
 
     def _after_halt(self, halt: EnrolmentHalt, reasons: Sequence[ReasonRow] = ()) -> CandidateAdvice:
         """Return what to do with a candidate that has neither won nor shown harm, and gets no new units."""
         if halt.may_resume:
-            return CandidateAdvice(self.stage.halted, [*self._reasons_for("interrupted", halt=halt.reason), *reasons])
+            return CandidateAdvice(self.policy.halted, [*self._explain("interrupted", halt=halt.reason), *reasons])
         return CandidateAdvice("keep_control", [*reasons_of(self.assessment, [halt.reason]), *reasons])
 
-    def _too_few(self, minimum: int) -> Iterator[ReasonRow]:
+    def _too_few_units(self, minimum: int) -> Iterator[ReasonRow]:
+        """Yield a reason to wait if the candidate has fewer than `minimum` units."""
         units = self.assessment.observed.units[self.assessment.names.candidate]
         if units < minimum:
             unit = unit_name(self.assessment.contract.assignment_unit)
-            yield from self._reasons_for("few_units", units=units, minimum=minimum, unit=unit)
+            yield from self._explain("few_units", units=units, minimum=minimum, unit=unit)
 
     def _objections_to(self, names: Sequence[ProofName]) -> list[ReasonRow]:
         """Return the objections of these proofs. Values that are far worse come first."""
@@ -299,9 +321,11 @@ class _Adviser:
         objections = (objection for proof in proofs for objection in proof.objections)
         return reasons_of(self.assessment, sorted(objections, key=lambda objection: objection.rule != "provisional"))
 
-    def _reasons_for(self, cause: str, **figures: object) -> list[ReasonRow]:
+    def _explain(self, cause: str, **figures: object) -> list[ReasonRow]:
+        """Return the reason for a key of `CAUSES`, with `figures` filled into its sentence."""
         return reasons_of(self.assessment, [ReleaseObjection(cause, self.assessment.names._asdict() | figures)])
 
     def _verdict_reasons(self, metrics: Iterable[Metric | RatioMetric]) -> list[ReasonRow]:
+        """Return a reason for each metric that names only its verdict, such as `worse`."""
         name = self.assessment.names.candidate
         return [ReasonRow(name, self.assessment.verdict(metric), metric.name) for metric in metrics]

@@ -25,43 +25,48 @@ class SampleSizeForecast:
     def ready_at(
         self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison
     ) -> datetime | None:
-        """Return when it will be known that a metric is within its margin."""
+        """Return when a metric should be shown to be within its margin.
+
+        That is one metric window after the last unit that it needs has entered. The final analysis needs fewer units
+        than the sequential test, so the planned end of the test may give an earlier time.
+        """
         # If later visits count, the variance falls at an unknown rate as units return, so no forecast is possible.
         if metric.window.grows:
             return None
 
         needed = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))
-        values = sum(sample.summary.count for sample in stats.overall if sample.summary)
-        waits_for_units = not comparison.has_enough or (needed or 0) > values
-        last_entry = self._last_entry(stats, needed) if waits_for_units else None
+        waits_for_units = not comparison.has_enough or (needed or 0) > _count_values(stats)
+        last_entry = self._time_of_last_entry(stats, needed) if waits_for_units else None
 
-        end = self.observed.planned_end
-        if end and metric.role != "other" and (last_entry is None or last_entry > end):
+        planned_end = self.observed.planned_end
+        if planned_end and metric.role != "other" and (last_entry is None or last_entry > planned_end):
             final_level = self.budget.deciding(metric.role, is_final=True)
-            for_final = self._last_entry(stats, self._values_needed(metric, stats, comparison, final_level))
-            if for_final and for_final <= end:
-                last_entry = end
+            needed_for_final = self._values_needed(metric, stats, comparison, final_level)
+            last_entry_for_final = self._time_of_last_entry(stats, needed_for_final)
+            if last_entry_for_final and last_entry_for_final <= planned_end:
+                last_entry = planned_end
         return last_entry + timedelta(microseconds=metric.window.minimum) if last_entry else None
 
     def units_needed(
         self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison
     ) -> int | None:
         """Return the total units of both variations that are needed to show that a metric is within its margin."""
-        values = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))
-        summaries = [sample.summary for sample in stats.overall if sample.summary]
-        return round(values / sum(summary.count for summary in summaries) * sum(self._units)) if values else None
+        needed = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))
+        if not needed:
+            return None
+        growth = needed / _count_values(stats)
+        return round(growth * sum(self._units))
 
     def time_to_gain(self, variation: str, missing: float) -> datetime | None:
-        """Return when a variation will have gained the `missing` units."""
-        candidate_stats = self.observed.candidates[self.names.candidate]
-        if (
-            not self.gains_units
-            or not candidate_stats.periods
-            or max(candidate_stats.calls.quiet_days) >= MAX_HOLIDAY.days
-        ):
+        """Return when a variation will have gained the `missing` units, at the current rate and the latest split.
+
+        Returns None if no units are entering, or if it would take more than a year.
+        """
+        stats = self.observed.candidates[self.names.candidate]
+        if not self.gains_units or not stats.periods or max(stats.calls.quiet_days) >= MAX_HOLIDAY.days:
             return None
 
-        latest = candidate_stats.periods[-1]  # assume that its split continues
+        latest = stats.periods[-1]  # assume that its split continues
         variation_units = latest.units if variation == self.names.candidate else latest.control_units
         share = variation_units / max(latest.units + latest.control_units, 1)
         per_day = share * sum(self.observed.per_day.get(name, 0) for name in self.names)
@@ -73,19 +78,21 @@ class SampleSizeForecast:
     def _units(self) -> ControlAndCandidate[int]:
         return self.observed.candidates[self.names.candidate].units
 
-    def _last_entry(self, stats: MetricStats, needed: int | None) -> datetime | None:
-        """Return when enough units will have entered to give a metric the `needed` number of values."""
-        known = stats.overall.control.value_share
-        values_per_unit = known * (1 if stats.new_customers_per_unit is None else stats.new_customers_per_unit)
-        if needed is None or not values_per_unit:
+    def _time_of_last_entry(self, stats: MetricStats, values_needed: int | None) -> datetime | None:
+        """Return when enough units will have entered to give a metric this number of values."""
+        value_share = stats.overall.control.value_share
+        values_per_unit = value_share * (1 if stats.new_customers_per_unit is None else stats.new_customers_per_unit)
+        if values_needed is None or not values_per_unit:
             return None
 
-        expected_values = (
-            sum(sample.summary.count for sample in stats.overall if sample.summary)
-            + stats.coverage.pending_units * known
-        )
-        share = self._units.candidate / sum(self._units)
-        return self.time_to_gain(self.names.candidate, max(needed - expected_values, 0) / values_per_unit * share)
+        pending_values = stats.coverage.pending_units * value_share
+        missing_values = max(values_needed - (_count_values(stats) + pending_values), 0)
+        missing_units = missing_values / values_per_unit
+        return self.time_to_gain(self.names.candidate, missing_units * self._candidate_share)
+
+    @property
+    def _candidate_share(self) -> float:
+        return self._units.candidate / sum(self._units)
 
     def _values_needed(
         self, metric: Metric | RatioMetric, stats: MetricStats, comparison: MetricComparison, level: ConfidenceLevel
@@ -101,16 +108,21 @@ class SampleSizeForecast:
         if stats.contrast < MIN_CONTRAST or stats.coverage.problem:
             return None
 
-        design = IntervalDesign(metric.kind, level, self._units.candidate / sum(self._units), candidate.variance)
-        allowed = (
-            comparison.absolute_margin - comparison.hidden_loss
-            if comparison.hidden_loss
-            else comparison.absolute_margin * stats.contrast
-        )
-        needed = units_to_show(control, allowed, design)
+        design = IntervalDesign(metric.kind, level, self._candidate_share, candidate.variance)
+        # Calls of other routes may hide harm, which leaves less of the margin for the interval.
+        if comparison.hidden_loss:
+            usable_margin = comparison.absolute_margin - comparison.hidden_loss
+        else:
+            usable_margin = comparison.absolute_margin * stats.contrast
+        needed = units_to_show(control, usable_margin, design)
         if needed is None or needed > control.count + candidate.count or comparison.effect is None:
             return needed
 
         favourable_bias = sum(missing.max_favourable_bias(metric.goal) for missing in comparison.missing_data)
         harm = favourable_bias - comparison.effect.absolute.towards(metric.goal).estimate
-        return units_to_show(control, allowed - max(harm, 0), design)
+        return units_to_show(control, usable_margin - max(harm, 0), design)
+
+
+def _count_values(stats: MetricStats) -> int:
+    """Return how many units of both variations have a value."""
+    return sum(sample.summary.count for sample in stats.overall if sample.summary)

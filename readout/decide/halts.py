@@ -28,10 +28,8 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
     if (days := min(calls.quiet_days)) >= ABANDONED_DAYS:
         return EnrolmentHalt(assessment.objection("idle_flag", days=days))
 
-    # A candidate that stops while other candidates are still tested was dropped.
-    was_dropped = any(
-        all(candidate_stats.calls.is_running) for candidate_stats in assessment.observed.candidates.values()
-    )
+    # If another candidate is still being tested, this candidate was dropped on purpose, and will not resume.
+    was_dropped = any(all(stats.calls.is_running) for stats in assessment.observed.candidates.values())
     for name, is_running, days in zip(assessment.names, calls.is_running, calls.quiet_days, strict=True):
         if is_running:
             continue
@@ -44,20 +42,22 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
 def awaits_values(assessment: CandidateAssessment) -> bool:
     """Return whether a comparison that gets no new units should still wait for data.
 
-    It waits if metric values are outstanding, or if events that workers have yet to read may satisfy `minimumDays`.
+    It waits about a day for metric windows that are still open. It waits a week for a source that has stopped, and for
+    events that workers have yet to read, if those may satisfy `minimumDays`.
     """
-    last = max((period.until for period in assessment.stats.periods if period.weight), default=None)
-    if last is None or assessment.observed.imported is not None:
+    last_entry = max((period.until for period in assessment.stats.periods if period.weight), default=None)
+    if last_entry is None or assessment.observed.imported is not None:
         return False
 
+    is_short_of_days = assessment.runs_until is not None
     for metric in assessment.deciding_metrics:
         stats = assessment.stats.metrics[metric.name]
-        coverage = stats.coverage
-        overdue = assessment.observed.as_of - last - timedelta(microseconds=metric.window.minimum)
-        may_reach_minimum_days = assessment.runs_until is not None and assessment.has_minimum_days(
-            stats.days + stats.unread_days
-        )
-        is_behind = coverage.has_open_gap or may_reach_minimum_days
-        if (coverage.pending_units and overdue < MAX_SOURCE_DELAY) or (is_behind and overdue < REPAIR_TIME):
+        last_window_end = last_entry + timedelta(microseconds=metric.window.minimum)
+        waited = assessment.observed.as_of - last_window_end
+        if stats.coverage.pending_units and waited < MAX_SOURCE_DELAY:
+            return True
+
+        may_reach_minimum_days = is_short_of_days and assessment.has_minimum_days(stats.days + stats.unread_days)
+        if (stats.coverage.has_open_gap or may_reach_minimum_days) and waited < REPAIR_TIME:
             return True
     return False

@@ -141,6 +141,7 @@ class _CompletenessCheck:
     is_candidate: bool
 
     def check_metric(self) -> Iterator[MissingData]:
+        """Yield each kind of data for the metric that this variation lacks significantly more often than the other."""
         yield from self._check_ids()
         if not self.sample.units or not self.reference.units:
             return
@@ -154,16 +155,18 @@ class _CompletenessCheck:
 
     def check_exposures(self, exposed: DataShares) -> Iterator[MissingData]:
         """Look for units that are outside the test because this variation did not publish their exposures."""
+        unexplained_gap = exposed.gap - self._shared_loss
         if exposed.gap > MAX_EXPOSURE_GAP:
             yield self._report("exposures", exposed, _UNBOUNDED)
-        elif (gap := exposed.gap - self._shared_loss) > 0:
-            yield self._report("exposures", exposed, self._bound_missing_units(gap / exposed.expected))
+        elif unexplained_gap > 0:
+            yield self._report("exposures", exposed, self._bound_missing_units(unexplained_gap / exposed.expected))
 
     def _check_ids(self) -> Iterator[MissingData]:
         """Look for assigned units that do not name the metric's unit, such as their customer."""
-        identified, units = zip(self.sample.identified, self.reference.identified, strict=True)
-        shares = DataShares(identified[0] / max(units[0], 1), identified[1] / max(units[1], 1))
-        if shares.gap > 0 and proportions_differ(identified, units, self.alpha):
+        with_id, units = self.sample.identified
+        reference_with_id, reference_units = self.reference.identified
+        shares = DataShares(with_id / max(units, 1), reference_with_id / max(reference_units, 1))
+        if shares.gap > 0 and proportions_differ([with_id, reference_with_id], [units, reference_units], self.alpha):
             yield self._report("ids", shares, self._bound_missing_units(shares.missing))
 
     def _check_values(self) -> Iterator[MissingData]:
@@ -173,24 +176,36 @@ class _CompletenessCheck:
         """
         values, units = _count_values_and_units(self.sample)
         reference_values, reference_units = _count_values_and_units(self.reference)
-        unit_counts = [units, reference_units]
 
         shares = DataShares(self.sample.value_share, self.reference.value_share)
         excused = 0 if self.is_candidate else self._extra_failures
         gap = shares.gap - excused - self._shared_loss
+        unit_counts = [units, reference_units]
         if gap > _ROUNDING_ERROR and proportions_differ([values, reference_values], unit_counts, self.alpha):
             missing = self._report("values", shares, self._bound_missing_units(gap / shares.expected))
             yield from self._allow_for_optional_values(missing)
+        elif self.is_candidate:
+            yield from self._check_outcomes()
+
+    def _check_outcomes(self) -> Iterator[MissingData]:
+        """Look for lost outcomes of the candidate that control's failed calls would hide.
+
+        For example, both variations lack 5% of their values. In control, the calls of those units failed. The
+        candidate's calls never fail, so it should have all its values.
+        """
+        control = self.reference
+        if control.value_share + control.unserved_share < COMPLETE_SHARE:  # control also lacks values without a failure
             return
 
-        # If control lacks values only after failed calls, a candidate that never fails should have all its values.
-        if self.is_candidate and self.reference.value_share + self.reference.unserved_share >= COMPLETE_SHARE:
-            avoided_failures = max(self.reference.unserved_share - self.sample.failed_share, 0)
-            shares = DataShares(self.sample.value_share, self.reference.value_share + avoided_failures)
-            expected_values = round(shares.expected * reference_units)
-            gap = shares.gap - self._shared_loss
-            if gap > _ROUNDING_ERROR and proportions_differ([values, expected_values], unit_counts, self.alpha):
-                yield self._report("outcomes", shares, self._bound_missing_units(gap / shares.expected))
+        avoided_failures = max(control.unserved_share - self.sample.failed_share, 0)
+        shares = DataShares(self.sample.value_share, control.value_share + avoided_failures)
+        gap = shares.gap - self._shared_loss
+
+        values, units = _count_values_and_units(self.sample)
+        _, control_units = _count_values_and_units(control)
+        expected_values = round(shares.expected * control_units)
+        if gap > _ROUNDING_ERROR and proportions_differ([values, expected_values], [units, control_units], self.alpha):
+            yield self._report("outcomes", shares, self._bound_missing_units(gap / shares.expected))
 
     def _check_events(self) -> Iterator[MissingData]:
         """Look for lost events of a metric that has a default value (`missing`).
@@ -205,8 +220,8 @@ class _CompletenessCheck:
 
         if not self.sample.units_with_rows:
             # If the events report harm, a variation without any events may simply have caused no harm.
-            is_result = self._reads_guardrail or (self.metric.goal == "decrease" and not self.is_candidate)
-            expects_events = self._should_report_every_unit or not is_result
+            may_be_harmless = self._reads_guardrail or (self.metric.goal == "decrease" and not self.is_candidate)
+            expects_events = self._should_report_every_unit or not may_be_harmless
             if expects_events and rates_differ(with_events, units, self.alpha):
                 yield self._report("events", shares, _UNBOUNDED)
             return
@@ -221,7 +236,10 @@ class _CompletenessCheck:
             yield self._report("reports", shares, _Bounds(up=gap * worst_value, down=0))
 
     def _check_fields(self) -> Iterator[MissingData]:
-        """Look for events without the metric's field. A sum with missing terms looks like a small sum."""
+        """Look for events without the metric's field. A sum with missing terms looks like a small sum.
+
+        Fields that control lacks because of failed calls are excused. A cost or a time is never optional.
+        """
         excused = (
             0 if self.is_candidate else max(self.sample.excused_field_share - self.reference.excused_field_share, 0)
         )
@@ -246,19 +264,21 @@ class _CompletenessCheck:
         """
         is_per_request = all(map(is_expected_per_request, self.metric.parts))
         expects_events = self._should_report_every_unit or not self._has_default_value
-        if not (
-            is_per_request and expects_events and self.sample.later_call_share and _has_event_per_call(self.reference)
-        ):
+        if not is_per_request or not expects_events:
+            return
+        if not self.sample.later_call_share or not _has_event_per_call(self.reference):
             return
 
         samples = (self.sample, self.reference)
-        shares = DataShares(*(1 - sample.missing_event_share / sample.later_call_share for sample in samples))
-        unreported = [round(sample.missing_event_share * sample.units_with_rows) for sample in samples]
         later_calls = [round(sample.later_call_share * sample.units_with_rows) for sample in samples]
+        without_event = [round(sample.missing_event_share * sample.units_with_rows) for sample in samples]
+        reported = DataShares(*(1 - sample.missing_event_share / sample.later_call_share for sample in samples))
 
         # A small gap is tolerated: if outcomes are slower, the end of the window cuts off a few more of them.
-        if shares.actual < EXPECTED_SHARE * shares.expected and proportions_differ(unreported, later_calls, self.alpha):
-            yield self._report("calls", shares, self._bound_missing_readings(self.sample.later_call_share * shares.gap))
+        is_large_gap = reported.actual < EXPECTED_SHARE * reported.expected
+        if is_large_gap and proportions_differ(without_event, later_calls, self.alpha):
+            missing_share = self.sample.later_call_share * reported.gap
+            yield self._report("calls", reported, self._bound_missing_readings(missing_share))
 
     def _check_amounts(self) -> Iterator[MissingData]:
         """Look for a cost or a time that is always 0. Gateways report 0 for a model that they have no price for."""
@@ -294,9 +314,10 @@ class _CompletenessCheck:
                     yield self._report(missing.kind, missing.shares, bounds)
 
     def _allow_for_optional_values(self, missing: MissingData) -> Iterator[MissingData]:
-        """Yield the missing data, with the kind `responses` if the value is optional.
+        """Yield the missing data: unchanged, or with the kind `responses` if the value is optional, like a rating.
 
-        Yield nothing if the candidate merely gets more responses, such as ratings from 12% of units instead of 8%.
+        Yield nothing if the candidate merely gets more responses than control, such as ratings from 12% of units
+        instead of 8%. That is still reported if nearly all of its units respond, or if the responses are expenses.
         """
         actual, expected = missing.shares
         rates = ControlAndCandidate(expected, actual) if self.is_candidate else ControlAndCandidate(actual, expected)
@@ -309,7 +330,11 @@ class _CompletenessCheck:
         return MissingData(kind, self.is_candidate, shares, bounds.up, bounds.down)
 
     def _bound_missing_units(self, missing_share: float) -> _Bounds:
-        """Return how far the variation's value moves if this share of its units have extreme values."""
+        """Return how far the variation's true value may be off if this share of its units lack a value.
+
+        The missing values are assumed to be extreme: 0 or 1 for a proportion, and three standard deviations away for a
+        mean. For example, with a rate of 80% and 10% missing, the true rate may be 2 points higher or 8 points lower.
+        """
         if self.sample.summary is None or self.reference.summary is None:
             return _UNBOUNDED
 
@@ -364,10 +389,14 @@ class _CompletenessCheck:
         if not _has_event_per_call(self.reference):
             return 0.0
 
-        loss = min(self.sample.missing_event_share, self.sample.extra_event_share)
+        # Random losses hit outcomes (missing events) and exposures (extra events) alike, so the smaller share counts.
+        visible_loss = min(self.sample.missing_event_share, self.sample.extra_event_share)
         reference_loss = min(self.reference.missing_event_share, self.reference.extra_event_share)
+
+        # Only units with a single request can vanish entirely.
         single_request_share = 1 - self.sample.later_call_share / self.reference.later_call_share
-        return max(min(reference_loss - loss, reference_loss * single_request_share), 0)
+        invisible_loss = min(reference_loss - visible_loss, reference_loss * single_request_share)
+        return max(invisible_loss, 0)
 
     @property
     def _should_report_every_unit(self) -> bool:
@@ -417,7 +446,7 @@ def _count_values_and_units(sample: MetricSample) -> tuple[int, int]:
 
 def _has_event_per_call(sample: MetricSample) -> bool:
     """Return whether units with several calls have about one event for each call."""
-    return (
-        sample.later_call_share > 0
-        and 1 - (sample.missing_event_share + sample.extra_event_share) / sample.later_call_share >= EXPECTED_SHARE
-    )
+    if sample.later_call_share <= 0:
+        return False
+    mismatched_share = (sample.missing_event_share + sample.extra_event_share) / sample.later_call_share
+    return 1 - mismatched_share >= EXPECTED_SHARE

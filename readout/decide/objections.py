@@ -21,7 +21,7 @@ class CauseWording(NamedTuple):
 _ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of ai_model_call."
 
 CAUSES: Final[Mapping[str, CauseWording]] = {
-    # Assignment
+    # Traffic split
     "ratio_mismatch": CauseWording(
         "split",
         "Sample ratio mismatch: {candidate} got {share:share} of {units:,} units since {since:moment} UTC, which "
@@ -43,7 +43,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "{control_share:rate} of {control}'s.",
         "Check the flag's targeting rules and its assignment unit.",
     ),
-    # Execution
+    # Model calls
     "incident": CauseWording("failures", "{summary}."),
     "outage": CauseWording(
         "failures",
@@ -107,7 +107,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "may hide a loss beyond the margin.",
         "Compare single calls with aggregate: each, or reduce the fallbacks.",
     ),
-    # Evidence: missing records
+    # Data quality: missing records
     "unaccounted": CauseWording(
         "accounted", "Some records are unaccounted for, so the figures may be wrong: run evidence verify."
     ),
@@ -128,7 +128,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "gap": CauseWording("gap", "Records were lost during {share:share} of the time: see the SQL view gaps."),
     "unused_column": CauseWording("import", "{text}"),
-    # Evidence: values that all variations lack
+    # Data quality: values that all variations lack
     "lost_field": CauseWording(
         "unfit", "No unit has had a value for {metrics} since {since:moment} UTC: was the field renamed?"
     ),
@@ -157,7 +157,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "ID {id!r}.",
     ),
     "uncovered": CauseWording("coverage", "The source of {metrics} covers only {share:share} of the units."),
-    # Evidence: values that one variation lacks
+    # Data quality: values that one variation lacks
     "lacks_events": CauseWording(
         "unfit", "No event for {metrics} has come from {variation}, unlike the other variation: is it still published?"
     ),
@@ -363,5 +363,6 @@ class ReleaseObjection:
 
 class _StyledFormatter(Formatter):
     def format_field(self, value: object, format_spec: str) -> str:
+        """Format a figure by a named style, as in `{since:moment}`, or else by Python's own format spec."""
         style = _STYLES.get(format_spec)
         return style(value) if style else format(value, format_spec)

@@ -16,8 +16,8 @@ def is_optional(metric: Metric | RatioMetric, rates: ControlAndCandidate[float])
     never optional. Nor is a cost or a time that at least 90% of the candidate's units have.
     """
     is_check = any(part.reads == "guardrail" for part in metric.parts)
-    is_billed = rates.candidate >= NEARLY_ALL_SHARE and any(map(is_expense, metric.parts))
-    return all(rates) and rates.control < EXPECTED_SHARE and not (is_check or is_billed)
+    is_required_expense = rates.candidate >= NEARLY_ALL_SHARE and any(map(is_expense, metric.parts))
+    return all(rates) and rates.control < EXPECTED_SHARE and not (is_check or is_required_expense)
 
 
 def response_rates(pair: SamplePair) -> ControlAndCandidate[float]:
@@ -29,7 +29,7 @@ def among_respondents(pair: SamplePair, metric: Metric | RatioMetric) -> SampleP
     """Drop the units without events (0/0) from a ratio of optional values, so that it is judged like a mean."""
     if not is_optional(metric, response_rates(pair)):
         return pair
-    return ControlAndCandidate(*map(_without_silent_units, pair))
+    return ControlAndCandidate(*map(_keep_respondents, pair))
 
 
 def _responding_share(sample: MetricSample) -> float:
@@ -39,7 +39,8 @@ def _responding_share(sample: MetricSample) -> float:
     return min(max(part.units_with_rows for part in sample.parts) / sample.units_with_rows, 1.0)
 
 
-def _without_silent_units(sample: MetricSample) -> MetricSample:
+def _keep_respondents(sample: MetricSample) -> MetricSample:
+    """Return a ratio's sample without the units that have no event. The value stays the same."""
     share = _responding_share(sample)
     if sample.summary is None or share == 1:
         return sample

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
+from datetime import datetime
 from typing import Final
 
 import msgspec
@@ -10,7 +11,7 @@ from contracts.flag_files import State
 from contracts.flags import ROUTE_DIMENSIONS, Contract
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.assessment import state_of
-from readout.decide.gate.first_step import describe_past
+from readout.decide.gate.first_step import describe_skipped_steps
 from readout.format import to_second
 from readout.observed import ObservedRelease
 from readout.result import (
@@ -27,11 +28,11 @@ _PART_NAMES: Final = {"model_route": "", "prompt_version": "prompt", "retrieval_
 
 
 def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
-    """Return the part of a readout that compares nothing."""
+    """Return the part of a readout that compares nothing. Its next step is `pause` while a severe signal is open."""
     now = to_microseconds(observed.as_of)
     state = contract.state_at(now) if contract.states else "ab"
     signals = [msgspec.convert({**asdict(signal), "recent": signal.holds}, SignalRow) for signal in observed.signals]
-    is_held = any(signal.holds and signal.severity == "severe" for signal in observed.signals)
+    has_severe_signal = any(signal.holds and signal.severity == "severe" for signal in observed.signals)
     return BaseReadout(
         flag_key=observed.flag_key,
         experiment_key=contract.experiment_key,
@@ -40,16 +41,16 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         units=observed.units,
         unit=contract.assignment_unit,
         signals=signals,
-        ladder=_ladder(contract, now),
+        ladder=_state_rows(contract, now),
         decision=_decision_details(contract),
         missing=_why_no_comparison(contract, observed, state),
-        proposal="pause" if is_held else None,
+        proposal="pause" if has_severe_signal else None,
         proposals={},
         state=state,
         question=STATE_POLICIES[state_of(contract, observed)].question,
-        next_step="pause" if is_held else None,
+        next_step="pause" if has_severe_signal else None,
         next_steps={},
-        notes=[*observed.notes, *describe_past(contract, observed)],
+        notes=[*observed.notes, *describe_skipped_steps(contract, observed)],
         gates=observed.gates,
         timeline=observed.timeline,
         experiments=observed.experiments,
@@ -58,7 +59,7 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         right_now=observed.right_now,
         rollbacks=observed.rollbacks,
         protection=observed.protection,
-        variations=[*_variations(contract, observed)],
+        variations=[*_variation_rows(contract, observed)],
     )
 
 
@@ -70,15 +71,18 @@ def tested_routes(contract: Contract, names: Sequence[str]) -> TestedRoutes:
     return TestedRoutes("model" if differing == ["model_route"] else "route", differing, routes)
 
 
-def _variations(contract: Contract, observed: ObservedRelease) -> Iterator[VariationRow]:
+def _variation_rows(contract: Contract, observed: ObservedRelease) -> Iterator[VariationRow]:
+    """Yield each variation with its planned share, its model, and the other parts in which the routes differ."""
     routes = tested_routes(contract, [*(observed.units or contract.variations)])
     for name, route in routes.variations.items():
-        shown = (part for part in route.parts if part == "model_route" or part in routes.differing)
-        runs = ", ".join(_describe_route_part(part, route.parts[part]) for part in shown)
-        yield VariationRow(name, runs, contract.allocation.get(name, 0.0) if contract.allocation else None)
+        shown_parts = [part for part in route.parts if part == "model_route" or part in routes.differing]
+        description = ", ".join(_describe_route_part(part, route.parts[part]) for part in shown_parts)
+        planned_share = contract.allocation.get(name, 0.0) if contract.allocation else None
+        yield VariationRow(name, description, planned_share)
 
 
 def _decision_details(contract: Contract) -> DecisionDetails:
+    """Return from the flag file who decides, by which date, and how to stop the candidate."""
     experiment = contract.experiment
     date = experiment.decision_date if experiment else None
     action = experiment.rollback_action if experiment else None
@@ -87,10 +91,11 @@ def _decision_details(contract: Contract) -> DecisionDetails:
     return DecisionDetails(contract.owner, date, stop=action.immediate, scoped=action.scoped)
 
 
-def _ladder(contract: Contract, now: int) -> list[StateRow]:
-    begun = sum(since <= now for _, since in contract.states)
+def _state_rows(contract: Contract, now: int) -> list[StateRow]:
+    """Return the flag file's states in order, marking the past states and the state at `now` (µs)."""
+    states_begun = sum(since <= now for _, since in contract.states)
     return [
-        StateRow(state, to_second(to_datetime(since)), current=number == begun, past=number < begun)
+        StateRow(state, to_second(to_datetime(since)), current=number == states_begun, past=number < states_begun)
         for number, (state, since) in enumerate(contract.states, 1)
     ]
 
@@ -109,19 +114,23 @@ def _why_no_comparison(contract: Contract, observed: ObservedRelease, state: Sta
 
 
 def _why_no_units(contract: Contract, observed: ObservedRelease, state: State | None) -> str:
+    """Say why no unit has entered: the test is over, has not begun, or has had no exposure that counts."""
     if state in {"decision", "cleanup"}:
         return f"The test is over: in the state {state}, new units are not compared."
     if state in {None, "offline"}:
-        later = [(name, to_datetime(since)) for name, since in contract.states if to_datetime(since) > observed.as_of]
-        if observed.plan:
-            return "The release has not begun."
-        if not later:
-            return "The experiment is offline; add a live state to the flag file to start it."
-        name, begins = later[0]
-        return f"The {'test' if name == 'ab' else 'experiment'} begins on {begins:%-d %B %Y}."
+        return "The release has not begun." if observed.plan else _describe_start(contract, observed.as_of)
     if observed.notes:
         return f"No unit counts in the state {state} yet."
     return "No exposures have come yet; see evidence status."
+
+
+def _describe_start(contract: Contract, now: datetime) -> str:
+    """Say when the next state of an offline experiment begins, or that the flag file has no later state."""
+    for state, since in contract.states:
+        begins = to_datetime(since)
+        if begins > now:
+            return f"The {'test' if state == 'ab' else 'experiment'} begins on {begins:%-d %B %Y}."
+    return "The experiment is offline; add a live state to the flag file to start it."
 
 
 def _describe_route_part(part: str, value: str) -> str:

@@ -11,7 +11,7 @@ from contracts.durations import DAY
 from contracts.flags import Contract, Metric, RatioMetric, Role
 from contracts.margins import DEFAULT_MARGIN, Margin
 from readout.decide.remedies import suggest_remedy
-from readout.observed import ObservedRelease, UnitUsage
+from readout.observed import MetricStats, ObservedRelease, UnitUsage
 from readout.statistics import ConfidenceLevel, ErrorBudget
 
 _MAX_UNITS: Final = 10**10  # more than any test gets
@@ -105,28 +105,40 @@ class SampleSizePlan:
 
 
 def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
-    """Return control's statistics and the rate of new units, from a running test."""
+    """Return control's statistics and the rate of new units, from a running test's first comparison."""
     summaries = {}
     yields = {}
     values = {}
     usage = {}
-    for candidate_stats in [*observed.candidates.values()][:1]:
-        for name, stats in candidate_stats.metrics.items():
-            control, candidate = stats.overall
-            if control.summary is None:
+    if first_candidate := next(iter(observed.candidates.values()), None):
+        for name, stats in first_candidate.metrics.items():
+            control, candidate = (sample.summary for sample in stats.overall)
+            if control is None:
                 continue
-            summaries[name] = control.summary
+            summaries[name] = control
+            yields[name] = _values_per_unit(stats, assigned_units=sum(first_candidate.units))
+            values[name] = control.count, candidate.count if candidate else 0
             usage[name] = stats.usage
-            values[name] = control.summary.count, candidate.summary.count if candidate.summary else 0
-            yields[name] = ValuesPerUnit(control.value_share, control.value_share)
-            if stats.new_customers_per_unit is not None:
-                yields[name] = ValuesPerUnit(
-                    control.value_share * stats.customers / max(sum(candidate_stats.units), 1),
-                    control.value_share * stats.new_customers_per_unit,
-                )
-    units_a_day = sum(observed.per_day.values()) or None
+
     return PlanningInputs(
-        summaries, observed.units, units_a_day, yields, values, observed.planned_end is not None, usage
+        summaries=summaries,
+        units=observed.units,
+        units_a_day=sum(observed.per_day.values()) or None,
+        yields=yields,
+        values=values,
+        has_planned_end=observed.planned_end is not None,
+        usage=usage,
+    )
+
+
+def _values_per_unit(stats: MetricStats, assigned_units: int) -> ValuesPerUnit:
+    """Return how many values an assigned unit gives. With ten users per customer, a metric per customer gets 0.1."""
+    value_share = stats.overall.control.value_share
+    if stats.new_customers_per_unit is None:
+        return ValuesPerUnit(so_far=value_share, lately=value_share)
+    return ValuesPerUnit(
+        so_far=value_share * stats.customers / max(assigned_units, 1),
+        lately=value_share * stats.new_customers_per_unit,
     )
 
 
@@ -150,53 +162,59 @@ def minimum_detectable_effect(control: SummaryStats, units: int, design: Interva
 
     This is the minimum detectable effect at a statistical power of about 50%.
     """
-    counts = round(units * (1 - design.share)), round(units * design.share)
-    control_summary = SummaryStats(max(counts[0], 2), control.value, control.variance)
-    candidate_summary = SummaryStats(
-        max(counts[1], 2), control.value, control.variance if design.variance is None else design.variance
+    control_units = max(round(units * (1 - design.share)), 2)  # a variance needs two values
+    candidate_units = max(round(units * design.share), 2)
+    candidate_variance = control.variance if design.variance is None else design.variance
+
+    squared_margins = squared_error_margins(
+        SummaryStats(control_units, control.value, control.variance),
+        SummaryStats(candidate_units, control.value, candidate_variance),
+        errors=design.level.critical_value(control_units + candidate_units),
+        rare=1.0 if design.kind == "proportion" else 0.0,
     )
-    errors = design.level.critical_value(control_summary.count + candidate_summary.count)
-    return math.sqrt(
-        sum(squared_error_margins(control_summary, candidate_summary, errors, rare=float(design.kind == "proportion")))
-    )
+    return math.sqrt(sum(squared_margins))
 
 
-def plan(contract: Contract, figures: PlanningInputs, change: Margin | None = None) -> SampleSizePlan:
+def plan(contract: Contract, inputs: PlanningInputs, change: Margin | None = None) -> SampleSizePlan:
     """Return the units and days that each metric needs to show `change`, or by default its margin.
 
     An absolute change applies only to proportions; other metrics keep their margin. The contract needs a control and
     another variation.
     """
-    shares = _shares(contract, figures)
-    metrics = tuple(_plan_metric(metric, contract, shares, figures, change) for metric in contract.all_metrics)
-    possible = [metric for metric in metrics if metric.units]
-    slowest = max(possible, key=lambda metric: (metric.days or 0, metric.units), default=None)
-    max_units = max((metric.units or 0 for metric in possible), default=0)
+    shares = _shares(contract, inputs)
+    metrics = tuple(_plan_metric(metric, contract, shares, inputs, change) for metric in contract.all_metrics)
+    feasible = [metric for metric in metrics if metric.units]
+    slowest = max(feasible, key=lambda metric: (metric.days or 0, metric.units), default=None)
+    max_units = max((metric.units or 0 for metric in feasible), default=0)
     minimum_units = math.ceil(max_units * min(shares.values())) if slowest else None
 
     return SampleSizePlan(
         flag_key=contract.flag_key,
-        units=sum(figures.units.get(name, 0) for name in shares),
-        units_a_day=figures.units_a_day,
+        units=sum(inputs.units.get(name, 0) for name in shares),
+        units_a_day=inputs.units_a_day,
         metrics=metrics,
         slowest=slowest.name if slowest else None,
         minimum_units=minimum_units,
-        bottleneck=_find_bottleneck(contract, metrics, figures, min(shares.values())),
+        bottleneck=_find_bottleneck(contract, metrics, inputs, min(shares.values())),
     )
 
 
 def _find_bottleneck(
-    contract: Contract, planned: Sequence[PlannedMetric], figures: PlanningInputs, smallest_share: float
+    contract: Contract, planned: Sequence[PlannedMetric], inputs: PlanningInputs, smallest_share: float
 ) -> Bottleneck | None:
+    """Return the primary or guardrail metric that takes longest; None if none of them has values to plan with."""
     deciding = {metric.name: metric for metric in contract.all_metrics if metric.role != "other"}
-    known = [row for row in planned if row.name in deciding and row.control is not None]
-    if not known:
+    rows = [row for row in planned if row.name in deciding and row.control is not None]
+    if not rows:
         return None
 
-    slowest = max(known, key=lambda row: (row.units is None, row.days or 0, row.units or 0))
-    minimum_units = math.ceil(max(row.units or 0 for row in known) * smallest_share) if slowest.units else None
+    # A row without units needs more than any test gets, so it is the slowest.
+    slowest = max(rows, key=lambda row: (row.units is None, row.days or 0, row.units or 0))
+    most_units = max(row.units or 0 for row in rows)
+    minimum_units = math.ceil(most_units * smallest_share) if slowest.units else None
+
     metric = deciding[slowest.name]
-    remedy = suggest_remedy(metric, figures.usage.get(metric.name, UnitUsage()))
+    remedy = suggest_remedy(metric, inputs.usage.get(metric.name, UnitUsage()))
     return Bottleneck(metric.name, metric.role, minimum_units, remedy)
 
 
@@ -204,49 +222,57 @@ def _plan_metric(
     metric: Metric | RatioMetric,
     contract: Contract,
     shares: Mapping[str, float],
-    figures: PlanningInputs,
+    inputs: PlanningInputs,
     change: Margin | None,
 ) -> PlannedMetric:
+    """Return the units and days that one metric needs, for the candidate with the smallest share of the traffic."""
     target = metric.margin or DEFAULT_MARGIN
     if change and (change.is_relative or metric.kind == "proportion"):
         target = change
-    summary = figures.summaries.get(metric.name)
-    control = contract.control or ""
-    if summary is None:
+    control = inputs.summaries.get(metric.name)
+    if control is None:
         return PlannedMetric(metric.name, metric.kind, metric.quantile, target)
-    smallest_share = min(share for name, share in shares.items() if name != control)  # the slowest candidate
-    pair_share = shares[control] + smallest_share
-    budget = ErrorBudget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract), figures.has_planned_end)
-    design = IntervalDesign(metric.kind, budget.deciding(metric.role), smallest_share / pair_share)
-    scale = abs(summary.value) if target.is_relative else 1.0
 
-    values = units_to_show(summary, target.amount * scale, design)
-    values_per_unit = figures.yields.get(metric.name, ValuesPerUnit(1, 1))
-    units = _units_for(values / pair_share, values_per_unit, sum(figures.units.values())) if values else None
-    days = (
-        math.ceil(units / figures.units_a_day + metric.window.minimum / DAY) if units and figures.units_a_day else None
+    control_name = contract.control or ""
+    candidate_share = min(share for name, share in shares.items() if name != control_name)
+    compared_share = shares[control_name] + candidate_share
+    budget = ErrorBudget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract), inputs.has_planned_end)
+    design = IntervalDesign(metric.kind, budget.deciding(metric.role), candidate_share / compared_share)
+    scale = abs(control.value) if target.is_relative else 1.0
+
+    units = None
+    if values_needed := units_to_show(control, target.amount * scale, design):
+        values_per_unit = inputs.yields.get(metric.name, ValuesPerUnit(so_far=1, lately=1))
+        units = _units_for(values_needed / compared_share, values_per_unit, sum(inputs.units.values()))
+
+    days = None
+    if units and inputs.units_a_day:
+        days = math.ceil(units / inputs.units_a_day + metric.window.minimum / DAY)
+
+    detectable_today = None
+    control_values, candidate_values = inputs.values.get(metric.name, (0, 0))
+    if scale and min(control_values, candidate_values) >= units_needed(metric.kind):
+        values = control_values + candidate_values
+        design_today = replace(design, share=candidate_values / values)
+        detectable_today = minimum_detectable_effect(control, values, design_today) / scale
+    return PlannedMetric(
+        metric.name, metric.kind, metric.quantile, target, control.value, units, days, detectable_today
     )
-
-    today = None
-    counts = figures.values.get(metric.name, (0, 0))
-    if min(counts) >= units_needed(metric.kind) and scale:
-        today = minimum_detectable_effect(summary, sum(counts), replace(design, share=counts[1] / sum(counts))) / scale
-    return PlannedMetric(metric.name, metric.kind, metric.quantile, target, summary.value, units, days, today)
 
 
 def _units_for(values: float, values_per_unit: ValuesPerUnit, units_so_far: int) -> int | None:
     """Return how many units are needed for this many values; None if new units give no values."""
-    lacking = values - units_so_far * values_per_unit.so_far
-    if lacking <= 0:
+    missing_values = values - units_so_far * values_per_unit.so_far
+    if missing_values <= 0:
         return math.ceil(values / values_per_unit.so_far)
-    return math.ceil(units_so_far + lacking / values_per_unit.lately) if values_per_unit.lately else None
+    return math.ceil(units_so_far + missing_values / values_per_unit.lately) if values_per_unit.lately else None
 
 
-def _shares(contract: Contract, figures: PlanningInputs) -> dict[str, float]:
+def _shares(contract: Contract, inputs: PlanningInputs) -> dict[str, float]:
     """Return each variation's share of the units: by the allocation if it includes control, or else equal shares."""
     shares = dict(contract.allocation)
     if contract.control not in shares or len(shares) == 1:
-        running = [name for name in contract.variations if figures.units.get(name) or name == contract.control]
+        running = [name for name in contract.variations if inputs.units.get(name) or name == contract.control]
         shares = dict.fromkeys(running if len(running) > 1 else contract.variations, 1.0)
-    whole = sum(shares.values())
-    return {name: share / whole for name, share in shares.items()}
+    total = sum(shares.values())
+    return {name: share / total for name, share in shares.items()}

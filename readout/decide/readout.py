@@ -45,24 +45,32 @@ def readout(observed: ObservedRelease) -> BaseReadout:
 
 
 def _readout(observed: ObservedRelease) -> BaseReadout:
-    contract = load_contract(observed.contract, f"{observed.flag_key}.yaml")
-    metrics = (
-        replace(metric, has_share_values=metric.name in observed.share_metrics)
-        if isinstance(metric, Metric)
-        else metric
-        for metric in contract.all_metrics
-    )
-    contract = replace(contract, variations=observed.routes or contract.variations, all_metrics=tuple(metrics))
+    """Return the readout without the progress of a release plan."""
+    contract = _tested_contract(observed)
     outline = build_outline(contract, observed)
-    if to_microseconds(observed.as_of) < contract.live_since and outline.missing:
-        return _before_traffic(outline, first_step(contract, observed))
+    is_before_live_state = to_microseconds(observed.as_of) < contract.live_since
+    if is_before_live_state and outline.missing:
+        return _with_first_step(outline, first_step(contract, observed))
     if outline.missing or contract.control is None:
         return outline
 
     return _with_comparisons(outline, assess(contract, observed, contract.control))
 
 
-def _before_traffic(outline: BaseReadout, first: FirstStep) -> BaseReadout:
+def _tested_contract(observed: ObservedRelease) -> Contract:
+    """Load the flag file, and add what was observed: the routes that were tested, and which metrics are shares."""
+    contract = load_contract(observed.contract, f"{observed.flag_key}.yaml")
+    metrics = tuple(
+        replace(metric, has_share_values=metric.name in observed.share_metrics)
+        if isinstance(metric, Metric)
+        else metric
+        for metric in contract.all_metrics
+    )
+    return replace(contract, variations=observed.routes or contract.variations, all_metrics=metrics)
+
+
+def _with_first_step(outline: BaseReadout, first: FirstStep) -> BaseReadout:
+    """Add the next step of a release that has not reached its first live state, if there is such a step."""
     if not first.reason:
         return outline
     next_step = most_urgent([outline.next_step, *first.steps.values()])
@@ -78,6 +86,10 @@ def _before_traffic(outline: BaseReadout, first: FirstStep) -> BaseReadout:
 
 
 def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAssessment]) -> FullReadout:
+    """Complete the outline with each candidate's metrics, proofs and next step.
+
+    The flag's own next step is the most urgent step of the candidates that still run.
+    """
     contract = assessments[0].contract
     observed = assessments[0].observed
     metrics = metrics_by_role(contract)
@@ -148,6 +160,11 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
 def _advise_exclusion(
     contract: Contract, harms: Sequence[HarmRow], next_steps: Mapping[str, NextStep | None]
 ) -> ExclusionAdvice | None:
-    harmed = (harm.exclusion for harm in harms if next_steps[harm.variation] == "exclude_segment")
-    segments: list[Exclusion] = [*dict.fromkeys(segment for segment in harmed if segment)]
-    return ExclusionAdvice(segments, exclusions_line([*contract.exclusions, *segments])) if segments else None
+    """Return the harmed segments and the line of the flag file that excludes them, for the step `exclude_segment`."""
+    segments: list[Exclusion] = []
+    for harm in harms:
+        if next_steps[harm.variation] == "exclude_segment" and harm.exclusion and harm.exclusion not in segments:
+            segments.append(harm.exclusion)
+    if not segments:
+        return None
+    return ExclusionAdvice(segments, exclusions_line([*contract.exclusions, *segments]))

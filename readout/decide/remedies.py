@@ -20,13 +20,14 @@ def suggest_remedy(metric: Metric | RatioMetric, usage: UnitUsage) -> str | None
     """Suggest changes to a metric's definition that would reduce the units it needs; None if no change would."""
     sentences = []
     if isinstance(metric, Metric):
-        sentences += [_mean_per_unit(metric, usage), _later_visits(metric, usage)]
+        sentences += [_suggest_mean_per_unit(metric, usage), _suggest_later_visits(metric, usage)]
     if metric.role == "guardrail":
         sentences.append("Twice its margin would need about a quarter of the units.")
     return " ".join(filter(None, sentences)) or None
 
 
-def _mean_per_unit(metric: Metric, usage: UnitUsage) -> str | None:
+def _suggest_mean_per_unit(metric: Metric, usage: UnitUsage) -> str | None:
+    """Suggest `aggregate: mean` for a cost or a time, if a few heavy users cause most of its variance."""
     if usage.unevenness < _MIN_UNEVENNESS or not is_expense(metric) or metric.missing is not None:
         return None
     advice = "Heavy users dominate this metric. With aggregate: mean, each unit has the same weight"
@@ -35,7 +36,8 @@ def _mean_per_unit(metric: Metric, usage: UnitUsage) -> str | None:
     return f"{advice}." if metric.per_call else None
 
 
-def _later_visits(metric: Metric, usage: UnitUsage) -> str | None:
+def _suggest_later_visits(metric: Metric, usage: UnitUsage) -> str | None:
+    """Suggest a longer window for an average, if its present window misses at least half of the requests."""
     is_average = metric.aggregate in {"mean", "last"} and not metric.quantile
     if not is_average or metric.minimum_window_us or metric.window_us >= _SUGGESTED_WINDOW:
         return None

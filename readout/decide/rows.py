@@ -1,4 +1,4 @@
-"""Turns verdicts into the rows of a readout. Numbers are rounded here, and nothing is decided from them."""
+"""Turns verdicts into the rows of a readout. Numbers are rounded here, after the verdicts are made."""
 
 from typing import Any
 
@@ -61,23 +61,35 @@ def metric_row(
 
 
 def _effect_fields(metric: Metric | RatioMetric, variation: str, verdict: MetricVerdict) -> dict[str, Any]:
-    """Return the fields of `EffectRow`."""
+    """Return the fields of `EffectRow`, which all rows of a metric share."""
     effect = verdict.comparison.effect
-    absolute = _figures(effect.absolute if effect else None)
-    relative = _figures(effect.relative if effect else None)
+    estimate, low, high = _round_interval(effect.absolute if effect else None)
+    relative, relative_low, relative_high = _round_interval(effect.relative if effect else None)
     return {
-        **{name: getattr(metric, name) for name in ("name", "role", "kind", "quantile", "goal", "measured_in")},
-        "variation": variation,
+        "name": metric.name,
+        "role": metric.role,
+        "kind": metric.kind,
+        "quantile": metric.quantile,
+        "goal": metric.goal,
+        "measured_in": metric.measured_in,
         "is_share": isinstance(metric, Metric) and metric.has_share_values,
+        "variation": variation,
         "control_value": _value(verdict.comparison.pair.control),
-        **dict(zip(("effect", "low", "high"), absolute, strict=True)),
-        **dict(zip(("relative", "relative_low", "relative_high"), relative, strict=True)),
+        "effect": estimate,
+        "low": low,
+        "high": high,
+        "relative": relative,
+        "relative_low": relative_low,
+        "relative_high": relative_high,
         "verdict": verdict.name,
     }
 
 
-def _figures(interval: ConfidenceInterval | None) -> list[float | None]:
-    return [*map(finite_or_none, (interval.estimate, interval.low, interval.high))] if interval else [None] * 3
+def _round_interval(interval: ConfidenceInterval | None) -> tuple[float | None, float | None, float | None]:
+    """Return the rounded estimate, lower limit and upper limit; None for each figure that is unknown or infinite."""
+    if interval is None:
+        return None, None, None
+    return finite_or_none(interval.estimate), finite_or_none(interval.low), finite_or_none(interval.high)
 
 
 def _value(sample: MetricSample) -> float | None:

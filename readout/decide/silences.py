@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
 from contracts.metric_traits import silence_counts_as_gap
-from readout.observed import MetricStats, SamplePair, SegmentSamples
+from readout.observed import MetricSample, MetricStats, SamplePair, SegmentSamples
 from unit_metrics.population.silences import has_stopped
 
 SilentSubgroup = SegmentSamples | str
@@ -16,25 +16,30 @@ SilentSubgroup = SegmentSamples | str
 
 
 def find_silence(metric: Metric | RatioMetric, stats: MetricStats) -> SilentSubgroup | None:
-    """Return the longest recent scope in which the candidate has no events, or else the first such segment."""
-    subgroups: list[tuple[SilentSubgroup, SamplePair]] = [*reversed([*stats.recent.items()])]
-    subgroups += [(segment, segment.pair) for segment in stats.segments]
+    """Return the longest span of recent days in which the candidate's events are missing, or else such a segment."""
+    longest_span_first = reversed([*stats.recent.items()])
+    segments = [(segment, segment.pair) for segment in stats.segments]
+    subgroups: list[tuple[SilentSubgroup, SamplePair]] = [*longest_span_first, *segments]
+
     for subgroup, pair in subgroups:
         for part, overall, in_subgroup in zip(metric.parts, _parts(stats.overall), _parts(pair), strict=False):
-            if _would_gain(part, overall) and _is_silent(overall, in_subgroup):
+            if _gains_from_lost_events(part, overall) and _is_silent(overall, in_subgroup):
                 return subgroup
     return None
 
 
 def _parts(pair: SamplePair) -> Iterator[SamplePair]:
-    """Yield the numerator and the denominator of a ratio, or else the metric itself."""
-    return map(ControlAndCandidate, *(sample.parts or [sample] for sample in pair))
+    """Yield the samples of a ratio's numerator and then of its denominator. Any other metric is its only part."""
+    control_parts = pair.control.parts or [pair.control]
+    candidate_parts = pair.candidate.parts or [pair.candidate]
+    for control, candidate in zip(control_parts, candidate_parts, strict=False):
+        yield ControlAndCandidate(control, candidate)
 
 
-def _would_gain(metric: Metric, overall: SamplePair) -> bool:
+def _gains_from_lost_events(metric: Metric, overall: SamplePair) -> bool:
     """Return whether lost events of the candidate would make this metric look better than it is."""
-    has_cleared = any(sample.units_with_zero for sample in overall)
-    return metric.missing is not None and silence_counts_as_gap(metric, has_cleared=has_cleared).candidate
+    reports_zeros = any(sample.units_with_zero for sample in overall)
+    return metric.missing is not None and silence_counts_as_gap(metric, has_cleared=reports_zeros).candidate
 
 
 def _is_silent(overall: SamplePair, subgroup: SamplePair) -> bool:
@@ -43,9 +48,13 @@ def _is_silent(overall: SamplePair, subgroup: SamplePair) -> bool:
     For example, control has events in 10% of the subgroup's units, and the candidate's overall rate is half of
     control's. Then 1,000 of the candidate's units in the subgroup should have 50 events.
     """
-    control_rate, candidate_rate, subgroup_rate = (
-        sample.units_with_rows / max(sample.units, 1) for sample in (*overall, subgroup.control)
-    )
-    if subgroup.candidate.units_with_rows or not control_rate:
+    if subgroup.candidate.units_with_rows or not _event_rate(overall.control):
         return False
-    return bool(has_stopped(subgroup.candidate.units * subgroup_rate * min(candidate_rate / control_rate, 1)))
+    rate_ratio = min(_event_rate(overall.candidate) / _event_rate(overall.control), 1)
+    expected_events = subgroup.candidate.units * _event_rate(subgroup.control) * rate_ratio
+    return bool(has_stopped(expected_events))
+
+
+def _event_rate(sample: MetricSample) -> float:
+    """Return the share of units that have an event."""
+    return sample.units_with_rows / max(sample.units, 1)

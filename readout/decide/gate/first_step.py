@@ -19,26 +19,30 @@ class FirstStep(NamedTuple):
 
 
 def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
-    """Stop traffic that comes too early. Otherwise, a candidate that has passed its gate gets internal traffic."""
+    """Return what to do before the first live state.
+
+    A candidate that has passed the offline gate gets internal traffic. A candidate that already has traffic is paused,
+    unless it has passed the gate since that traffic ended.
+    """
     passed_at = {result.variation: result.at for result in observed.gates if result.status == "passed"}
-    early = [
-        traffic
-        for traffic in observed.early_traffic
-        if traffic.is_recent and passed_at.get(traffic.variation, traffic.last) <= traffic.last
-    ]
-    if early:
+
+    def has_passed_since(traffic: EarlyTraffic) -> bool:
+        return traffic.variation in passed_at and passed_at[traffic.variation] > traffic.last
+
+    too_early = [traffic for traffic in observed.early_traffic if traffic.is_recent and not has_passed_since(traffic)]
+    if too_early:
         fix = "Stop that traffic in the flag service. If it is intended, add its state to the flag file."
-        return FirstStep({traffic.variation: "pause" for traffic in early}, " ".join([*map(_describe, early), fix]))
+        reason = " ".join([*map(_describe_early_traffic, too_early), fix])
+        return FirstStep({traffic.variation: "pause" for traffic in too_early}, reason)
 
     if contract.offline_gate and not observed.gates:
-        return FirstStep(
-            {}, f"The offline gate has no result yet: run evidence gate {contract.flag_key} FILE --record."
-        )
-    reasons = [f"{headline(result)}. {summary(result)}" for result in observed.gates]
-    return FirstStep(dict.fromkeys(passed_at, "start_internal"), " ".join(reasons))
+        reason = f"The offline gate has no result yet: run evidence gate {contract.flag_key} FILE --record."
+        return FirstStep({}, reason)
+    reason = " ".join(f"{headline(result)}. {summary(result)}" for result in observed.gates)
+    return FirstStep(dict.fromkeys(passed_at, "start_internal"), reason)
 
 
-def describe_past(contract: Contract, observed: ObservedRelease) -> Iterator[str]:
+def describe_skipped_steps(contract: Contract, observed: ObservedRelease) -> Iterator[str]:
     """Warn if a live release skipped the offline gate, or had traffic before its first live state.
 
     Such traffic is reported only if the flag file's first state is `offline`. Otherwise the test is assumed to have
@@ -47,14 +51,13 @@ def describe_past(contract: Contract, observed: ObservedRelease) -> Iterator[str
     if to_microseconds(observed.as_of) < contract.live_since:
         return
     if contract.states and contract.states[0][0] == "offline":
-        yield from map(_describe, observed.early_traffic)
+        yield from map(_describe_early_traffic, observed.early_traffic)
     if contract.offline_gate and not observed.gates:
         yield "The offline gate has no recorded result."
     yield from (f"{headline(result)}." for result in observed.gates if result.status != "passed")
 
 
-def _describe(traffic: EarlyTraffic) -> str:
-    exposures = f"{traffic.exposures:,} exposure{'s' * (traffic.exposures > 1)}"
-    return (
-        f"{traffic.variation} has had {exposures} before the first live state, the last on {moment(traffic.last)} UTC."
-    )
+def _describe_early_traffic(traffic: EarlyTraffic) -> str:
+    exposures = f"{traffic.exposures:,} {'exposures' if traffic.exposures > 1 else 'exposure'}"
+    last_time = moment(traffic.last)
+    return f"{traffic.variation} has had {exposures} before the first live state, the last on {last_time} UTC."

@@ -42,21 +42,33 @@ def confidence_limit(
     The `extreme` pair of values is added as one more case. To predict the limit for a larger evaluation, each real case
     is counted `copies` times.
     """
+    control, candidate = _bootstrap_means(pairs, extreme, copies)
+    with np.errstate(divide="ignore", invalid="ignore"):
+        absolute = candidate - control
+        relative = absolute / np.abs(control)
+    limits = np.quantile([absolute, relative], quantile, axis=1, method="nearest")
+    return MeanDifference(*limits.tolist())
+
+
+def _bootstrap_means(pairs: CasePairs, extreme: tuple[float, float], copies: float) -> npt.NDArray[np.float64]:
+    """Return two rows, control's means and the candidate's means, with a column for each draw of a Bayesian bootstrap.
+
+    A draw gives each case a random, exponentially distributed weight. Equal cases share one gamma-distributed weight.
+    """
     rng = np.random.default_rng(0)  # the same results always get the same verdict
     distinct, counts = np.unique(pairs, axis=0, return_counts=True)
-
-    order = np.argsort(-np.abs(distinct - pairs.mean(axis=0)).sum(axis=1), kind="stable")
-    exact, others = np.split(order, [_EXACT_PAIRS])
+    mean_weights = copies * counts
     terms = np.column_stack([distinct, np.ones(len(distinct))])  # the third column sums the weights
-    weights = copies * counts
+
+    distance_from_mean = np.abs(distinct - pairs.mean(axis=0)).sum(axis=1)
+    unusual, ordinary = np.split(np.argsort(-distance_from_mean, kind="stable"), [_EXACT_PAIRS])
 
     sums = np.outer(rng.standard_exponential(_DRAWS), [*extreme, 1])
-    sums += rng.standard_gamma(weights[exact], (_DRAWS, len(exact))) @ terms[exact]
-    if len(others):
-        weighted = terms[others].T * weights[others]
-        sums += rng.multivariate_normal(weighted.sum(axis=1), weighted @ terms[others], _DRAWS, check_valid="ignore")
+    sums += rng.standard_gamma(mean_weights[unusual], (_DRAWS, len(unusual))) @ terms[unusual]
+    if len(ordinary):  # their weighted sum is close to normal, which is much faster to draw
+        weighted = terms[ordinary].T * mean_weights[ordinary]
+        covariance = weighted @ terms[ordinary]
+        sums += rng.multivariate_normal(weighted.sum(axis=1), covariance, _DRAWS, check_valid="ignore")
 
-    control, candidate = sums.T[:2] / sums.T[2]
-    with np.errstate(divide="ignore", invalid="ignore"):
-        changes = [candidate - control, (candidate - control) / np.abs(control)]
-    return MeanDifference(*np.quantile(changes, quantile, axis=1, method="nearest").tolist())
+    control_sums, candidate_sums, weight_sums = sums.T
+    return np.array([control_sums / weight_sums, candidate_sums / weight_sums])

@@ -23,9 +23,10 @@ def judge(  # noqa: PLR0913 - all are parts of the result
     *,
     inputs: Mapping[str, GateInput] | None = None,
 ) -> GateResult:
-    """Judge a candidate. Raises SettingsError for a margin that would pass any candidate.
+    """Judge each score of a candidate against control. The gate is passed if all scores are within their margins.
 
-    All scores must pass (an intersection-union test), so no multiple-testing correction is needed.
+    Because all must pass (an intersection-union test), no multiple-testing correction is needed. Raises SettingsError
+    for a margin that would pass any candidate.
     """
     inputs = {name: inputs[name] for name in (control, candidate)} if inputs else {}
     has_only_errors = any(counts.errors == counts.rows for counts in inputs.values())
@@ -53,9 +54,12 @@ def judge(  # noqa: PLR0913 - all are parts of the result
 
 def is_current(result: GateResult, contract: Contract) -> bool:
     """Return whether the routes, the scores and their margins are unchanged since the result."""
-    shares = [row for row in result.scores if row.kind == "proportion" and (row.control_value or row.value)]
-    if any(row.allowed.problem_for_share(row.goal) for row in shares):  # version 0.4.0 accepted such margins
+    # Version 0.4.0 accepted margins that any candidate would pass. Its results with such a margin do not count.
+    proportions = [row for row in result.scores if row.kind == "proportion" and (row.control_value or row.value)]
+    if any(row.allowed.problem_for_share(row.goal) for row in proportions):
         return False
-    routes = {name: contract.variations[name].parts for name in (contract.control, result.variation) if name}
-    gate = {name: (score.goal, str(score.margin)) for name, score in contract.offline_gate.items()}
-    return result.routes == routes and gate == {row.name: (row.goal, row.margin) for row in result.scores}
+
+    current_routes = {name: contract.variations[name].parts for name in (contract.control, result.variation) if name}
+    current_scores = {name: (score.goal, str(score.margin)) for name, score in contract.offline_gate.items()}
+    judged_scores = {row.name: (row.goal, row.margin) for row in result.scores}
+    return result.routes == current_routes and judged_scores == current_scores

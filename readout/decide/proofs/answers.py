@@ -1,4 +1,4 @@
-"""Compares the shares of answers that were refused, filtered, truncated or empty. It is part of the execution proof."""
+"""Compares the shares of answers that were refused, filtered, truncated or empty. It is part of `model_calls`."""
 
 from collections.abc import Iterator
 
@@ -26,7 +26,10 @@ def unusable_metric(assessment: CandidateAssessment) -> Metric:
 
 
 def answer_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    """Yield an objection if more of the candidate's answers are unusable. It breaks the proof once that is certain."""
+    """Yield an objection if more of the candidate's answers are unusable. It breaks the proof once that is certain.
+
+    If the variations cannot be compared yet, only a difference of more than 10 points gives an objection.
+    """
     calls = assessment.stats.calls
     pair = calls.unusable.overall
     control, candidate = (sample.summary.value if sample.summary else 0.0 for sample in pair)
@@ -49,9 +52,10 @@ def answer_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
 
 
 def summarise_answers(assessment: CandidateAssessment) -> str:
-    """Give both shares of unusable answers; the text is empty unless both variations report their answers."""
+    """State each variation's share of unusable answers; the text is empty unless both report their answers."""
     control, candidate = (sample.summary for sample in assessment.stats.calls.unusable.overall)
     if control is None or candidate is None:
         return ""
-    of_control, of_candidate = (amount(summary.value, "proportion") for summary in (control, candidate))
-    return f" Refused, filtered, truncated or empty answers: {of_candidate} against {of_control}."
+    control_share = amount(control.value, "proportion")
+    candidate_share = amount(candidate.value, "proportion")
+    return f" Refused, filtered, truncated or empty answers: {candidate_share} against {control_share}."

@@ -1,4 +1,4 @@
-"""Evidence: each deciding metric's source covers the units compared, and no material share of records is missing."""
+"""The proof of data quality: each deciding metric's source covers the units, and hardly any records are missing."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -12,54 +12,50 @@ from readout.decide.objections import ReleaseObjection
 from readout.decide.optional_values import is_optional, response_rates
 from readout.decide.proofs.proof import Proof
 from readout.decide.rows import effect_row
-from readout.format import join_names, moment, plain, shortlist
+from readout.format import capitalize_first, join_names, moment, plain, shortlist
 from readout.observed import InfluentialUnit, metrics_by_role
 from readout.thresholds import MAX_LOST_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE, MAX_UNRELAYED_SHARE
 from signals.lost_values import WatchedField
 
 
-def prove_evidence(assessment: CandidateAssessment) -> Proof:
-    # Internal traffic shows whether every metric receives values.
-    metrics = (
-        metrics_by_role(assessment.contract) if assessment.observed.phase == "internal" else assessment.deciding_metrics
-    )
-
-    by_sentence: dict[str, ReleaseObjection] = {}  # metrics with the same fault share one objection
-    for metric in metrics:
-        fault = _verdict_objection(assessment, metric) or _coverage_objection(assessment, metric)
-        if fault := _field_objection(assessment, metric, fault) or fault:
-            shared = by_sentence.get(str(fault), fault)
-            by_sentence[str(fault)] = replace(shared, metrics=[*shared.metrics, metric.name])
-
-    objections = [*_unrelayed_records(assessment, metrics), *_missing_records(assessment), *by_sentence.values()]
+def prove_data_quality(assessment: CandidateAssessment) -> Proof:
+    """Check that few records are missing, and that each deciding metric has values for the compared units."""
+    is_internal = assessment.observed.phase == "internal"  # this state shows whether every metric receives values
+    metrics = metrics_by_role(assessment.contract) if is_internal else assessment.deciding_metrics
+    objections = [
+        *_relay_objections(assessment, metrics),
+        *_lost_record_objections(assessment),
+        *_metric_objections(assessment, metrics),
+    ]
     return Proof("evidence", _summarise(assessment, metrics), objections)
 
 
 def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
     """Say which metrics have had no event, and which units are left out because a source did not cover them."""
-    silent = []
+    without_events = []
     for metric in assessment.deciding_metrics:
         stats = assessment.stats.metrics[metric.name]
         reads_outcomes = isinstance(metric, Metric) and metric.reads == "outcome"
         has_only_defaults = all(sample.summary and not sample.units_with_rows for sample in stats.overall)
         if reads_outcomes and has_only_defaults and not stats.coverage.problem:
-            silent.append(plain(metric.name))
-    if silent:
-        yield f"No event has come for {shortlist(silent)}, which counts as 0. If that is wrong, check the event name."
+            without_events.append(plain(metric.name))
+    if without_events:
+        names = shortlist(without_events)
+        yield f"No event has come for {names}, which counts as 0. If that is wrong, check the event name."
 
-    by_gaps: dict[str, list[str]] = {}
+    metrics_by_gaps: dict[str, list[str]] = {}
     for name, stats in assessment.stats.metrics.items():
         if gaps := [f"{moment(since)} to {moment(until)}" for since, until in stats.coverage.gaps]:
-            by_gaps.setdefault(shortlist(gaps), []).append(plain(name))
-    for gaps_text, names in by_gaps.items():
+            metrics_by_gaps.setdefault(shortlist(gaps), []).append(plain(name))
+    for gaps_text, metric_names in metrics_by_gaps.items():
         yield (
-            f"Left out of {shortlist(names)} in all variations, because the source has no rows: "
+            f"Left out of {shortlist(metric_names)} in all variations, because the source has no rows: "
             f"units that entered from {gaps_text} UTC."
         )
 
 
 def describe_responses(assessment: CandidateAssessment) -> Iterator[str]:
-    """Give both response rates of the deciding metrics whose values are optional."""
+    """For each deciding metric with optional values, such as ratings, say how many units have a value."""
     names = assessment.names
     for metric in assessment.deciding_metrics:
         rates = response_rates(assessment.verdicts[metric.name].comparison.pair)
@@ -72,31 +68,57 @@ def describe_responses(assessment: CandidateAssessment) -> Iterator[str]:
 
 
 def describe_dominants(assessment: CandidateAssessment) -> Iterator[str]:
-    """Name the units and customers that change a verdict, unless the metric already has an objection."""
+    """Name each unit or customer that changes a metric's verdict, unless the metric already has an objection."""
     for metric in metrics_by_role(assessment.contract):
         dominant = assessment.verdicts[metric.name].dominant
-        if dominant and not (metric in assessment.deciding_metrics and _verdict_objection(assessment, metric)):
-            yield str(replace(_influence_objection(assessment, metric, dominant), metrics=[metric.name]))
+        if dominant is None:
+            continue
+        has_objection = metric in assessment.deciding_metrics and _verdict_objection(assessment, metric) is not None
+        if not has_objection:
+            objection = _influence_objection(assessment, metric, dominant)
+            yield str(replace(objection, metrics=[metric.name]))
 
 
 def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | RatioMetric]) -> str:
+    """Say how many units the metrics' sources cover, and how many records are missing."""
     covered = min((1 - _uncovered_share(assessment, metric) for metric in metrics), default=1)
-    refused = sum(assessment.refused) + assessment.observed.losses.unassigned + assessment.observed.losses.unrelayed
-    qualifier = "" if covered == 1 else "at least "
-    records = {0: "no record is", 1: "1 record is"}.get(refused, f"{refused:,} records are") + " missing"
-    if assessment.observed.losses.expired:
-        records = "a gap has lost records" + f", and {refused:,} more are missing" * bool(refused)
-    if assessment.observed.imported is not None:
-        records = {0: "no row was", 1: "1 row was"}.get(refused, f"{refused:,} rows were") + " skipped"
-    figure = f"Each metric's source covers {qualifier}{share(covered)} of the units; {records}."
+    coverage = share(covered) if covered == 1 else f"at least {share(covered)}"
+    text = f"Each metric's source covers {coverage} of the units; {_describe_missing_records(assessment)}."
     if unexposed := sum(assessment.unexposed):
-        figure += f" Units with outcomes before any exposure: {unexposed:,}."
-    return figure
+        text += f" Units with outcomes before any exposure: {unexposed:,}."
+    return text
 
 
-def _unrelayed_records(
+def _describe_missing_records(assessment: CandidateAssessment) -> str:
+    """Say how many records were refused or lost, or how many rows an import skipped."""
+    losses = assessment.observed.losses
+    missing = sum(assessment.refused) + losses.unassigned + losses.unrelayed
+    if assessment.observed.imported is not None:
+        return {0: "no row was skipped", 1: "1 row was skipped"}.get(missing, f"{missing:,} rows were skipped")
+    if losses.expired:
+        return f"a gap has lost records, and {missing:,} more are missing" if missing else "a gap has lost records"
+    return {0: "no record is missing", 1: "1 record is missing"}.get(missing, f"{missing:,} records are missing")
+
+
+def _metric_objections(
+    assessment: CandidateAssessment, metrics: Sequence[Metric | RatioMetric]
+) -> list[ReleaseObjection]:
+    """Return the objections to the metrics' data. Metrics with the same fault share one objection."""
+    by_sentence: dict[str, ReleaseObjection] = {}
+    for metric in metrics:
+        inferred = _verdict_objection(assessment, metric) or _coverage_objection(assessment, metric)
+        objection = _field_objection(assessment, metric, inferred) or inferred
+        if objection:
+            sentence = str(objection)
+            shared = by_sentence.get(sentence, objection)
+            by_sentence[sentence] = replace(shared, metrics=[*shared.metrics, metric.name])
+    return [*by_sentence.values()]
+
+
+def _relay_objections(
     assessment: CandidateAssessment, metrics: Sequence[Metric | RatioMetric]
 ) -> Iterator[ReleaseObjection]:
+    """Yield an objection if the relay has lost more than 1% of the exposures, or of a metric's records."""
     losses = assessment.observed.losses
     counts = []
     if losses.unrelayed_exposures > MAX_UNRELAYED_SHARE * sum(assessment.observed.units.values()):
@@ -107,13 +129,14 @@ def _unrelayed_records(
             counts.append(f"{lost:,} of the records for {plain(metric.name)}")
     if counts:
         # Harm may be an artefact of the loss, so it pauses the candidate instead of rolling it back.
-        looks_worse = any(
+        has_worse_metric = any(
             assessment.verdict(metric) == "worse" for metric in metrics if assessment.count_relay_losses(metric)
         )
-        yield assessment.objection("unrelayed", counts=join_names(counts), breaks=looks_worse)
+        yield assessment.objection("unrelayed", counts=join_names(counts), breaks=has_worse_metric)
 
 
-def _missing_records(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Yield objections to records that are unaccounted for, refused or lost in gaps, and to an import's unused data."""
     observed = assessment.observed
     losses = assessment.observed.losses
     if losses.unaccounted:
@@ -153,8 +176,8 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             return assessment.objection("only_yes", share=1 - known, breaks=True)
         case "shortfall" if verdict.missing_data:
             return _missing_data_objection(assessment, metric, verdict.missing_data)
-        case "stopped_source" if where := verdict.silence:
-            place = f"in the {where}" if isinstance(where, str) else f"for {where.attribute} {where.value}"
+        case "stopped_source" if silent := verdict.silence:
+            place = f"in the {silent}" if isinstance(silent, str) else f"for {silent.attribute} {silent.value}"
             return assessment.objection("silent_part", place=place, breaks=True)
         case "stopped_source" if stop := coverage.stop:
             other, name = assessment.names if stop.is_of_candidate else assessment.names[::-1]
@@ -167,19 +190,20 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
 
 
 def _field_objection(
-    assessment: CandidateAssessment, metric: Metric | RatioMetric, fault: ReleaseObjection | None
+    assessment: CandidateAssessment, metric: Metric | RatioMetric, inferred: ReleaseObjection | None
 ) -> ReleaseObjection | None:
-    """Return what workers saw of a field that lost its values: while that lasts, and in place of a guessed cause."""
-    rules = {
-        WatchedField(assessment.contract.flag_key, part.event, part.field or "").scope.rule for part in metric.parts
-    }
-    is_guessed = fault is not None and fault.cause in {"lost_field", "no_values", "lacks_values"}
+    """Return an objection that quotes the workers' signal about unreadable values in the metric's field.
+
+    An open signal always gives this objection. A signal that has ended gives it only in place of an `inferred`
+    objection to missing values, because the signal names the real cause.
+    """
+    flag_key = assessment.contract.flag_key
+    rules = {WatchedField(flag_key, part.event, part.field or "").scope.rule for part in metric.parts}
+    lacks_values = inferred is not None and inferred.cause in {"lost_field", "no_values", "lacks_values"}
     for signal in assessment.observed.signals:
-        if signal.rule in rules and (signal.holds or is_guessed):
-            text = signal.summary[0].upper() + signal.summary[1:]
-            return assessment.objection(
-                "unreadable_field", text=text, breaks=signal.holds or bool(fault and fault.breaks)
-            )
+        if signal.rule in rules and (signal.holds or lacks_values):
+            breaks = signal.holds or (inferred is not None and inferred.breaks)
+            return assessment.objection("unreadable_field", text=capitalize_first(signal.summary), breaks=breaks)
     return None
 
 
@@ -188,25 +212,27 @@ def _missing_data_objection(
 ) -> ReleaseObjection:
     """Return the objection to missing data. It names failures or refusals if they explain over half of the gap."""
     observed = assessment.observed
-    other, name = assessment.names if missing.is_of_candidate else assessment.names[::-1]
-    has, other_has = missing.shares
-    units = max(observed.units[name], 1)
-    failed = sum(observed.marks.get(mark, {}).get(name, 0) for mark in ("failed", "cancelled")) / units
+    other, variation = assessment.names if missing.is_of_candidate else assessment.names[::-1]
+    units = max(observed.units[variation], 1)
+    failed_units = sum(observed.marks.get(mark, {}).get(variation, 0) for mark in ("failed", "cancelled"))
+    failed_share = failed_units / units
+    refused_share = observed.losses.refused.get(variation, 0) / units
+    missing_share = 1 - missing.shares.actual
 
     cause = f"lacks_{missing.kind}"
-    if missing.kind == "values" and failed > (1 - has) / 2:
+    if missing.kind == "values" and failed_share > missing_share / 2:
         cause = "lacks_answers"
-    elif missing.kind == "values" and observed.losses.refused.get(name, 0) / units > (1 - has) / 2:
+    elif missing.kind == "values" and refused_share > missing_share / 2:
         cause = "lacks_records"
     return assessment.objection(
         cause,
-        variation=name,
+        variation=variation,
         other=other,
-        has=has,
-        other_has=other_has,
-        lacks=1 - has,
-        other_lacks=1 - other_has,
-        failed=failed,
+        has=missing.shares.actual,
+        other_has=missing.shares.expected,
+        lacks=missing_share,
+        other_lacks=1 - missing.shares.expected,
+        failed=failed_share,
         unit=metric.unit,
         breaks=missing.pauses_release,
     )
@@ -215,24 +241,25 @@ def _missing_data_objection(
 def _influence_objection(
     assessment: CandidateAssessment, metric: Metric | RatioMetric, dominant: InfluentialUnit
 ) -> ReleaseObjection:
-    without = assessment.judge_subgroup(metric, dominant.others, assessment.criteria(metric).level)
-    row = effect_row(metric, assessment.names.candidate, without)
+    """Return the objection that a metric's result rests on one unit or customer, with the effect on the others."""
+    others_verdict = assessment.judge_subgroup(metric, dominant.others, assessment.criteria(metric).level)
+    row = effect_row(metric, assessment.names.candidate, others_verdict)
     whole = f"a variation's {dominant.whole}"
     return assessment.objection("dominant", dominant=dominant, share=dominant.share, whole=whole, row=row)
 
 
 def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:
-    """Return an objection if a metric's source has not delivered for too many units."""
+    """Return an objection if a metric has no value yet, its source has stopped, or it covers too few units."""
     stats = assessment.stats.metrics[metric.name]
     if stats.overall.candidate.summary is None:
-        return _no_counted_value(assessment, metric)
+        return _no_value_objection(assessment, metric)
     if not stats.coverage.gaps:
         return None
 
     since, until = stats.coverage.gaps[-1]
     is_provisional = assessment.observed.phase != "ab"
-    delay = MAX_SOURCE_DELAY + timedelta(microseconds=metric.window.minimum if is_provisional else 0)
-    if stats.coverage.has_open_gap and until - since > delay:
+    tolerated_delay = MAX_SOURCE_DELAY + timedelta(microseconds=metric.window.minimum if is_provisional else 0)
+    if stats.coverage.has_open_gap and until - since > tolerated_delay:
         stray_id = stats.coverage.stray_id
         return assessment.objection("silent_source" if stray_id is None else "stray_rows", since=since, id=stray_id)
 
@@ -242,7 +269,7 @@ def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioM
     return None
 
 
-def _no_counted_value(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection:
+def _no_value_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection:
     """Return an objection that says whether a metric's values are still provisional, or have not arrived at all."""
     for provisional in assessment.observed.provisional:
         if provisional.name == metric.name and assessment.names.candidate in provisional.variations:
@@ -253,6 +280,7 @@ def _no_counted_value(assessment: CandidateAssessment, metric: Metric | RatioMet
 
 
 def _uncovered_share(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> float:
+    """Return the share of units that are left out of a metric, because its source delivered nothing for their time."""
     uncovered = assessment.stats.metrics[metric.name].coverage.uncovered_units
     covered = sum(sample.units for sample in assessment.verdicts[metric.name].comparison.pair)
     return uncovered / max(uncovered + covered, 1)

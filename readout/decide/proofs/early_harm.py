@@ -21,31 +21,40 @@ _AWAITS_VALUES: Final = frozenset({"interval", "too_few", "not_comparable"})
 
 
 def find_early_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Yield an objection for each metric that has no verdict yet, but whose provisional values are far worse."""
     for metric in _watched_metrics(assessment):
         verdict = assessment.verdicts[metric.name]
-        pair = assessment.stats.metrics[metric.name].provisional
+        provisional = assessment.stats.metrics[metric.name].provisional
         is_undecided = verdict.name in {"open", "too_few"} and verdict.cause in _AWAITS_VALUES
-        if is_undecided and pair and (objection := _objection(assessment, metric, pair)):
+        if is_undecided and provisional and (objection := _far_worse_objection(assessment, metric, provisional)):
             yield objection
 
 
 def _watched_metrics(assessment: CandidateAssessment) -> Iterator[Metric | RatioMetric]:
-    """Yield the deciding metrics. In `internal`, rules with `worseBy` are off, so their metrics are added."""
+    """Yield the metrics to check for early harm: the primary metric and the guardrails.
+
+    In the state `internal`, rollback rules with `worseBy` are off. Their metrics are then checked here instead, with
+    `worseBy` as the margin.
+    """
     yield from assessment.deciding_metrics
-    if assessment.observed.phase == "internal":
-        rules = (rule for rule in assessment.contract.rollback_rules.values() if isinstance(rule, ComparisonRule))
-        for name, margin in {rule.metric: rule.worse_by for rule in rules}.items():
-            if (metric := assessment.contract.metric(name)).role == "other":
-                yield replace(metric, margin=margin)
+    if assessment.observed.phase != "internal":
+        return
+
+    rules = assessment.contract.rollback_rules.values()
+    margins = {rule.metric: rule.worse_by for rule in rules if isinstance(rule, ComparisonRule)}
+    for name, margin in margins.items():
+        metric = assessment.contract.metric(name)
+        if metric.role == "other":
+            yield replace(metric, margin=margin)
 
 
-def _objection(
+def _far_worse_objection(
     assessment: CandidateAssessment, metric: Metric | RatioMetric, pair: SamplePair
 ) -> ReleaseObjection | None:
     """Return an objection if the whole interval is far worse.
 
-    The objection pauses the rollout only if the harm holds whatever is still to come. Otherwise it only prevents the
-    next step: successes may come later in the candidate, or the missing values may be the good ones.
+    The objection pauses the rollout only if no later event could undo the harm. Otherwise it only prevents the next
+    step: successes may come later in the candidate, or the missing values may be the good ones.
     """
     control, candidate = (sample.summary for sample in pair)
     if control is None or candidate is None:
@@ -53,10 +62,13 @@ def _objection(
 
     row = assessment.row(metric)
     far_loss = _far_loss(metric, control.value)
-    lenient = replace(metric, margin=Margin(far_loss, is_relative=False))
-    comparison = compare(pair, lenient, ComparisonCriteria(FAR_WORSE_LEVEL))
+    with_far_margin = replace(metric, margin=Margin(far_loss, is_relative=False))
+    comparison = compare(pair, with_far_margin, ComparisonCriteria(FAR_WORSE_LEVEL))
     is_valid = comparison.has_enough or is_percentage(row)  # the interval of a share holds for any number of units
-    if not is_valid or comparison.effect is None or comparison.effect.absolute.towards(metric.goal).high >= -far_loss:
+    if not is_valid or comparison.effect is None:
+        return None
+    best_case = comparison.effect.absolute.towards(metric.goal).high
+    if best_case >= -far_loss:
         return None
 
     return assessment.objection(

@@ -1,6 +1,8 @@
 """Finds harm that the overall result hides: in a segment, in recent traffic, or in a segment of recent traffic."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 from contracts.flags import Metric, RatioMetric
@@ -17,33 +19,38 @@ from readout.statistics import ConfidenceLevel
 
 
 class _JudgedSegment(NamedTuple):
-    """A segment with its verdict, over the whole test or in recent days."""
+    """A segment with its verdict on one metric."""
 
     segment: SegmentSamples
     verdict: MetricVerdict
-    days: str | None
+    span: str | None
+    """The recent traffic that was judged, such as `last 3 days`; None for the whole test."""
 
 
 def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    """Yield the objections about segments, and then the objections about recent traffic."""
+    """Yield the objections about segments, and then the objections about recent traffic.
+
+    Recent traffic is checked for the deciding metrics, for failed calls and for unusable answers, unless they are
+    already worse over the whole test.
+    """
     if assessment.observed.phase == "internal":
         return
 
-    recent = [
-        objection
-        for metric in assessment.deciding_metrics
-        if assessment.verdict(metric) != "worse"
-        for objection in _in_recent_traffic(assessment, metric, assessment.stats.metrics[metric.name])
-    ]
+    recent_objections: list[ReleaseObjection] = []
     for metric in assessment.deciding_metrics:
-        is_worse_lately = any(metric.name in objection.metrics for objection in recent)
-        yield from _in_segments(assessment, metric, is_worse_lately=is_worse_lately)
-    yield from recent
+        is_worse = assessment.verdict(metric) == "worse"
+        stats = assessment.stats.metrics[metric.name]
+        recent = None if is_worse else _recent_objection(assessment, metric, stats)
+        yield from _SegmentCheck(assessment, metric, is_worse, is_worse or recent is not None).objections()
+        if recent:
+            recent_objections.append(recent)
+    yield from recent_objections
 
     calls = assessment.stats.calls
     for rate, stats in ((UNANSWERED, calls.unanswered), (unusable_metric(assessment), calls.unusable)):
-        if judge(rate, MetricStats(stats.overall), _recent_criteria(assessment)).name != "worse":
-            yield from _in_recent_traffic(assessment, rate, stats)
+        is_worse = judge(rate, MetricStats(stats.overall), _recent_criteria(assessment)).name == "worse"
+        if not is_worse and (recent := _recent_objection(assessment, rate, stats)):
+            yield recent
 
 
 def harm_row(objection: ReleaseObjection) -> HarmRow | None:
@@ -64,64 +71,93 @@ def harm_row(objection: ReleaseObjection) -> HarmRow | None:
             return None
 
 
-def _in_segments(
-    assessment: CandidateAssessment, metric: Metric | RatioMetric, *, is_worse_lately: bool
-) -> Iterator[ReleaseObjection]:
-    """Yield at most one objection per segment.
+@dataclass(frozen=True)
+class _SegmentCheck:
+    """Looks for segments in which one metric is harmed, over the whole test and in recent traffic."""
 
-    Only a segment that is worse than the overall effect is named. Significant harm takes priority over likely harm, and
-    harm in the whole test over harm in its last days.
-    """
-    stats = assessment.stats.metrics[metric.name]
-    overall = compare(stats.overall, metric, assessment.criteria(metric))
-    budget = assessment.budget
-    is_worse = assessment.verdict(metric) == "worse"
-    is_worse_lately |= is_worse
+    assessment: CandidateAssessment
+    metric: Metric | RatioMetric
+    is_worse_overall: bool
+    is_worse_lately: bool
+    """Whether the metric is worse for all units, over the whole test or in recent traffic."""
 
-    def judge_segments(
-        segments: Sequence[SegmentSamples], level: ConfidenceLevel, days: str | None = None
-    ) -> list[_JudgedSegment]:
-        return [
-            _JudgedSegment(segment, assessment.judge_subgroup(metric, segment.pair, level), days)
-            for segment in segments
-        ]
+    def objections(self) -> Iterator[ReleaseObjection]:
+        """Yield at most one objection per segment.
 
-    recent_level = budget.recent(
-        sum(len(metric_stats.recent_segments) for metric_stats in assessment.stats.metrics.values())
-    )
-    lately = judge_segments(stats.recent_segments, recent_level, RECENT_SEGMENTS)
-    harmed = _find_harmed_segments(
-        judge_segments(stats.segments, budget.segments(assessment.segment_count)), is_worse_overall=is_worse
-    )
-    harmed += _find_harmed_segments(lately, is_worse_overall=is_worse_lately)
-
-    peers = (peer for peer in assessment.deciding_metrics if peer.role == metric.role)
-    comparisons = sum(len(assessment.stats.metrics[peer.name].segments) for peer in peers)
-    throughout = judge_segments(stats.segments, budget.segment_difference(metric.role, comparisons))
-    behind = [part.segment for part in throughout + lately if falls_behind(part.verdict.comparison, metric, overall)]
-    harmed = [part for part in harmed if part.segment in behind]
-
-    suspects = ([] if is_worse else throughout) + ([] if is_worse_lately else lately)
-    doubtful = [part for part in suspects if _is_doubtful(part.verdict, metric, overall)]
-
-    reported = set()
-    for cause, parts in (("segment", harmed), ("doubtful_segment", doubtful)):
-        for segment, verdict, days in parts:
-            if (segment.attribute, segment.value) not in reported:
+        Significant harm takes priority over likely harm, and harm in the whole test over harm in its last days.
+        """
+        reported = set()
+        for cause, judged_segments in (("segment", self._harmed()), ("doubtful_segment", self._doubtful())):
+            for segment, verdict, span in judged_segments:
+                if (segment.attribute, segment.value) in reported:
+                    continue
                 reported.add((segment.attribute, segment.value))
-                yield assessment.objection(
+                yield self.assessment.objection(
                     cause,
-                    [metric.name],
+                    [self.metric.name],
                     attribute=segment.attribute,
                     value=segment.value,
                     exclusion=segment.exclusion,
-                    when=f" in the {days}" if days else "",
-                    row=effect_row(metric, assessment.names.candidate, verdict),
+                    when=f" in the {span}" if span else "",
+                    row=effect_row(self.metric, self.assessment.names.candidate, verdict),
                     breaks=cause == "segment",
                 )
 
+    def _harmed(self) -> list[_JudgedSegment]:
+        """Return the segments that are significantly worse than control, and also worse than the overall effect."""
+        strict_level = self.assessment.budget.segments(self.assessment.segment_count)
+        in_whole_test = self._judge(self._stats.segments, strict_level)
+        harmed = _find_harmed_segments(in_whole_test, is_worse_overall=self.is_worse_overall)
+        harmed += _find_harmed_segments(self._in_recent_traffic, is_worse_overall=self.is_worse_lately)
 
-def _find_harmed_segments(parts: Sequence[_JudgedSegment], *, is_worse_overall: bool) -> list[_JudgedSegment]:
+        behind_overall = [
+            judged.segment
+            for judged in (*self._leniently_judged, *self._in_recent_traffic)
+            if falls_behind(judged.verdict.comparison, self.metric, self._overall)
+        ]
+        return [judged for judged in harmed if judged.segment in behind_overall]
+
+    def _doubtful(self) -> list[_JudgedSegment]:
+        """Return the segments that are probably harmed, except in a time in which all units are worse anyway."""
+        suspects = []
+        if not self.is_worse_overall:
+            suspects += self._leniently_judged
+        if not self.is_worse_lately:
+            suspects += self._in_recent_traffic
+        return [judged for judged in suspects if _is_doubtful(judged.verdict, self.metric, self._overall)]
+
+    @cached_property
+    def _leniently_judged(self) -> list[_JudgedSegment]:
+        """The segments over the whole test, at the level for telling a segment's effect from the overall effect."""
+        assessment = self.assessment
+        same_role = [metric for metric in assessment.deciding_metrics if metric.role == self.metric.role]
+        comparisons = sum(len(assessment.stats.metrics[metric.name].segments) for metric in same_role)
+        return self._judge(self._stats.segments, assessment.budget.segment_difference(self.metric.role, comparisons))
+
+    @cached_property
+    def _in_recent_traffic(self) -> list[_JudgedSegment]:
+        """The segments with their verdicts on the traffic of the last days."""
+        comparisons = sum(len(stats.recent_segments) for stats in self.assessment.stats.metrics.values())
+        return self._judge(self._stats.recent_segments, self.assessment.budget.recent(comparisons), RECENT_SEGMENTS)
+
+    @cached_property
+    def _overall(self) -> MetricComparison:
+        return compare(self._stats.overall, self.metric, self.assessment.criteria(self.metric))
+
+    @property
+    def _stats(self) -> MetricStats:
+        return self.assessment.stats.metrics[self.metric.name]
+
+    def _judge(
+        self, segments: Sequence[SegmentSamples], level: ConfidenceLevel, span: str | None = None
+    ) -> list[_JudgedSegment]:
+        return [
+            _JudgedSegment(segment, self.assessment.judge_subgroup(self.metric, segment.pair, level), span)
+            for segment in segments
+        ]
+
+
+def _find_harmed_segments(segments: Sequence[_JudgedSegment], *, is_worse_overall: bool) -> list[_JudgedSegment]:
     """Return the segments in which a metric is worse.
 
     If the metric is also worse overall, a segment is blamed only if the harm is confined to it: the largest segment of
@@ -130,35 +166,38 @@ def _find_harmed_segments(parts: Sequence[_JudgedSegment], *, is_worse_overall: 
     """
 
     def is_confined(attribute: str) -> bool:
-        verdicts = (part.verdict.name for part in parts if part.segment.attribute == attribute)
+        verdicts = (judged.verdict.name for judged in segments if judged.segment.attribute == attribute)
         return next((verdict for verdict in verdicts if verdict != "worse"), None) in GOOD_VERDICTS
 
-    worse = [part for part in parts if part.verdict.name == "worse"]
-    return [part for part in worse if not is_worse_overall or is_confined(part.segment.attribute)]
+    worse = [judged for judged in segments if judged.verdict.name == "worse"]
+    return [judged for judged in worse if not is_worse_overall or is_confined(judged.segment.attribute)]
 
 
-def _in_recent_traffic(
+def _recent_objection(
     assessment: CandidateAssessment, metric: Metric | RatioMetric, stats: MetricStats
-) -> Iterator[ReleaseObjection]:
-    """Yield at most one objection, for the shortest span of recent days in which the metric shows harm."""
+) -> ReleaseObjection | None:
+    """Return an objection for the shortest span of recent days that shows harm, or else that shows likely harm."""
     if stats.coverage.problem or assessment.subgroup_context.is_guessed:
-        return
+        return None
 
     criteria = _recent_criteria(assessment)
     overall = compare(stats.overall, metric, criteria)
-    verdicts = {days: judge(metric, MetricStats(pair), criteria) for days, pair in stats.recent.items()}
-    worse = [days for days, verdict in verdicts.items() if verdict.name == "worse"]
-    doubtful = [days for days, verdict in verdicts.items() if _is_doubtful(verdict, metric, overall)]
-    if days := next(iter(worse or doubtful), None):
-        row = effect_row(metric, assessment.names.candidate, verdicts[days])
-        cause = "recent" if worse else "doubtful_recent"
-        yield assessment.objection(cause, [metric.name], value=days, row=row, breaks=bool(worse))
+    verdicts = {span: judge(metric, MetricStats(pair), criteria) for span, pair in stats.recent.items()}
+    worse_spans = [span for span, verdict in verdicts.items() if verdict.name == "worse"]
+    doubtful_spans = [span for span, verdict in verdicts.items() if _is_doubtful(verdict, metric, overall)]
+    if not worse_spans and not doubtful_spans:
+        return None
+
+    shortest = (worse_spans or doubtful_spans)[0]
+    row = effect_row(metric, assessment.names.candidate, verdicts[shortest])
+    cause = "recent" if worse_spans else "doubtful_recent"
+    return assessment.objection(cause, [metric.name], value=shortest, row=row, breaks=bool(worse_spans))
 
 
 def _recent_criteria(assessment: CandidateAssessment) -> ComparisonCriteria:
-    return ComparisonCriteria(
-        assessment.budget.recent(len(assessment.deciding_metrics) + 1)
-    )  # the extra comparison is the failure rate
+    """Return the criteria for recent traffic. The deciding metrics and the failure rate share their error rate."""
+    comparisons = len(assessment.deciding_metrics) + 1
+    return ComparisonCriteria(assessment.budget.recent(comparisons))
 
 
 def _is_doubtful(verdict: MetricVerdict, metric: Metric | RatioMetric, overall: MetricComparison) -> bool:

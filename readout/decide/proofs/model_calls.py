@@ -1,4 +1,4 @@
-"""Execution: the candidate's route really ran, and answered."""
+"""The proof of model calls: the candidate's route really ran, and answered."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -13,7 +13,7 @@ from readout.decide.proofs.answers import answer_objections, summarise_answers
 from readout.decide.proofs.proof import Proof, share_metric
 from readout.format import join_names
 from readout.observed import FAILURE_RATE, MetricSample
-from readout.statistics import mean_bounds
+from readout.statistics import single_mean_bounds
 from readout.thresholds import (
     DEAD_ROUTE_SHARE,
     FAILURE_RATE_MARGIN,
@@ -26,7 +26,11 @@ from readout.thresholds import (
 UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(FAILURE_RATE_MARGIN, is_relative=False))
 
 
-def prove_execution(assessment: CandidateAssessment) -> Proof:
+def prove_model_calls(assessment: CandidateAssessment) -> Proof:
+    """Check that the candidate's requests were answered, and that its own route answered them.
+
+    Dilution by other routes is reported only if there is no other objection, since that would be its cause.
+    """
     objections = [
         *_incident_objections(assessment),
         *_outage_objections(assessment),
@@ -57,7 +61,7 @@ def with_one_failure_rate(proofs: Sequence[Proof]) -> list[Proof]:
 
 
 def _incident_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    """Yield the signals about failed requests that are open, or whose rollback is in effect."""
+    """Yield an objection for each signal about failed requests that is open, or whose rollback is in effect."""
     rolled_back = {rollback.signal_id for rollback in assessment.observed.rollbacks}
     for signal in assessment.observed.signals:
         is_about_failures = signal.subject == FAILURE_RATE and signal.variation == assessment.names.candidate
@@ -66,28 +70,31 @@ def _incident_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObj
 
 
 def _summarise(assessment: CandidateAssessment) -> str:
+    """Say which route ran, and how many requests failed, were retried or got an unusable answer."""
     calls = assessment.stats.calls
     names = assessment.names
     control, candidate = calls.unanswered.overall
-    figure = _summarise_route(assessment)
+    text = _summarise_route(assessment)
 
     if candidate.summary and _reports_calls(assessment):
-        figure += f"; {amount(_value(candidate), 'proportion')} of its requests failed or were cancelled"
-        figure += f", against {amount(_value(control), 'proportion')} in {names.control}" if control.summary else ""
+        text += f"; {amount(_share_or_zero(candidate), 'proportion')} of its requests failed or were cancelled"
+        text += (
+            f", against {amount(_share_or_zero(control), 'proportion')} in {names.control}" if control.summary else ""
+        )
     if any(calls.retried):
-        of_control, of_candidate = (amount(rate, "proportion") for rate in calls.retried)
-        figure += f". Failed attempts that were retried: {of_candidate} against {of_control}"
-    return f"{figure}.{summarise_answers(assessment)}"
+        control_rate, candidate_rate = (amount(rate, "proportion") for rate in calls.retried)
+        text += f". Failed attempts that were retried: {candidate_rate} against {control_rate}"
+    return f"{text}.{summarise_answers(assessment)}"
 
 
 def _reports_calls(assessment: CandidateAssessment) -> bool:
     """Return whether exposures say what ran, or that it failed. Otherwise a failure rate of 0% would be a guess."""
     calls = assessment.stats.calls
-    return calls.unknown_route_share < 1 or any(map(_value, calls.unanswered.overall))
+    return calls.unknown_route_share < 1 or any(map(_share_or_zero, calls.unanswered.overall))
 
 
 def _summarise_route(assessment: CandidateAssessment) -> str:
-    """Say what was seen to run, and what is unchecked."""
+    """Say which share of the candidate's calls ran its route, or why that could not be checked."""
     calls = assessment.stats.calls
     names = assessment.names
     difference = calls.difference
@@ -99,12 +106,13 @@ def _summarise_route(assessment: CandidateAssessment) -> str:
         parts = join_names(difference.unchecked)
         return f"The route is unchecked in {parts}, which no exposure of {names.candidate} reports"
 
-    figure = f"{share(calls.own_route_share)} of {names.candidate}'s calls ran its route"
+    text = f"{share(calls.own_route_share)} of {names.candidate}'s calls ran its route"
     if difference.new_models:
-        figure += f" ({join_names(f'{model} in {share(ran)}' for model, ran in difference.new_models.items())})"
+        models = [f"{model} in {share(answer_share)}" for model, answer_share in difference.new_models.items()]
+        text += f" ({join_names(models)})"
     if calls.unknown_route_share:
-        figure += f", unchecked for the {share(calls.unknown_route_share)} that do not say what ran"
-    return figure
+        text += f", unchecked for the {share(calls.unknown_route_share)} that do not say what ran"
+    return text
 
 
 def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -116,13 +124,13 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
     if not assessment.is_comparable:
         return
 
-    usual = max(_value(calls.unanswered.overall.control), _value(calls.latest_unanswered.control))
-    if _lower_limit(assessment, calls.latest_unanswered.candidate) > usual + OUTAGE_SHARE:
+    usual_rate = max(_share_or_zero(calls.unanswered.overall.control), _share_or_zero(calls.latest_unanswered.control))
+    if _lower_limit(assessment, calls.latest_unanswered.candidate) > usual_rate + OUTAGE_SHARE:
         yield assessment.objection(
-            "outage", share=_value(calls.latest_unanswered.candidate), control_share=usual, breaks=True
+            "outage", share=_share_or_zero(calls.latest_unanswered.candidate), control_share=usual_rate, breaks=True
         )
     if calls.own_route_share >= MIN_OWN_ROUTE_SHARE and _falls_back_lately(assessment):
-        yield assessment.objection("falls_back", share=_value(calls.latest_fallbacks), breaks=True)
+        yield assessment.objection("falls_back", share=_share_or_zero(calls.latest_fallbacks), breaks=True)
 
 
 def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -131,69 +139,76 @@ def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
     The check is repeated without each dominant unit, because one customer or bot may inflate control's failure rate.
     """
     stats = assessment.stats.calls.unanswered
-    for dominant, pair in [(None, stats.overall), *((dominant, dominant.others) for dominant in stats.dominant_units)]:
-        control, candidate = map(_value, pair)
+    without_dominants = [(dominant, dominant.others) for dominant in stats.dominant_units]
+    for left_out, pair in [(None, stats.overall), *without_dominants]:
+        control_rate, candidate_rate = map(_share_or_zero, pair)
         if assessment.is_comparable:
             is_worse = compare(pair, UNANSWERED, ComparisonCriteria(assessment.budget.calls())).finding == "worse"
-            is_suspect = candidate - control > FAILURE_RATE_MARGIN
+            is_suspect = candidate_rate - control_rate > FAILURE_RATE_MARGIN
         else:
             is_worse = False
-            is_suspect = candidate > OUTAGE_SHARE
+            is_suspect = candidate_rate > OUTAGE_SHARE
+        if not is_worse and not is_suspect:
+            continue
 
-        if is_worse or is_suspect:
-            cause = "fails"
-            if pair.control.summary:
-                cause = "fails_more_without" if dominant else "fails_more"
-            yield assessment.objection(
-                cause, share=candidate, control_share=control, dominant=dominant, breaks=is_worse
-            )
-            return
+        cause = "fails"
+        if pair.control.summary:
+            cause = "fails_more_without" if left_out else "fails_more"
+        yield assessment.objection(
+            cause, share=candidate_rate, control_share=control_rate, dominant=left_out, breaks=is_worse
+        )
+        return
 
 
 def _route_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Yield at most one objection if a variation mostly ran another route than the flag file names."""
     calls = assessment.stats.calls
-    names = assessment.names
-    fallbacks = _value(calls.rates.get("fallback"))
-    replaced_share = max(fallbacks, calls.control_route_share)
-    drifted = assessment.observed.marks.get("route_drift", {}).get(names.control, 0)
-    control_drift = drifted / max(assessment.observed.units[names.control], 1)
+    control = assessment.names.control
+    drifted_units = assessment.observed.marks.get("route_drift", {}).get(control, 0)
+    control_drift_share = drifted_units / max(assessment.observed.units[control], 1)
 
     if not assessment.stats.units.candidate:
         yield assessment.objection("no_exposure")
-    elif calls.own_route_share < MIN_OWN_ROUTE_SHARE and replaced_share > MIN_OWN_ROUTE_SHARE / 2:
-        yield assessment.objection(
-            "mostly_fallbacks" if fallbacks >= calls.control_route_share else "mostly_control",
-            own=calls.own_route_share,
-            share=replaced_share,
-            breaks=calls.own_route_share < DEAD_ROUTE_SHARE
-            and assessment.stats.units.candidate >= MIN_UNITS_FOR_ABSENCE,
-        )
     elif calls.own_route_share < MIN_OWN_ROUTE_SHARE:
-        yield assessment.objection("other_route", variation=names.candidate, share=1 - calls.own_route_share)
+        yield _replaced_route_objection(assessment)
     elif models := _models_that_never_ran(assessment):
         yield assessment.objection("never_ran", models=join_names(models))
-    elif control_drift > 1 - MIN_OWN_ROUTE_SHARE:
-        yield assessment.objection("other_route", variation=names.control, share=control_drift)
+    elif control_drift_share > 1 - MIN_OWN_ROUTE_SHARE:
+        yield assessment.objection("other_route", variation=control, share=control_drift_share)
     elif calls.recent_own_route_share < MIN_OWN_ROUTE_SHARE and not _falls_back_lately(assessment):
         yield assessment.objection("other_route_lately", own=calls.recent_own_route_share)
 
 
-def _models_that_never_ran(assessment: CandidateAssessment) -> list[str]:
-    """Return all new models if none of them ran, or else the route's main model if it never ran.
+def _replaced_route_objection(assessment: CandidateAssessment) -> ReleaseObjection:
+    """Return the objection that says what ran instead of the candidate's route: a fallback, control's, or another."""
+    calls = assessment.stats.calls
+    fallback_share = _share_or_zero(calls.rates.get("fallback"))
+    replaced_share = max(fallback_share, calls.control_route_share)
+    if replaced_share <= MIN_OWN_ROUTE_SHARE / 2:  # neither explains much
+        return assessment.objection(
+            "other_route", variation=assessment.names.candidate, share=1 - calls.own_route_share
+        )
 
-    Other models that never ran may be aliases or backup models.
+    cause = "mostly_fallbacks" if fallback_share >= calls.control_route_share else "mostly_control"
+    is_dead = calls.own_route_share < DEAD_ROUTE_SHARE and assessment.stats.units.candidate >= MIN_UNITS_FOR_ABSENCE
+    return assessment.objection(cause, own=calls.own_route_share, share=replaced_share, breaks=is_dead)
+
+
+def _models_that_never_ran(assessment: CandidateAssessment) -> list[str]:
+    """Return the models that only the candidate lists, if none of them ever ran.
+
+    If some of them ran, only the route's main model is required. The others may be aliases or backup models.
     """
-    shares = assessment.stats.calls.difference.new_models
-    unseen = [model for model, ran in shares.items() if not ran]
-    if len(unseen) == len(shares):
-        return unseen
-    return [
-        model for model in unseen if model == assessment.contract.variations[assessment.names.candidate].model_route
-    ]
+    answer_shares = assessment.stats.calls.difference.new_models
+    never_ran = [model for model, answer_share in answer_shares.items() if not answer_share]
+    if len(never_ran) == len(answer_shares):
+        return never_ran
+    main_model = assessment.contract.variations[assessment.names.candidate].model_route
+    return [model for model in never_ran if model == main_model]
 
 
 def _dilution_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    """Yield the metrics whose non-inferiority cannot be shown, because the variations ran too similar routes."""
+    """Yield an objection for each metric that stays open because both variations too often ran the same route."""
     for metric in filter(has_margin, assessment.deciding_metrics):
         if assessment.verdicts[metric.name].cause == "diluted":
             contrast = max(assessment.stats.metrics[metric.name].contrast, 0)
@@ -214,13 +229,13 @@ def _falls_back_lately(assessment: CandidateAssessment) -> bool:
 
 def _lower_limit(assessment: CandidateAssessment, sample: MetricSample) -> float:
     """Return the lower confidence limit of a share of recent calls."""
-    if sample.summary is None or sample.summary.count < 2:  # noqa: PLR2004 - no variance
+    summary = sample.summary
+    if summary is None or summary.count < 2:  # noqa: PLR2004 - no variance
         return 0.0
-    bounds, _ = mean_bounds(
-        sample.summary, sample.summary, assessment.budget.recent(1).critical_value(sample.summary.count), rare=1
-    )
+    standard_errors = assessment.budget.recent(metrics=1).critical_value(summary.count)
+    bounds = single_mean_bounds(summary, standard_errors, rare=1)
     return bounds.value - bounds.down
 
 
-def _value(sample: MetricSample | None) -> float:
+def _share_or_zero(sample: MetricSample | None) -> float:
     return sample.summary.value if sample and sample.summary else 0.0

@@ -14,7 +14,7 @@ class Proof:
     """One proof for one candidate."""
 
     name: ProofName
-    figure: str
+    summary: str
     """The summary that is shown if there is no objection."""
     objections: Sequence[ReleaseObjection]
     is_complete: bool = True
@@ -31,8 +31,10 @@ class Proof:
 
     @property
     def text(self) -> str:
+        """The two most serious objections, or the summary if there is no objection."""
         worst_first = sorted(self.objections, key=lambda objection: not objection.breaks)
-        return " ".join([*dict.fromkeys(map(str, worst_first))][:2]) or self.figure
+        distinct_sentences = [*dict.fromkeys(map(str, worst_first))]
+        return " ".join(distinct_sentences[:2]) or self.summary
 
 
 def share_metric(name: str, margin: Margin | None = None) -> Metric:

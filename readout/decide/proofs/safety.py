@@ -28,7 +28,7 @@ from readout.decide.proofs.early_harm import find_early_harm
 from readout.decide.proofs.hidden_harm import find_hidden_harm
 from readout.decide.proofs.proof import Proof, share_metric
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample, MetricStats, ObservedSignal, SamplePair
-from readout.statistics import mean_bounds, quantile_bounds
+from readout.statistics import ConfidenceLevel, ErrorBounds, quantile_bounds, single_mean_bounds
 from signals.lost_values import RULE_PREFIX
 
 
@@ -42,6 +42,7 @@ class _Threshold(NamedTuple):
 
 
 def prove_safety(assessment: CandidateAssessment) -> Proof:
+    """Check for rollback signals, exceeded thresholds, early harm, and harm in segments or in recent traffic."""
     objections = [
         *_signal_objections(assessment),
         *_threshold_objections(assessment),
@@ -52,7 +53,7 @@ def prove_safety(assessment: CandidateAssessment) -> Proof:
     return Proof("control", _summarise(assessment, is_complete=is_complete), objections, is_complete)
 
 
-def holds(signal: ObservedSignal, variation: str) -> bool:
+def _blocks(signal: ObservedSignal, variation: str) -> bool:
     """Return whether a signal keeps a variation from being expanded."""
     return signal.holds and signal.variation in {variation, None}
 
@@ -60,22 +61,16 @@ def holds(signal: ObservedSignal, variation: str) -> bool:
 def _summarise(assessment: CandidateAssessment, *, is_complete: bool) -> str:
     """Say what was compared and showed no harm."""
     # Data quality reports the warnings about lost values, and would contradict "no signal".
-    has_warning = any(holds(signal, assessment.names.candidate) for signal in assessment.observed.signals)
+    has_warning = any(_blocks(signal, assessment.names.candidate) for signal in assessment.observed.signals)
     signals = "No rollback rule has fired" if has_warning else "No signal is open"
     if not is_complete:
         why = "too few values count" if assessment.is_comparable else "the variations are not comparable yet"
         return f"{signals}. Segments and recent traffic are not compared, because {why}."
 
     places = []
-    segments = {
-        (segment.attribute, segment.value)
-        for metric in assessment.deciding_metrics
-        for stats in [assessment.stats.metrics[metric.name]]
-        for segment in (*stats.segments, *stats.recent_segments)
-        if _has_enough(segment.pair, metric)
-    }
-    if len(segments) > 1:
-        places.append(f"in {len(segments)} segments")
+    segment_count = _count_compared_segments(assessment)
+    if segment_count > 1:
+        places.append(f"in {segment_count} segments")
     if _is_compared(assessment, lambda stats: stats.recent.values()):
         when = "" if all(assessment.stats.calls.is_running) else " in which both variations ran"
         places.append(f"in the last 1, 3 and 7 days{when}")
@@ -86,12 +81,23 @@ def _summarise(assessment: CandidateAssessment, *, is_complete: bool) -> str:
     return f"{signals}, and no harm shows {' or '.join(places)}."
 
 
-def _is_compared(assessment: CandidateAssessment, pairs_of: Callable[[MetricStats], Iterable[SamplePair]]) -> bool:
-    """Return whether any of these samples of any deciding metric is large enough to show harm."""
+def _count_compared_segments(assessment: CandidateAssessment) -> int:
+    """Return how many segments have enough values of any deciding metric to show harm."""
+    segments = set()
+    for metric in assessment.deciding_metrics:
+        stats = assessment.stats.metrics[metric.name]
+        for segment in (*stats.segments, *stats.recent_segments):
+            if _has_enough(segment.pair, metric):
+                segments.add((segment.attribute, segment.value))
+    return len(segments)
+
+
+def _is_compared(assessment: CandidateAssessment, select_pairs: Callable[[MetricStats], Iterable[SamplePair]]) -> bool:
+    """Return whether any deciding metric has enough values to show harm, in any of the selected samples."""
     return assessment.is_comparable and any(
         _has_enough(pair, metric)
         for metric in assessment.deciding_metrics
-        for pair in pairs_of(assessment.stats.metrics[metric.name])
+        for pair in select_pairs(assessment.stats.metrics[metric.name])
     )
 
 
@@ -100,38 +106,29 @@ def _has_enough(pair: SamplePair, metric: Metric | RatioMetric) -> bool:
 
 
 def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Yield objections for the signals that block the candidate: severe issues, fired rules and missing telemetry."""
     name = assessment.names.candidate
-    signals = [signal for signal in assessment.observed.signals if holds(signal, name)]
+    signals = [signal for signal in assessment.observed.signals if _blocks(signal, name)]
     if issues := [signal for signal in signals if signal.is_severe_issue]:
         cause = "severe_issue" if len(issues) == 1 else "severe_issues"
         yield assessment.objection(cause, count=len(issues), id=issues[0].id[:8], breaks=True)
     if any(signal.severity == "severe" and not signal.is_severe_issue for signal in signals):
         yield assessment.objection("rule_fired", breaks=True)
     warnings = [signal for signal in signals if signal.severity != "severe"]
-    if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):  # data quality has the others
+    # The proof of data quality reports the warnings about lost values. All other warnings are about telemetry.
+    if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):
         yield assessment.objection("telemetry")
 
 
 def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    """Yield the rules whose threshold the candidate exceeds over the whole phase, beyond sampling error."""
-    thresholds = {name: _threshold(assessment, rule) for name, rule in assessment.contract.rollback_rules.items()}
-    level = assessment.budget.calls(sum(threshold is not None for threshold in thresholds.values()))
-    for rule, threshold in thresholds.items():
-        sample = threshold.sample if threshold else None
-        if (
-            threshold is None
-            or sample is None
-            or sample.summary is None
-            or not has_enough_values(sample, threshold.metric)
-        ):
+    """Yield an objection for each rule whose threshold is exceeded over the whole phase, beyond sampling error."""
+    rules = assessment.contract.rollback_rules
+    thresholds = {name: threshold for name, rule in rules.items() if (threshold := _threshold(assessment, rule))}
+    level = assessment.budget.calls(len(thresholds))
+    for rule_name, threshold in thresholds.items():
+        bounds = _error_bounds(threshold, level)
+        if bounds is None:
             continue
-
-        errors = level.critical_value(sample.summary.count)
-        bounds, _ = mean_bounds(
-            sample.summary, sample.summary, errors, rare=float(threshold.metric.kind == "proportion")
-        )
-        if sample.quantile_limits:
-            bounds = quantile_bounds(sample.quantile_limits, errors)
 
         if threshold.above is not None and bounds.value - bounds.down > threshold.above:
             side = "above"
@@ -141,11 +138,13 @@ def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseOb
             limit = threshold.below
         else:
             continue
-        kind = "proportion" if threshold.metric.name in assessment.observed.share_metrics else threshold.metric.kind
+
+        metric = threshold.metric
+        kind = "proportion" if metric.name in assessment.observed.share_metrics else metric.kind
         yield assessment.objection(
             "threshold",
-            [threshold.metric.name],
-            value=rule,
+            [metric.name],
+            value=rule_name,
             amount=amount(bounds.value, kind),
             side=side,
             threshold=amount(limit, kind),
@@ -153,7 +152,21 @@ def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseOb
         )
 
 
+def _error_bounds(threshold: _Threshold, level: ConfidenceLevel) -> ErrorBounds | None:
+    """Return the candidate's value of a threshold's metric with its error bounds; None if it has too few values."""
+    sample = threshold.sample
+    if sample is None or sample.summary is None or not has_enough_values(sample, threshold.metric):
+        return None
+
+    standard_errors = level.critical_value(sample.summary.count)
+    if sample.quantile_limits:
+        return quantile_bounds(sample.quantile_limits, standard_errors)
+    rare_event_size = 1.0 if threshold.metric.kind == "proportion" else 0.0
+    return single_mean_bounds(sample.summary, standard_errors, rare_event_size)
+
+
 def _threshold(assessment: CandidateAssessment, rule: RollbackRule) -> _Threshold | None:
+    """Return the fixed threshold of a rule with the candidate's sample; None for a rule that has no such threshold."""
     rates = assessment.stats.calls.rates
     match rule:
         case FallbackRule():

@@ -1,4 +1,4 @@
-"""Assignment: the units that are compared are split as declared, and alike at entry."""
+"""The proof of the traffic split: the compared units are split as declared, and alike at entry."""
 
 from collections.abc import Iterator, Sequence
 
@@ -12,15 +12,25 @@ from readout.statistics import BALANCE_LEVEL, SPLIT_LEVEL, rates_differ, split_p
 from readout.thresholds import MAX_CANARY_EXCESS, MAX_MOVED_SHARE, MAX_UNDECLARED_TIME, MAX_UNDECLARED_WEIGHT
 
 
-def prove_assignment(assessment: CandidateAssessment) -> Proof:
+def prove_traffic_split(assessment: CandidateAssessment) -> Proof:
+    """Check for a sample ratio mismatch, and for attributes that differ between the variations at entry.
+
+    The proof is incomplete if neither could be checked, or if a ramp has moved many units to the other variation.
+    """
     objections = [*_split_objections(assessment), *_balance_objections(assessment)]
-    ramp = _describe_ramp(assessment)
+    ramp_warning = _describe_ramp(assessment)
     is_checked = _is_split_checked(assessment) or assessment.stats.imbalance is not None
-    return Proof("assignment", _summarise(assessment) + ramp, objections, is_complete=is_checked and not ramp)
+    return Proof(
+        "assignment", _summarise(assessment) + ramp_warning, objections, is_complete=is_checked and not ramp_warning
+    )
 
 
 def find_ratio_mismatch(periods: Sequence[PeriodRow]) -> PeriodRow | None:
-    """Return the largest period with an undeclared split, unless such periods are too short to matter."""
+    """Return the largest period whose split matches no declared allocation, unless such periods hardly matter.
+
+    They matter if the current period is one of them and is over a day old, if they have over 10% of the weight, or if
+    the variations never got units at the same time.
+    """
     undeclared = [period for period in periods if period.is_declared is False]
     if not undeclared:
         return None
@@ -34,21 +44,22 @@ def find_ratio_mismatch(periods: Sequence[PeriodRow]) -> PeriodRow | None:
 
 
 def _summarise(assessment: CandidateAssessment) -> str:
+    """Say how many units each variation has, and how their split compares with the declared allocation."""
     periods = [period for period in assessment.stats.periods if period.weight]
     units = assessment.stats.units
-    figure = f"{units.control:,} against {units.candidate:,} units"
+    text = f"{units.control:,} against {units.candidate:,} units"
     if len(periods) > 1:
-        figure += f" in {len(periods)} periods"
+        text += f" in {len(periods)} periods"
 
     if not _is_split_checked(assessment):
-        figure += "; the split is unchecked without an allocation"
+        text += "; the split is unchecked without an allocation"
     elif assessment.observed.phase != "ab":
-        figure += f"; {assessment.names.candidate} is not far above its declared share"
+        text += f"; {assessment.names.candidate} is not far above its declared share"
     elif any(period.is_declared is False for period in periods):
-        figure += "; a short period with an undeclared split does not count for a win"
+        text += "; a short period with an undeclared split does not count for a win"
     else:
-        figure += ", split as declared"
-    return f"{figure}. No attribute is imbalanced." if assessment.stats.imbalance else f"{figure}."
+        text += ", split as declared"
+    return f"{text}. No attribute is imbalanced." if assessment.stats.imbalance else f"{text}."
 
 
 def _is_split_checked(assessment: CandidateAssessment) -> bool:
@@ -64,15 +75,18 @@ def _describe_ramp(assessment: CandidateAssessment) -> str:
     The moves make the variations more alike. They can hide a gain but not fake one, so they hold no winner back.
     """
     moved = assessment.stats.moved
-    side = moved.index(max(moved))
-    source = assessment.names[side]
-    units = max(assessment.observed.units[source], 1)
-    if (max(moved) - min(moved)) / units <= MAX_MOVED_SHARE or not rates_differ(moved, [1, 1]):
+    source, target = assessment.names if moved.control >= moved.candidate else assessment.names[::-1]
+    source_units = max(assessment.observed.units[source], 1)
+    excess_share = (max(moved) - min(moved)) / source_units
+    is_one_sided = rates_differ(moved, units=[1, 1])  # against equally many moves in both directions
+    if excess_share <= MAX_MOVED_SHARE or not is_one_sided:
         return ""
+
+    unit = unit_name(assessment.contract.assignment_unit)
     return (
-        f" A change of the split has moved {max(moved):,} returning {unit_name(assessment.contract.assignment_unit)} "
-        f"({share(max(moved) / units)}) from {source} to {assessment.names[1 - side]}. They still count for {source}, "
-        "so differences look smaller than they are. To measure them in full, let the state ab begin at that change."
+        f" A change of the split has moved {max(moved):,} returning {unit} ({share(max(moved) / source_units)}) from "
+        f"{source} to {target}. They still count for {source}, so differences look smaller than they are. To measure "
+        "them in full, let the state ab begin at that change."
     )
 
 
@@ -86,7 +100,8 @@ def _oversized_canary(assessment: CandidateAssessment) -> ReleaseObjection | Non
     if split is None or not control_share or not candidate_share:
         return None
 
-    tolerated = MAX_CANARY_EXCESS * candidate_share / (MAX_CANARY_EXCESS * candidate_share + control_share)
+    tolerated_weight = MAX_CANARY_EXCESS * candidate_share
+    tolerated = tolerated_weight / (tolerated_weight + control_share)  # 9.5% for a declared 5%
     units = sum(split.units)
     observed = split.units.candidate / units
     if observed <= tolerated or split_p_value(split.units, [1 - tolerated, tolerated], concentration=10) >= SPLIT_LEVEL:
@@ -98,10 +113,11 @@ def _oversized_canary(assessment: CandidateAssessment) -> ReleaseObjection | Non
 
 
 def _split_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
-    if worst := find_ratio_mismatch(assessment.stats.periods):
-        units = worst.control_units + worst.units
+    """Yield at most one objection: the split is not as declared, or the variations cannot be compared yet."""
+    if mismatch := find_ratio_mismatch(assessment.stats.periods):
+        units = mismatch.control_units + mismatch.units
         yield assessment.objection(
-            "ratio_mismatch", share=worst.units / units, units=units, since=worst.from_, breaks=True
+            "ratio_mismatch", share=mismatch.units / units, units=units, since=mismatch.from_, breaks=True
         )
     elif oversized := _oversized_canary(assessment):
         yield oversized
@@ -112,6 +128,7 @@ def _split_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
 
 
 def _balance_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Yield an objection if an attribute, such as the plan, differs significantly between the variations at entry."""
     imbalance = assessment.stats.imbalance
     if imbalance is None or imbalance.p_value >= BALANCE_LEVEL or not assessment.is_comparable:
         return

@@ -1,7 +1,7 @@
-"""Chooses the step of a release plan that follows from a readout. Pure."""
+"""Chooses the step of a release plan that follows from a readout."""
 
 from collections.abc import Mapping, Sequence
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
 
@@ -16,7 +16,12 @@ from readout.result import STOP_STEPS, BaseReadout, FullReadout, NextStep
 
 _PROPOSED_BY: Final[Mapping[Stage, NextStep]] = {"canary": "start_canary", "ab": "start_test", "expand": "expand"}
 
-_Obstacle = tuple[Literal["early", "blocked"], str]
+
+class _Obstacle(NamedTuple):
+    """Why a step is not ready. A person may take an `early` step by giving a reason, but never a `blocked` step."""
+
+    status: Literal["early", "blocked"]
+    reason: str
 
 
 def with_release(readout: BaseReadout, observed: ObservedPlan) -> BaseReadout:
@@ -25,12 +30,14 @@ def with_release(readout: BaseReadout, observed: ObservedPlan) -> BaseReadout:
     share = flag.history.split.share
     shares = {flag.candidate: share, flag.control: round(1 - share, SHARE_DIGITS)}
     variations = [replace(row, planned_share=shares.get(row.name, 0.0)) for row in readout.variations]
-    stop, exclude = (command(name, readout.flag_key) for name in ("stop", "exclude"))
-    decision = replace(readout.decision, stop=stop, scoped=exclude)
+    decision = replace(
+        readout.decision, stop=command("stop", readout.flag_key), scoped=command("exclude", readout.flag_key)
+    )
     return replace(readout, release=_progress(flag, readout, observed), variations=variations, decision=decision)
 
 
 def _progress(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan) -> ReleaseProgress:
+    """Return where the release is on its plan. A rollback or an exclusion that is due precedes the next stage."""
     history = flag.history
     harmed = [*dict.fromkeys([*_harmed_segments(readout), *observed.signalled_segments])]
     harmed = [segment for segment in harmed if segment not in history.split.excluded]
@@ -44,7 +51,7 @@ def _progress(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan) -
         split=history.split,
         traffic=observed.traffic,
         pending_traffic=observed.pending_traffic,
-        next=_propose_retreat(flag, readout, harmed) or next_stage,
+        next=_propose_stop_or_exclusion(flag, readout, harmed) or next_stage,
         next_stage=next_stage,
         harmed_segments=harmed,
         is_current=observed.is_current,
@@ -52,41 +59,54 @@ def _progress(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan) -
     )
 
 
-def _propose_retreat(flag: PlannedFlag, readout: BaseReadout, harmed: Sequence[AttributeValue]) -> ProposedStep | None:
-    """Return the rollback or the exclusion that is due, if any."""
+def _propose_stop_or_exclusion(
+    flag: PlannedFlag, readout: BaseReadout, harmed: Sequence[AttributeValue]
+) -> ProposedStep | None:
+    """Return the rollback or the exclusion of segments that is due, if any.
+
+    A rollback is due if the readout proposes it, if the candidate has lost, or if the exclusions would leave no users.
+    """
     history = flag.history
     split = history.split
     if history.stop or not split.serves_candidate:
         return None
 
-    narrower = split.without([*harmed, *flag.exclusions])
+    remaining = split.without([*harmed, *flag.exclusions])
     has_lost = readout.next_step == "keep_control" and history.stage != "expand"
-    if readout.next_step == "roll_back" or has_lost or not narrower.serves_candidate:
-        return ProposedStep(
-            "stop", split.stopped(), "ready", "", explanation.brief(readout), _is_automatic(flag, "stop")
-        )
-    if narrower == split:
+    if readout.next_step == "roll_back" or has_lost or not remaining.serves_candidate:
+        reason = explanation.brief(readout)
+        return ProposedStep("stop", split.stopped(), "ready", because=reason, is_automatic=_is_automatic(flag, "stop"))
+    if remaining == split:
         return None
-    because = explanation.brief(readout) if harmed else "The flag file has a new exclusion."
-    return ProposedStep("exclude", narrower, "ready", "", because, _is_automatic(flag, "exclude"))
+
+    reason = explanation.brief(readout) if harmed else "The flag file has a new exclusion."
+    return ProposedStep("exclude", remaining, "ready", because=reason, is_automatic=_is_automatic(flag, "exclude"))
 
 
 def _propose_stage(flag: PlannedFlag, readout: BaseReadout, traffic: SplitTraffic | None) -> ProposedStep | None:
+    """Return the plan's next stage, with what it waits for if it is not ready; None after the last stage."""
     stage = flag.next_stage
     if stage is None:
         return None
 
     because = ""
-    obstacle = _open_signal(flag, readout)
+    obstacle = _check_open_signals(flag, readout)
     if flag.history.stop:
-        obstacle = obstacle or _before_restart(flag, readout)
+        obstacle = obstacle or _check_restart(flag, readout)
     elif flag.history.current is None:
-        obstacle = obstacle or _before_first_step(flag, readout)
+        obstacle = obstacle or _check_first_step(flag, readout)
     else:
-        obstacle = obstacle or _unverified(flag, traffic) or _not_proposed(readout, stage)
+        obstacle = obstacle or _check_split_verified(flag, traffic) or _check_stage_proposed(readout, stage)
         because = "" if obstacle else explanation.brief(readout)
-    status, waits_for = obstacle or ("ready", "")
-    return ProposedStep(stage, flag.split_of(stage), status, waits_for, because, _is_automatic(flag, stage))
+
+    return ProposedStep(
+        kind=stage,
+        split=flag.split_of(stage),
+        status=obstacle.status if obstacle else "ready",
+        waits_for=obstacle.reason if obstacle else "",
+        because=because,
+        is_automatic=_is_automatic(flag, stage),
+    )
 
 
 def _is_automatic(flag: PlannedFlag, kind: StepKind) -> bool:
@@ -102,41 +122,49 @@ def _harmed_segments(readout: BaseReadout) -> list[AttributeValue]:
     return [segment for segment in segments if isinstance(segment, AttributeValue) and segment.value is not None]
 
 
-def _open_signal(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
+def _check_open_signals(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
     """Block every stage while a signal is open. Its rule raises no second signal, so new harm would go unnoticed."""
     for signal in readout.signals:
         if signal.severity == "severe" and signal.ended is None and signal.variation in {flag.candidate, None}:
-            return "blocked", f"The signal {signal.id[:8]} must end first: {signal.summary}."
+            return _Obstacle("blocked", f"The signal {signal.id[:8]} must end first: {signal.summary}.")
     return None
 
 
-def _before_restart(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
+def _check_restart(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
+    """Return why a candidate may not restart yet: its rollback is not verified, or a severe issue is unacknowledged."""
     stop = flag.history.stop
     if stop and stop.is_pending:
-        return "blocked", "The rollback must take effect first."
+        return _Obstacle("blocked", "The rollback must take effect first.")
     if stop and stop.status != "verified":
-        return "early", "The rollback is not verified yet."
+        return _Obstacle("early", "The rollback is not verified yet.")
     for signal in readout.signals:
         if signal.severity == "severe" and signal.recent:
-            return "early", f"A severe issue awaits an acknowledgement: evidence signals ack {signal.id[:8]}."
+            return _Obstacle(
+                "early", f"A severe issue awaits an acknowledgement: evidence signals ack {signal.id[:8]}."
+            )
     return None
 
 
-def _before_first_step(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
-    lacks_gate = bool(flag.file.offline_gate) and readout.next_step != "start_internal"
-    return ("early", explanation.summary(readout)) if lacks_gate or readout.next_step in STOP_STEPS else None
+def _check_first_step(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
+    """Return why the release may not begin yet: the offline gate is not passed, or the readout proposes a stop."""
+    awaits_gate = bool(flag.file.offline_gate) and readout.next_step != "start_internal"
+    if awaits_gate or readout.next_step in STOP_STEPS:
+        return _Obstacle("early", explanation.summary(readout))
+    return None
 
 
-def _unverified(flag: PlannedFlag, traffic: SplitTraffic | None) -> _Obstacle | None:
+def _check_split_verified(flag: PlannedFlag, traffic: SplitTraffic | None) -> _Obstacle | None:
+    """Return an obstacle unless the traffic has shown the split of the current step."""
     if traffic and traffic.status == "differs":
-        return "blocked", f"The traffic does not show the split: {describe_traffic(traffic)}."
+        return _Obstacle("blocked", f"The traffic does not show the split: {describe_traffic(traffic)}.")
     is_verified = flag.history.current is not None and flag.history.current.status == "verified"
     if is_verified or (traffic and traffic.status == "shown"):
         return None
-    return "early", "There are too few units yet to verify the split."
+    return _Obstacle("early", "There are too few units yet to verify the split.")
 
 
-def _not_proposed(readout: BaseReadout, stage: Stage) -> _Obstacle | None:
+def _check_stage_proposed(readout: BaseReadout, stage: Stage) -> _Obstacle | None:
+    """Return an obstacle unless this stage is the readout's own next step."""
     if readout.next_step == _PROPOSED_BY[stage]:
         return None
-    return "early", f"{explanation.headline(readout)}. {explanation.brief(readout)}"
+    return _Obstacle("early", f"{explanation.headline(readout)}. {explanation.brief(readout)}")

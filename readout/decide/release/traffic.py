@@ -1,4 +1,4 @@
-"""Judges whether the traffic shows the split of a step. Pure.
+"""Judges whether the traffic shows the split of a step.
 
 A change takes seconds to reach all services, or hours if a person makes it. So the time of the change is estimated
 first, and only the units after that time are compared with the split.
@@ -15,7 +15,7 @@ from contracts.release_steps import Split
 from readout.release_result import GroupTraffic, SplitTraffic
 from readout.thresholds import MIN_UNITS_FOR_ROUTE
 
-_EVIDENCE: Final = math.log(10_000)
+_DECISIVE_LOG_RATIO: Final = math.log(10_000)
 """The log likelihood ratio that settles a question. An exclusion at an even split needs 14 units of its segment."""
 
 _STRAY_SHARE: Final = 1e-5
@@ -47,51 +47,72 @@ def segments_to_count(before: Split, after: Split) -> list[AttributeValue]:
 
 
 def judge_traffic(before: Split, after: Split, counts: Iterable[UnitCount]) -> SplitTraffic:
-    """Return whether the units since a step show its split, `after`."""
-    counts = sorted(counts, key=lambda count: count.at, reverse=True)
-    evidence = [0.0, *accumulate(_log_likelihood(after, count) - _log_likelihood(before, count) for count in counts)]
-    length = max(range(len(evidence)), key=lambda length: (evidence[length], length))
-    groups = _groups(after, counts[:length])
+    """Return whether the units since a step show its new split, `after`, rather than the old split, `before`.
 
+    The split is shown if the newest units fit it far better than the old split, and no segment is off its planned
+    share. An exclusion of a rare segment cannot be proven like that, so it is accepted after enough other units.
+    """
+    newest_first = sorted(counts, key=lambda count: count.at, reverse=True)
+    since_change, log_ratio = _find_change(before, after, newest_first)
+    groups = _sum_by_segment(after, since_change)
     units = sum(group.units for group in groups)
-    is_exclusion = after == before.without(after.excluded)
+
     has_enough = units >= MIN_UNITS_FOR_ROUTE or after.share == before.share
-    is_proven = evidence[length] >= _EVIDENCE and has_enough
-    is_undisputed = is_exclusion and units >= (MIN_UNITS_FOR_ROUTE if after == before else MIN_UNITS_WITHOUT_SEGMENT)
-    if (is_proven or is_undisputed) and not any(map(differs, groups)):
-        return SplitTraffic("shown", groups, counts[length - 1].at)
+    is_proven = log_ratio >= _DECISIVE_LOG_RATIO and has_enough
+    changes_only_exclusions = after == before.without(after.excluded)
+    units_to_accept = MIN_UNITS_FOR_ROUTE if after == before else MIN_UNITS_WITHOUT_SEGMENT
+    is_accepted = changes_only_exclusions and units >= units_to_accept
+    if (is_proven or is_accepted) and not any(map(_is_off_plan, groups)):
+        return SplitTraffic("shown", groups, since=since_change[-1].at)
 
-    groups = _groups(after, counts)
-    return SplitTraffic("differs" if any(map(differs, groups)) else "too_few", groups)
+    all_groups = _sum_by_segment(after, newest_first)
+    return SplitTraffic("differs" if any(map(_is_off_plan, all_groups)) else "too_few", all_groups)
 
 
-def differs(group: GroupTraffic) -> bool:
-    """Return whether a group's share is off by more than the tolerance, beyond chance."""
+def _find_change(before: Split, after: Split, newest_first: Sequence[UnitCount]) -> tuple[Sequence[UnitCount], float]:
+    """Return the counts since the split most likely changed, and their log likelihood ratio for the new split.
+
+    Of several equally likely times, the earliest is taken.
+    """
+    log_ratios = (_log_likelihood(after, count) - _log_likelihood(before, count) for count in newest_first)
+    running_totals = [0.0, *accumulate(log_ratios)]
+    best_total, length = max((total, length) for length, total in enumerate(running_totals))
+    return newest_first[:length], best_total
+
+
+def _is_off_plan(group: GroupTraffic) -> bool:
+    """Return whether the candidate's share of a group is off by more than the tolerance, beyond chance."""
     smaller_side = min(group.planned, 1 - group.planned)
     tolerance = RELATIVE_TOLERANCE * smaller_side or ALL_OR_NONE_TOLERANCE
     observed = group.candidate_units / group.units
-    nearest = min(max(observed, group.planned - tolerance), group.planned + tolerance)
-    counts = group.units, group.candidate_units
-    return _binomial_log_likelihood(observed, *counts) - _binomial_log_likelihood(nearest, *counts) >= _EVIDENCE
+    nearest_tolerated = min(max(observed, group.planned - tolerance), group.planned + tolerance)
+
+    fit_of_observed = _binomial_log_likelihood(observed, group.units, group.candidate_units)
+    fit_of_tolerated = _binomial_log_likelihood(nearest_tolerated, group.units, group.candidate_units)
+    return fit_of_observed - fit_of_tolerated >= _DECISIVE_LOG_RATIO
 
 
-def _groups(split: Split, counts: Sequence[UnitCount]) -> list[GroupTraffic]:
+def _sum_by_segment(split: Split, counts: Sequence[UnitCount]) -> list[GroupTraffic]:
+    """Add up the counts of each segment over time, and give each segment its planned share in the split."""
     groups = []
     for segment in sorted({count.segment for count in counts}, key=lambda segment: str(segment or "")):
-        own = [count for count in counts if count.segment == segment]
-        units = sum(count.units for count in own)
-        groups.append(GroupTraffic(segment, _share(split, segment), units, sum(count.candidate_units for count in own)))
+        segment_counts = [count for count in counts if count.segment == segment]
+        units = sum(count.units for count in segment_counts)
+        candidate_units = sum(count.candidate_units for count in segment_counts)
+        groups.append(GroupTraffic(segment, _planned_share(split, segment), units, candidate_units))
     return groups
 
 
-def _share(split: Split, segment: AttributeValue | None) -> float:
+def _planned_share(split: Split, segment: AttributeValue | None) -> float:
+    """Return the share of a segment's units that a split gives to the candidate."""
     if segment in split.excluded:
         return 0
     return 1 if segment in split.included else split.share
 
 
 def _log_likelihood(split: Split, count: UnitCount) -> float:
-    return _binomial_log_likelihood(_share(split, count.segment), count.units, count.candidate_units)
+    """Return the log likelihood of the candidate's units in a count, if this split was in effect."""
+    return _binomial_log_likelihood(_planned_share(split, count.segment), count.units, count.candidate_units)
 
 
 def _binomial_log_likelihood(share: float, units: int, hits: int) -> float:
