@@ -132,7 +132,7 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
     from rich.text import Text  # noqa: PLC0415
 
     from readout.format import join_names, label, unit_name  # noqa: PLC0415
-    from readout.show.terminal import make_table  # noqa: PLC0415
+    from readout.show.terminal_tables import make_table  # noqa: PLC0415
 
     units = unit_name(contract.assignment_unit)
     rate = f", {result.units_a_day:,.0f} per day" if result.units_a_day else ""

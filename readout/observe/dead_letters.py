@@ -1,6 +1,5 @@
 """Counts the dead letters of a flag or of the whole lake. Their content is only in Kafka."""
 
-from itertools import product, starmap
 from operator import attrgetter
 from typing import Final
 
@@ -55,7 +54,9 @@ def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:
     storage = open_storage(lake)
     letters = (read_relay_losses(storage) or RelayLosses()).letters
     if letters and flag_key is not None:
-        newest = stored_contracts(storage, newest_manifests(storage), flag_key)[-1:]
-        letters = [letter for letter in letters if any(starmap(may_affect_flag, product(letter.lost, newest)))]
+        contracts = stored_contracts(storage, newest_manifests(storage), flag_key)
+        if not contracts:
+            return []
+        letters = [letter for letter in letters if any(may_affect_flag(lost, contracts[-1]) for lost in letter.lost)]
     merged = merge_letters(letters, attrgetter("topic", "reason"))
     return sorted(merged, key=attrgetter("timestamp"), reverse=True)

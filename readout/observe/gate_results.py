@@ -47,4 +47,5 @@ def current_results(storage: Storage, contract: Contract) -> list[GateResult]:
 
 
 def gate_directory(flag_key: str) -> str:
+    """Return the lake's directory for the gate results of a flag."""
     return f"{GATES_DIRECTORY}/{flag_tag(flag_key)}"

@@ -1,1 +1,1 @@
-"""Shows results on the terminal and on web pages. The modules named `words` have the sentences that both share."""
+"""Shows results on the terminal and on web pages. The modules named `…words` have the texts that both share."""

@@ -17,10 +17,10 @@ class LineupEntry(NamedTuple):
 
 def entries(readout: BaseReadout) -> list[LineupEntry]:
     """Return each variation with its observed and its planned share."""
-    shares, whole = _observed_shares(readout)
+    shares, total_name = _observed_shares(readout)
     rows = []
     for row in readout.variations:
-        observed = [f"{share(shares.get(row.name, 0))} of {whole}"] if shares else []
+        observed = [f"{share(shares.get(row.name, 0))} of {total_name}"] if shares else []
         planned = [] if row.planned_share is None else [f"{share(row.planned_share)} planned"]
         rows.append(LineupEntry(row.name, row.runs, ", ".join([*observed, *planned])))
     return rows
@@ -28,20 +28,25 @@ def entries(readout: BaseReadout) -> list[LineupEntry]:
 
 def in_one_line(readout: BaseReadout) -> str:
     """Return the variations, as in `control (gpt-4.1) 95%, candidate (gpt-5) 5% of users`."""
-    shares, whole = _observed_shares(readout)
+    shares, total_name = _observed_shares(readout)
     names = {row.name: f"{row.name} ({row.runs})" if row.runs else row.name for row in readout.variations}
     if not shares:
         return ", ".join(names.values())
-    return ", ".join(f"{title} {share(shares.get(name, 0))}" for name, title in names.items()) + f" of {whole}"
+    return ", ".join(f"{title} {share(shares.get(name, 0))}" for name, title in names.items()) + f" of {total_name}"
 
 
 def _observed_shares(readout: BaseReadout) -> tuple[dict[str, float], str]:
-    """Return each variation's share of the last hour's requests, or else of all units, and the name of that whole."""
-    lately = readout.right_now.variations if readout.right_now else {}
-    counts = {name: summary.requests for name, summary in lately.items()}
-    whole = f"the last hour's {sum(counts.values()):,} requests"
+    """Return each variation's share of the traffic, and the name of what was counted, such as `users`.
+
+    The requests of the last hour are counted, or all units if that hour had no requests.
+    """
+    last_hour = readout.right_now.variations if readout.right_now else {}
+    counts = {name: summary.requests for name, summary in last_hour.items()}
+    total_name = f"the last hour's {sum(counts.values()):,} requests"
     if not any(counts.values()):
         counts = dict(readout.units)
-        whole = unit_name(readout.unit)
+        total_name = unit_name(readout.unit)
+
     total = sum(counts.values())
-    return {name: count / total for name, count in counts.items() if total}, whole
+    shares = {name: count / total for name, count in counts.items() if total}
+    return shares, total_name

@@ -32,6 +32,7 @@ class ActivityCell(NamedTuple):
 
 
 def how_to_restart(readout: BaseReadout) -> str:
+    """Say how to give a variation traffic again after a rollback: by hand, or by the release plan."""
     if readout.release is None:
         return RESTART
     return f"Fix the cause, and wait for the signal to end. Then run {command('advance', readout.flag_key)}."
@@ -39,15 +40,16 @@ def how_to_restart(readout: BaseReadout) -> str:
 
 def describe_protection(protection: ProtectionStatus, now: datetime) -> str:
     """Say which rules watch the flag, and what a responder would do if a rule fired."""
-    idle = len(protection.inactive_rules)
-    waiting = f"{idle} {'rule is' if idle == 1 else 'rules are'} off until users are split at random with control."
+    inactive_count = len(protection.inactive_rules)
+    rules_are = "rule is" if inactive_count == 1 else "rules are"
+    inactive_note = f"{inactive_count} {rules_are} off until users are split at random with control."
     if not protection.rules:
-        remedy = f". {waiting}" if idle else ": add rollbackWhen."
+        remedy = f". {inactive_note}" if inactive_count else ": add rollbackWhen."
         return f"No rule watches this flag, so nothing would stop failed requests or other harm{remedy}"
 
     sentences = [f"Active rules: {shortlist(protection.rules)}."]
-    if idle:
-        sentences.append(waiting)
+    if inactive_count:
+        sentences.append(inactive_note)
     if not protection.watches_failures:
         sentences.append("No rule watches failed requests.")
     if protection.responder:
@@ -65,7 +67,7 @@ def has_counted_values(readout: BaseReadout) -> bool:
 
 
 def provisional_cell(metric: ProvisionalMetric, variation: str) -> tuple[str, str]:
-    """Return a variation's value, and the number of units behind it."""
+    """Return the texts of a variation's provisional value, and of the number of units that have a value."""
     if (provisional := metric.variations.get(variation)) is None:
         return "no value", ""
     return format_value(provisional.value, metric), f"{provisional.units:,}"
@@ -94,6 +96,7 @@ def source_hints(readout: BaseReadout) -> list[str]:
 
 
 def _hints(source: SourceStatus) -> Iterator[str]:
+    """Say which events did arrive if a metric's event never has, and which fields if its field never has."""
     if source.other_events:
         yield f"No event named {source.name!r} has come. Events that did come: {join_names(source.other_events)}."
     if source.other_fields is not None:
@@ -103,28 +106,28 @@ def _hints(source: SourceStatus) -> Iterator[str]:
 def activity_table(activity: RecentActivity) -> dict[str, list[ActivityCell]]:
     """Return the columns of the last hour by their titles, with a cell per variation.
 
-    A fault of answers gets a column if any answer had that fault.
+    A fault of answers, such as `truncated`, gets a column if any answer had that fault.
     """
     summaries = [*activity.variations.values()]
     faults = [fault for fault in ANSWER_FAULTS if any(getattr(summary, fault) for summary in summaries)]
-    return {
-        "requests": [ActivityCell(f"{summary.requests:,}") for summary in summaries],
-        **{
-            name: [_count_cell(summary, name) for summary in summaries] for name in ("unanswered", *faults, "fallbacks")
-        },
-        "median latency": [ActivityCell(format_latency(summary.latency_ms)) for summary in summaries],
-        "mean cost": [ActivityCell(format_cost(summary.cost)) for summary in summaries],
-    }
+
+    columns = {"requests": [ActivityCell(f"{summary.requests:,}") for summary in summaries]}
+    for field in ("unanswered", *faults, "fallbacks"):
+        columns[field] = [_count_cell(summary, field) for summary in summaries]
+    columns["median latency"] = [ActivityCell(format_latency(summary.latency_ms)) for summary in summaries]
+    columns["mean cost"] = [ActivityCell(format_cost(summary.cost)) for summary in summaries]
+    return columns
 
 
-def share_of_requests(summary: RequestSummary, count: str) -> float | None:
-    """Return a count, such as `refused`, as a share of the requests; None without requests."""
-    return min(int(getattr(summary, count)) / summary.requests, 1) if summary.requests else None
+def share_of_requests(summary: RequestSummary, field: str) -> float | None:
+    """Return the count in a field of the summary, such as `refused`, as a share of its requests; None without any."""
+    return min(int(getattr(summary, field)) / summary.requests, 1) if summary.requests else None
 
 
-def _count_cell(summary: RequestSummary, count: str) -> ActivityCell:
-    part = share_of_requests(summary, count)
-    return ActivityCell(f"{getattr(summary, count):,}", share(part) if part else "")
+def _count_cell(summary: RequestSummary, field: str) -> ActivityCell:
+    """Return the count in a field of the summary, with its share of the requests if it is above 0."""
+    request_share = share_of_requests(summary, field)
+    return ActivityCell(f"{getattr(summary, field):,}", share(request_share) if request_share else "")
 
 
 def format_latency(milliseconds: float | None) -> str:

@@ -33,10 +33,14 @@ _DAY_S: Final = 86_400
 
 
 def verdict(readout: FullReadout, row: EffectRow) -> str:
-    """Return the verdict on a metric; before the test, the readout only looks for harm."""
+    """Return the words for a metric's verdict, such as "as good".
+
+    Before the A/B test, the words only say whether there are values or harm. After the test, an open verdict is "not
+    shown".
+    """
     if is_guessed(readout):
         return ""
-    if tone(readout, row) != row.verdict:
+    if row.verdict != "worse" and _is_far_worse(readout, row):
         return "far worse so far"
     if readout.compared_state == "internal":
         return "none counts yet" if isinstance(row, MetricRow) and row.value is None else "has values"
@@ -48,24 +52,28 @@ def verdict(readout: FullReadout, row: EffectRow) -> str:
 
 
 def tone(readout: FullReadout, row: EffectRow) -> str:
-    """Return the verdict whose colour a row has."""
-    is_far_worse = isinstance(row, MetricRow) and (row.name, row.variation) in far_worse(readout)
-    return "worse" if is_far_worse else row.verdict
+    """Return the verdict that sets a row's colour: its own, or `worse` if its provisional values are far worse."""
+    return "worse" if _is_far_worse(readout, row) else row.verdict
 
 
-def units(total: int, known: float) -> str:
+def _is_far_worse(readout: FullReadout, row: EffectRow) -> bool:
+    """Return whether a metric's provisional values are far worse than control's. That never applies to a segment."""
+    return isinstance(row, MetricRow) and (row.name, row.variation) in far_worse(readout)
+
+
+def units(total: int, value_share: float) -> str:
     """Return the number of units with a value, as in "900", or "850 of 900" if some units have none."""
-    with_value = round(total * known)
+    with_value = round(total * value_share)
     return f"{total:,}" if with_value == total else f"{with_value:,} of {total:,}"
 
 
-def own_control(row: MetricRow, shown: MetricRow) -> str:
-    """Return a note with control's value in `row`, if the `shown` row has a different value for control.
+def own_control(row: MetricRow, first_row: MetricRow) -> str:
+    """Return a note such as "against 61%" if control's value in `row` differs from that in the metric's first row.
 
     This happens if candidates ran at different times, and so were compared with different units of control.
     """
     control_value = format_value(row.control_value, row)
-    return "" if control_value == format_value(shown.control_value, shown) else f"against {control_value}"
+    return "" if control_value == format_value(first_row.control_value, first_row) else f"against {control_value}"
 
 
 def notes(row: MetricRow) -> str:
@@ -75,7 +83,7 @@ def notes(row: MetricRow) -> str:
         parts.append(f"by {row.unit}")
     if row.window > _DAY_S and not row.is_provisional:
         parts.append(f"after {duration(row.window * 1_000_000)}")
-    if row.max_window:
+    if row.counts_later_visits:
         parts.append("with later visits")
     if row.is_final:
         parts.append("final analysis")
@@ -87,20 +95,22 @@ def notes(row: MetricRow) -> str:
 
 
 def traces(readout: FullReadout) -> Iterator[tuple[MetricRow, list[TraceRow]]]:
-    """Yield the row and the traces of each metric that has traces."""
+    """Yield the row and the example traces of each metric that has traces."""
+    if is_guessed(readout):
+        return
     rows = {row.name: row for row in readout.metrics}
-    for name, metric_traces in groupby(() if is_guessed(readout) else readout.traces, key=lambda trace: trace.metric):
+    for name, metric_traces in groupby(readout.traces, key=lambda trace: trace.metric):
         yield rows[name], [*metric_traces]
 
 
-def how_chosen(readout: FullReadout, row: MetricRow) -> str:
+def describe_trace_selection(readout: FullReadout, row: MetricRow) -> str:
     """Say how the traces of a metric were chosen."""
     end = "highest" if row.goal == "decrease" else "lowest"
     quantity = "numerator" if row.kind == "ratio" else "value"
     return f"The newest traced {unit_name(row.unit or readout.unit)} with the {end} {quantity}s; not a random sample."
 
 
-def of_trace(trace: TraceRow, row: MetricRow) -> str:
+def format_trace_value(trace: TraceRow, row: MetricRow) -> str:
     """Format the metric value of the unit that an example trace belongs to; empty for a ratio."""
     if trace.value is None:
         return ""

@@ -60,17 +60,26 @@ class PathStop(NamedTuple):
 
 
 def path(progress: ReleaseProgress) -> Iterator[PathStop]:
-    """Yield the stages of the present attempt, and those ahead."""
-    taken = {step.kind: step for step in progress.steps if step.is_taken}
-    reached = progress.stages.index(progress.stage) if progress.stage in progress.stages else -1
-    for position, stage in enumerate(progress.stages):
-        step = taken.get(stage) if position <= reached else None
-        is_present = position == reached and not progress.is_stopped
-        note = f"{share(step.split.share)}, " if step and 0 < step.split.share < 1 else ""
-        note += moment(step.since) if step and step.since else ""
-        yield PathStop(TITLES[stage], "present" if is_present else "past" if step else "ahead", note)
-        if position == reached and (stop := progress.stop):
+    """Yield each stage of the plan as past, present or ahead. A rollback follows the stage that it interrupted."""
+    taken_steps = {step.kind: step for step in progress.steps if step.is_taken}
+    reached_index = progress.stages.index(progress.stage) if progress.stage in progress.stages else -1
+    for index, stage in enumerate(progress.stages):
+        # After a restart, the later stages were taken only in an earlier attempt.
+        step = taken_steps.get(stage) if index <= reached_index else None
+        note = _describe_share_and_start(step) if step else ""
+        if index == reached_index and not progress.is_stopped:
+            yield PathStop(TITLES[stage], "present", note)
+        else:
+            yield PathStop(TITLES[stage], "past" if step else "ahead", note)
+
+        if index == reached_index and (stop := progress.stop):
             yield PathStop(TITLES["stop"], "stopped", moment(stop.since or stop.approved_at))
+
+
+def _describe_share_and_start(step: Step) -> str:
+    """Return a note such as "5%, 6 January 14:05". A share of 0% or 100% is left out."""
+    candidate_share = f"{share(step.split.share)}, " if 0 < step.split.share < 1 else ""
+    return candidate_share + (moment(step.since) if step.since else "")
 
 
 def describe_split(split: Split) -> str:
@@ -78,7 +87,7 @@ def describe_split(split: Split) -> str:
 
 
 def step_cells(step: Step) -> list[str]:
-    """Return the texts for `STEP_COLUMNS`."""
+    """Return a step's cells in the table of steps, in the order of `STEP_COLUMNS`."""
     status = [
         f"{STATUSES[step.status].capitalize()}.",
         step.detail,
@@ -97,9 +106,10 @@ def describe_record(step: Step) -> str:
 
 
 def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
+    """Say what a proposed step does, as in "Start the canary, with the candidate for 5% of users"."""
     action = ACTIONS[step.kind] + (" again" if progress.is_stopped else "")
-    is_obvious = step.kind == "stop" or (step.kind == "expand" and not step.split.excluded)
-    return f"{action}." if is_obvious else f"{action}, with {describe_split(step.split)}."
+    is_split_obvious = step.kind == "stop" or (step.kind == "expand" and not step.split.excluded)
+    return f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split)}."
 
 
 def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str]]:

@@ -14,17 +14,17 @@ Json = Mapping[str, Any]
 
 
 def moment(text: str) -> str:
-    """Return a time of the JSON, as in 6 January 14:05."""
+    """Format an ISO time from the JSON, as in 6 January 14:05."""
     return figures.moment(datetime.fromisoformat(text))
 
 
 def describe_end(signal: Json, now: int) -> str:
-    """Say whether the harm of a signal continues at a time (µs), or when it was over."""
+    """Say whether a signal's harm continues at `now` (µs), or when it ended. The date is left out on its first day."""
     ended = signal["ended"]
     if ended is None or datetime.fromisoformat(ended).timestamp() * 1_000_000 > now:
         return "continues"
-    began = moment(signal["time"]).rpartition(" ")[0]
-    return f"ended {moment(ended).removeprefix(began).strip()}"
+    first_day = figures.day(datetime.fromisoformat(signal["time"]))
+    return f"ended {moment(ended).removeprefix(first_day).strip()}"
 
 
 def headline(backtest: Json) -> str:
@@ -37,15 +37,18 @@ def headline(backtest: Json) -> str:
 
 
 def lead(backtest: Json) -> str:
-    """Return the sentence below the headline, about the rules that would not have fired."""
+    """Return the sentence below a backtest's headline, about the rules that would not have fired."""
     rules = backtest["rules"]
     file = PurePath(backtest["file"]).name
     if not any(rule["fired"] for rule in rules):
         return f"This is how close each rule of {file} came."
+
     not_fired = [rule for rule in rules if not rule["fired"]]
     quiet_count = sum(map(could_fire, not_fired))
-    could_not = f", and {len(not_fired) - quiet_count} could not fire" if quiet_count < len(not_fired) else ""
-    return f"{quiet_count or 'No'} other rule{'' if quiet_count == 1 else 's'} of {file} stayed quiet{could_not}."
+    unable_count = len(not_fired) - quiet_count
+    quiet_rules = f"{quiet_count or 'No'} other {'rule' if quiet_count == 1 else 'rules'}"
+    unable_note = f", and {unable_count} could not fire" if unable_count else ""
+    return f"{quiet_rules} of {file} stayed quiet{unable_note}."
 
 
 def could_fire(rule: Json) -> bool:
@@ -62,30 +65,37 @@ def describe_firings(rule: Json) -> str:
 
 
 def verdict(rule: Json) -> str:
-    """Say in one or two sentences what a rule would have done, and what to make of it."""
-    needed = rule["minimum_units"]
-    max_units = rule["most_units"]
-    window = rule["window_minutes"]
-    if not max_units and not could_fire(rule):
-        return "It could not fire: no units had a value for it."
+    """Say when a rule would have fired or why it could not, and the strictest threshold that stays quiet."""
     if not could_fire(rule):
-        # A segment rule has no sliding window; it is evaluated at each full hour.
-        span = f" in {duration(window * MINUTE)}" if window else " at a full hour"
-        hours = math.ceil(window * needed / max_units / 60) if window and max_units else 0
-        longer = f" Give it a window of {hours}h or more." if hours else ""
-        available = f"there were {max_units:,} at most"
-        return f"It could not fire: it needs {needed:,} units of a variation{span}, and {available}.{longer}"
+        return _explain_too_few_units(rule)
     strictest = f"Strictest quiet threshold: {strictest_quiet_threshold(rule)}." if rule["quiet"] else ""
     if not rule["fired"]:
         return strictest
-    first = rule["fired"][0]
-    more = len(rule["fired"]) - 1
-    later_signals = f" There would have been {more} more signal{'s' if more > 1 else ''}." if more else ""
-    return f"{moment(first['time'])}: {first['summary']}.{later_signals} {strictest}".rstrip()
+
+    first, *later = rule["fired"]
+    later_note = f" There would have been {len(later)} more signal{'s' if len(later) > 1 else ''}." if later else ""
+    return f"{moment(first['time'])}: {first['summary']}.{later_note} {strictest}".rstrip()
+
+
+def _explain_too_few_units(rule: Json) -> str:
+    """Say how many units a rule lacked, and which window would have given it enough."""
+    needed = rule["minimum_units"]
+    most_units = rule["most_units"]
+    window_minutes = rule["window_minutes"]
+    if not most_units:
+        return "It could not fire: no units had a value for it."
+
+    requirement = f"It could not fire: it needs {needed:,} units of a variation"
+    available = f"there were {most_units:,} at most"
+    if not window_minutes:  # a segment rule has no sliding window
+        return f"{requirement} at a full hour, and {available}."
+    hours_needed = math.ceil(window_minutes * needed / most_units / 60)
+    window = duration(window_minutes * MINUTE)
+    return f"{requirement} in {window}, and {available}. Give it a window of {hours_needed}h or more."
 
 
 def describe_worst_value(rule: Json) -> str:
-    """Return the worst value that was measured, and the threshold."""
+    """Say the worst value that a rule measured, its variation and the threshold. A rule on events has only a count."""
     value = rule["reached"]["value"]
     variation = rule["reached"]["variation"]
     if rule["measure"] == "events":
@@ -113,7 +123,7 @@ def describe_other_variations(rule: Json, signal: Json) -> str:
 
 
 def incidents(counts: Json) -> str:
-    """Say how many reports a severe issue has."""
+    """Say how often a severe issue was reported, as in "3 incidents in 2 units"."""
     reports = counts["reports"]
     units = counts["units"]
     return f"{reports:,} incident{'s' * (reports != 1)} in {units:,} unit{'s' * (units != 1)}"

@@ -25,7 +25,10 @@ from readout.format import (
 from readout.result import FullReadout, MetricRow, NextStep
 from readout.thresholds import MIN_CONTRAST
 
-_HALTED: Final[Mapping[NextStep | None, str]] = {"keep_control": "not in this test", "resume": "only if resumed"}
+_EXPECTED_AFTER_HALT: Final[Mapping[NextStep | None, str]] = {
+    "keep_control": "not in this test",
+    "resume": "only if resumed",
+}
 
 _MAX_SUGGESTED_MARGIN: Final = 0.5
 """As a share of control's value. Nobody would choose a wider margin."""
@@ -48,17 +51,19 @@ class UndecidedMetric(NamedTuple):
     """When the metric is expected to get its verdict."""
 
 
-def unknowns(readout: FullReadout) -> Iterator[UndecidedMetric]:
-    """Yield the metrics that a decision waits for, each once."""
+def undecided_metrics(readout: FullReadout) -> Iterator[UndecidedMetric]:
+    """Yield each metric that a decision waits for, with its worst case and when its verdict is expected."""
     for row in _worst_row_per_metric(readout, OPEN_VERDICTS):
         could_be = _format_worsened_value(row, row.could_lose)
         allowed = _format_worsened_value(row, row.allowed.amount)
         if could_be == allowed and row.could_lose is not None:  # rounding hides the difference
             could_be = f"{'over' if row.goal == 'decrease' else 'under'} {allowed}"
-        yield UndecidedMetric(row, could_be, allowed, _why_not_in_test(readout, row) or _when_known(readout, row))
+        expected = _expected_without_new_units(readout, row) or _expected_in_running_test(readout, row)
+        yield UndecidedMetric(row, could_be, allowed, expected)
 
 
-def unknowns_title(readout: FullReadout) -> str:
+def undecided_title(readout: FullReadout) -> str:
+    """Return the title of the table of undecided metrics. In a canary and after a test, they only bound the harm."""
     is_over = readout.next_step == "keep_control"
     return "Harm that could be hiding" if readout.compared_state == "canary" or is_over else "Not known yet"
 
@@ -69,41 +74,45 @@ def remedies(readout: FullReadout) -> list[str]:
     primary = next((row for row in rows if row.role == "primary" and row.remedy), None)
     sentences = [f"{label(primary.name)} is undecided. {primary.remedy}"] if primary else []
 
-    waiting = [row for row in undecided_rows(readout, OPEN_VERDICTS) if row in rows]
-    slowest = max(waiting, key=_expected_wait, default=None)
+    open_rows = [row for row in undecided_rows(readout, OPEN_VERDICTS) if row in rows]
+    slowest = max(open_rows, key=_expected_wait, default=None)
     if slowest and slowest.role == "guardrail" and slowest.remedy:
         sentences.append(f"The guardrail {plain(slowest.name)} takes longest. {slowest.remedy}")
     return sentences
 
 
 def margins(readout: FullReadout) -> list[str]:
-    """Explain the default margin, and suggest the smallest margins that the metrics would meet today."""
-    rows = [
-        row
-        for row in _worst_row_per_metric(readout, (*OPEN_VERDICTS, "worse"))
-        if row.margin_is_default and row.role == "guardrail"
-    ]
+    """For guardrails without a margin: explain the default, and suggest the smallest margins that hold today."""
+    undecided = _worst_row_per_metric(readout, (*OPEN_VERDICTS, "worse"))
+    rows = [row for row in undecided if row.margin_is_default and row.role == "guardrail"]
     if not rows:
         return []
+
+    sentences = ["Where the flag file names no margin, a metric may be 10% worse, but only while no harm is shown."]
     suggestions = [f"{row.name} {margin}" for row in rows if (margin := _suggest_margin(row))]
-    default = "Where the flag file names no margin, a metric may be 10% worse, but only while no harm is shown."
-    return [default, *([f"The smallest margins that hold today: {join_names(suggestions)}."] if suggestions else [])]
+    if suggestions:
+        sentences.append(f"The smallest margins that hold today: {join_names(suggestions)}.")
+    return sentences
 
 
-def _why_not_in_test(readout: FullReadout, row: MetricRow) -> str | None:
-    """Say why a metric gets no new units from a running A/B test; None if it does get new units."""
+def _expected_without_new_units(readout: FullReadout, row: MetricRow) -> str | None:
+    """Say when a verdict is expected for a metric that gets no new units in an A/B test; None if it does get them."""
     if row.problem:
         return "source not usable"
+    if readout.imported and row.units_needed:
+        rounded_units = float(f"{row.units_needed:.2g}")
+        return f"with about {rounded_units:,.0f} units"
     if readout.imported:
-        return f"with about {float(f'{row.units_needed:.2g}'):,.0f} units" if row.units_needed else "not in this test"
-    if halted := _HALTED.get(readout.next_steps[row.variation]):
-        return halted
+        return "not in this test"
+    if expected := _EXPECTED_AFTER_HALT.get(readout.next_steps[row.variation]):
+        return expected
     if row.is_provisional:
         return "in the A/B test"
     return "when the last metric windows end" if has_ended(readout, row.variation) else None
 
 
-def _when_known(readout: FullReadout, row: MetricRow) -> str:
+def _expected_in_running_test(readout: FullReadout, row: MetricRow) -> str:
+    """Say when a metric of a running A/B test should get its verdict, or why there is no date."""
     if row.ready_at:
         return future_day(row.ready_at, readout.as_of)
     if not row.units or not row.control_units:
@@ -122,18 +131,28 @@ def _expected_wait(row: MetricRow) -> tuple[datetime, float]:
 
 
 def _suggest_margin(row: MetricRow) -> Margin | None:
-    """Return the smallest margin that the metric would be within today, unless nobody would choose it."""
+    """Return the smallest margin that the metric would be within today; None if it is over half of control's value.
+
+    A proportion's margin of up to 2 points is given in points. Other margins are relative if the present margin is.
+    """
     if row.could_lose is None or row.low is None or row.high is None or row.could_lose <= 0:
         return None
     control = abs(row.control_value or 0)
     is_relative = row.allowed.is_relative
-    worst = max(row.high if row.goal == "decrease" else -row.low, row.could_lose * (control if is_relative else 1))
-    in_points = is_percentage(row) and worst <= _MAX_MARGIN_IN_POINTS
-    if control and worst > _MAX_SUGGESTED_MARGIN * control and not in_points:
+    harmful_limit = row.high if row.goal == "decrease" else -row.low
+    absolute_loss = max(harmful_limit, row.could_lose * control if is_relative else row.could_lose)
+
+    if is_percentage(row) and absolute_loss <= _MAX_MARGIN_IN_POINTS:
+        return Margin(_round_up(absolute_loss), is_relative=False)
+    if control and absolute_loss > _MAX_SUGGESTED_MARGIN * control:
         return None
-    value = worst if in_points or not is_relative else row.could_lose
-    step = 10.0 ** (math.floor(math.log10(value)) - 1)  # to round up to two significant digits
-    return Margin(float(f"{math.ceil(value / step) * step:.2g}"), is_relative and not in_points)
+    return Margin(_round_up(row.could_lose if is_relative else absolute_loss), is_relative)
+
+
+def _round_up(value: float) -> float:
+    """Round up to two significant digits: 0.1234 becomes 0.13."""
+    second_digit = 10.0 ** (math.floor(math.log10(value)) - 1)
+    return float(f"{math.ceil(value / second_digit) * second_digit:.2g}")
 
 
 def _worst_row_per_metric(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
@@ -142,10 +161,12 @@ def _worst_row_per_metric(readout: FullReadout, verdicts: tuple[str, ...]) -> It
         yield max(rows, key=lambda row: math.inf if row.could_lose is None else row.could_lose)
 
 
-def _format_worsened_value(row: MetricRow, change: float | None) -> str:
-    """Return control's value, made worse by a change in the unit of the margin."""
-    if row.control_value is None or change is None:
+def _format_worsened_value(row: MetricRow, loss: float | None) -> str:
+    """Format control's value after a loss in the unit of the margin: a cost of $2.00 with a loss of 10% is $2.20."""
+    if row.control_value is None or loss is None:
         return "–"
-    scale = abs(row.control_value) if row.allowed.is_relative else 1
-    worst = row.control_value + change * scale * (1 if row.goal == "decrease" else -1)
-    return format_value(min(max(worst, 0), 1) if is_percentage(row) else worst, row)
+    absolute_loss = loss * abs(row.control_value) if row.allowed.is_relative else loss
+    value = row.control_value + absolute_loss if row.goal == "decrease" else row.control_value - absolute_loss
+    if is_percentage(row):
+        value = min(max(value, 0), 1)
+    return format_value(value, row)

@@ -19,11 +19,11 @@ _LEFT_OUT: Final[Mapping[LeftOut, str]] = {
 }
 
 
-def headline(under: UnitUnderFlag) -> str:
+def headline(under_flag: UnitUnderFlag) -> str:
     """Say whether the unit counts in a flag's readout: for which variation, or why not."""
-    if under.counts_as is not None:
-        return f"Counts in the readout as {under.counts_as}"
-    return f"Does not count in the readout: {under.why}"
+    if under_flag.counts_as is not None:
+        return f"Counts in the readout as {under_flag.counts_as}"
+    return f"Does not count in the readout: {under_flag.why}"
 
 
 def metric_value(metric: MetricOfUnit) -> str:
@@ -33,13 +33,14 @@ def metric_value(metric: MetricOfUnit) -> str:
     if not metric.is_known:
         return f"not known until {moment(metric.known)}"
     if metric.value is None:
-        return _why_none(metric)
+        return _explain_missing_value(metric)
     if metric.kind == "proportion":
         return yes_or_no(metric.value)
     return in_unit(amount(metric.value, metric.kind), metric.measured_in)
 
 
-def _why_none(metric: MetricOfUnit) -> str:
+def _explain_missing_value(metric: MetricOfUnit) -> str:
+    """Say why a unit has no value for a metric whose window has ended."""
     if metric.is_deleted:
         return "not known any more"
     if metric.left_out:
@@ -47,9 +48,9 @@ def _why_none(metric: MetricOfUnit) -> str:
     return "none came" if metric.unit is None else f"none; each {metric.unit} counts once, with its first unit"
 
 
-def numbers(under: UnitUnderFlag, metric: MetricOfUnit) -> str:
+def numbers(under_flag: UnitUnderFlag, metric: MetricOfUnit) -> str:
     """List the records that a metric's value comes from, by their numbers in the unit's timeline."""
-    places = {record.place: number for number, record in enumerate(under.records, 1)}
+    places = {record.place: number for number, record in enumerate(under_flag.records, 1)}
     return ", ".join(str(places[place]) for place in metric.records)
 
 
@@ -72,22 +73,28 @@ class TimelineLine(NamedTuple):
     trace_id: str | None = None
 
 
-def timeline(under: UnitUnderFlag) -> Iterator[TimelineLine]:
-    """Yield the lines of a unit under a flag."""
-    entries: list[tuple[datetime, RecordOfUnit | UnitWindow]] = [(window.end, window) for window in under.windows]
-    entries += [(record.time, record) for record in under.records]
+def timeline(under_flag: UnitUnderFlag) -> Iterator[TimelineLine]:
+    """Yield a line for each of the unit's records and for the end of each window, in order of time."""
+    entries: list[tuple[datetime, RecordOfUnit | UnitWindow]] = [(window.end, window) for window in under_flag.windows]
+    entries += [(record.time, record) for record in under_flag.records]
     entries.sort(key=itemgetter(0))  # a window's end comes before a record of the same time
-    numbers = count(1)
-    for (time, entry), brackets in zip(entries, _brackets(entries, under.windows), strict=True):
+
+    record_numbers = count(1)
+    for (time, entry), brackets in zip(entries, _brackets(entries, under_flag.windows), strict=True):
         if isinstance(entry, UnitWindow):
-            yield TimelineLine(
-                time, brackets, None, "window", "", f"{entry.variation} · {'ends' if entry.is_open else 'ended'}"
-            )
+            details = f"{entry.variation} · {'ends' if entry.is_open else 'ended'}"
+            yield TimelineLine(time, brackets, number=None, kind="window", fate="", details=details)
         else:
             details = " · ".join(filter(None, _details(entry)))
-            yield TimelineLine(
-                time, brackets, next(numbers), entry.kind or "", entry.fate.replace("_", " "), details, entry.trace_id
-            )
+            fate = entry.fate.replace("_", " ")
+            yield TimelineLine(time, brackets, next(record_numbers), entry.kind or "", fate, details, entry.trace_id)
+
+
+class _Bracket(NamedTuple):
+    """The lines of the timeline that a window spans."""
+
+    first_line: int
+    last_line: int
 
 
 def _brackets(
@@ -95,32 +102,38 @@ def _brackets(
 ) -> Iterator[str]:
     """Yield for each line of the timeline the bracket characters that show the extent of the metric windows.
 
-    Overlapping windows are drawn in separate columns, called lanes.
+    Overlapping windows are drawn in separate columns.
     """
-    lanes: list[list[tuple[int, int]]] = []
+    columns: list[list[_Bracket]] = []
     for window in windows:
-        begin = next(number for number, (time, _) in enumerate(entries) if time >= window.start)
-        end = next(number for number, (_, entry) in enumerate(entries) if entry is window)
-        free = next((lane for lane in lanes if lane[-1][1] < begin), None)
-        if free is None:
-            lanes.append(free := [])
-        free.append((begin, end))
+        first_line = next(line for line, (time, _) in enumerate(entries) if time >= window.start)
+        last_line = next(line for line, (_, entry) in enumerate(entries) if entry is window)
+        bracket = _Bracket(first_line, last_line)
+        free_column = next((column for column in columns if column[-1].last_line < first_line), None)
+        if free_column is None:
+            columns.append([bracket])
+        else:
+            free_column.append(bracket)
 
-    for number in range(len(entries)):
-        yield "".join(_bracket_at(number, lane) for lane in lanes)
+    for line in range(len(entries)):
+        yield "".join(_bracket_character(line, column) for column in columns)
 
 
-def _bracket_at(number: int, lane: Sequence[tuple[int, int]]) -> str:
-    """Return the character for one line of a column of brackets. `lane` has each bracket's first and last line."""
-    for begin, end in lane:
-        if number == begin:
+def _bracket_character(line: int, column: Sequence[_Bracket]) -> str:
+    """Return the character that a column of brackets has in one line of the timeline."""
+    for bracket in column:
+        if line == bracket.first_line:
             return "┌"
-        if begin < number <= end:
-            return "└" if number == end else "│"
+        if bracket.first_line < line <= bracket.last_line:
+            return "└" if line == bracket.last_line else "│"
     return " "
 
 
 def _details(record: RecordOfUnit) -> Iterator[str | None]:
+    """Yield the phrases that describe a record: its variation, then why it was not joined, or else its content.
+
+    A phrase that does not apply is None.
+    """
     yield f"{record.variation}, not the variation of its window" if record.mismatched else record.variation
     if record.reason is not None:
         yield record.flag_key if record.reason == "unknown_flag" else record.event

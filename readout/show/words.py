@@ -4,11 +4,10 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from readout.decide.explain.explanation import (
+    closing_remarks,
     is_guessed,
     manual_stop,
-    offer_single_look,
     summary,
-    warn_of_decision_date,
 )
 from readout.decide.explain.reasons import shared_reasons, variation_reasons
 from readout.decide.explain.rollbacks import leading_rollback, stopped_variations
@@ -45,7 +44,7 @@ PROOF_NAMES: Final = {
 
 
 def extent(readout: BaseReadout) -> str:
-    """Return how many units are compared, and when they came."""
+    """Say how many units are compared and when they entered, as in "4,000 users, 1 June to 14 June"."""
     units = f"{sum(readout.units.values()):,} {unit_name(readout.unit)}"
     if not isinstance(readout, FullReadout):
         return units
@@ -54,32 +53,39 @@ def extent(readout: BaseReadout) -> str:
     return f"{units}, on {first}" if first == last else f"{units}, {first} to {last}"
 
 
-def describe_signal(readout: BaseReadout, signal: SignalRow) -> str:
+def _describe_signal(readout: BaseReadout, signal: SignalRow) -> str:
     """Describe a signal. Its figures are left out if the readout's reasons already have figures for the same rule."""
     harms = readout.harms if isinstance(readout, FullReadout) else ()
-    if any((harm.kind, harm.value, harm.variation) == ("threshold", signal.rule, signal.variation) for harm in harms):
+    crossed_rules = {harm.value for harm in harms if harm.kind == "threshold" and harm.variation == signal.variation}
+    if signal.rule in crossed_rules:
         return f"{signal.variation} crossed the threshold of {signal.rule}"
     return signal.summary
 
 
 def recent_signals(readout: BaseReadout) -> list[tuple[str, SignalRow]]:
-    """Return the recent signals with their descriptions, keeping the first signal for each distinct description."""
+    """Return the description and row of each open or unacknowledged signal, without repeating a description.
+
+    The signal whose rollback is in the headline is left out.
+    """
     signals: dict[str, SignalRow] = {}
     rollback = leading_rollback(readout)
     for signal in readout.signals:
         if signal.recent and not (rollback and signal.id == rollback.signal_id):
-            signals.setdefault(describe_signal(readout, signal), signal)
+            signals.setdefault(_describe_signal(readout, signal), signal)
     return [*signals.items()]
 
 
-def action(readout: BaseReadout) -> str | None:
-    """Return how to stop the harm; None if the next step stops nothing, or the responder has stopped it."""
-    if (rollback := leading_rollback(readout)) and rollback.status != "still_exposed":
+def how_to_stop(readout: BaseReadout) -> str | None:
+    """Return the flag file's instructions for stopping the harm; None if nothing is left to stop."""
+    rollback = leading_rollback(readout)
+    is_rolled_back = rollback is not None and rollback.status != "still_exposed"
+    needs_stop = readout.proposal in {"pause", "roll_back"} and not readout.imported
+    if not needs_stop or is_rolled_back or manual_stop(readout):
         return None
-    if readout.proposal not in {"pause", "roll_back"} or readout.imported or manual_stop(readout):
-        return None
-    scoped = readout.decision.scoped if readout.next_step == "exclude_segment" else None
-    return scoped or readout.decision.stop or "The flag file does not say how (rollbackAction.immediate)"
+
+    if readout.next_step == "exclude_segment" and readout.decision.scoped:
+        return readout.decision.scoped
+    return readout.decision.stop or "The flag file does not say how (rollbackAction.immediate)"
 
 
 def commands(readout: BaseReadout) -> Sequence[str]:
@@ -96,23 +102,32 @@ class AdviceRow(NamedTuple):
 
 
 def advice(readout: BaseReadout) -> tuple[str, list[AdviceRow]]:
-    """Return why the step is proposed, and if there are several variations, what to do with each."""
+    """Return the paragraph below the headline, and for several candidates a row with each one's step and reasons.
+
+    There are no rows if the paragraph already gives all reasons.
+    """
     if not isinstance(readout, FullReadout) or len(readout.next_steps) == 1 or is_guessed(readout):
         return summary(readout), []
-    runners_up = {reason.variation for reason in readout.reasons if reason.rule == "runner_up"}
-    no_step = "undecided" if readout.imported else "offline"
-    rows = []
-    for name, step in readout.next_steps.items():
-        shown_step = "runner_up" if name in runners_up else step or no_step
-        if name in stopped_variations(readout):
-            shown_step = "rolled_back"
-        rows.append(AdviceRow(name, shown_step, " ".join(variation_reasons(readout, name))))
 
-    explanation = " ".join([*shared_reasons(readout), *warn_of_decision_date(readout), *offer_single_look(readout)])
     if leading_rollback(readout):
-        explanation = summary(readout)
+        paragraph = summary(readout)
+    else:
+        paragraph = " ".join([*shared_reasons(readout), *closing_remarks(readout)])
+    rows = [
+        AdviceRow(name, _shown_step(readout, name), " ".join(variation_reasons(readout, name)))
+        for name in readout.next_steps
+    ]
     has_specific_reasons = any(row.why for row in rows)
-    return explanation, rows if has_specific_reasons else []
+    return paragraph, rows if has_specific_reasons else []
+
+
+def _shown_step(readout: FullReadout, variation: str) -> str:
+    """Return a candidate's next step, or its status where that says more."""
+    if variation in stopped_variations(readout):
+        return "rolled_back"
+    if any(reason.rule == "runner_up" and reason.variation == variation for reason in readout.reasons):
+        return "runner_up"
+    return readout.next_steps[variation] or ("undecided" if readout.imported else "offline")
 
 
 def remarks(readout: BaseReadout) -> list[str]:
@@ -124,13 +139,19 @@ def remarks(readout: BaseReadout) -> list[str]:
     ]
     if not isinstance(readout, FullReadout):
         return [*readout.notes, *corrections]
+    return [*readout.notes, *corrections, *_describe_source_problems(readout), *readout.deleted]
 
-    unread: dict[str, dict[str, None]] = {}  # the proofs already report the problems of deciding metrics
+
+def _describe_source_problems(readout: FullReadout) -> list[str]:
+    """Say why metrics have no figures. The primary metric and guardrails are left out: the proofs report those."""
+    metrics_by_problem: dict[str, list[str]] = {}
     for row in readout.metrics:
         if row.problem and row.role == "other":
-            unread.setdefault(row.problem, {})[label(row.name).lower()] = None
-    problems = [f"No figures for {join_names(names)}: {why}." for why, names in unread.items()]
-    return [*readout.notes, *corrections, *problems, *readout.deleted]
+            metrics_by_problem.setdefault(row.problem, []).append(label(row.name).lower())
+    return [
+        f"No figures for {join_names(dict.fromkeys(names))}: {problem}."
+        for problem, names in metrics_by_problem.items()
+    ]
 
 
 def has_segments(readout: FullReadout) -> bool:
@@ -139,14 +160,17 @@ def has_segments(readout: FullReadout) -> bool:
     return is_compared and readout.compared_state != "internal" and not is_guessed(readout)
 
 
-def segments(readout: FullReadout) -> str:
-    """Say in which segments a variation is shown to be worse than control."""
+def describe_segments(readout: FullReadout) -> str:
+    """Say in which segments a variation is worse than control, or that no segment is."""
     harmed = [(row.attribute, row.value, row.variation) for row in readout.segments if row.verdict == "worse"]
     harmed += [(harm.attribute or "", harm.value, harm.variation) for harm in readout.harms if harm.kind == "segment"]
-    several = len(readout.proposals) > 1
-    names = {f"{attribute} {value}" + (f" with {name}" if several else ""): None for attribute, value, name in harmed}
+    has_several_candidates = len(readout.proposals) > 1
+    names = [
+        f"{attribute} {value} with {variation}" if has_several_candidates else f"{attribute} {value}"
+        for attribute, value, variation in harmed
+    ]
     if names:
-        return f"Harmed: {join_names(names)}"
+        return f"Harmed: {join_names(dict.fromkeys(names))}"
     if any(reason.rule == "segment" for reason in readout.reasons):
         return "A segment is worse, probably by more than the margin"
     if any(row.verdict == "worse" and row.role != "other" for row in readout.metrics):

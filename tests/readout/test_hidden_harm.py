@@ -130,7 +130,7 @@ def test_a_segment_is_blamed_for_a_worse_guardrail_if_other_segments_are_fine(tm
     with_plans(play, 0, 5, 1_500, enterprise=(0.8, 3), others=(0.8, other_cost))
     result = play.read()
     assert (row(result, "cost").verdict, result.next_step, harms(result)) == ("worse", step, harmed)
-    assert "No segment" not in words.segments(result)
+    assert "No segment" not in words.describe_segments(result)
     assert "no harm shows" not in result.proofs[-1].text
 
 

@@ -51,7 +51,7 @@ def test_later_visits_do_not_change_the_final_analysis(tmp_path):
     play = Play(tmp_path, metrics=METRICS, decisionDate=at(4).date().isoformat())
     visit_daily(play, range(3), gain=0)
     running = play.read(close=False)
-    assert [unknown.known for unknown in undecided_words.unknowns(running)] == ["as more visits count"]
+    assert [unknown.known for unknown in undecided_words.undecided_metrics(running)] == ["as more visits count"]
 
     visit_daily(play, range(3, 5), gain=0)
     final = row(play.read(close=False))

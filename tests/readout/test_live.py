@@ -99,7 +99,7 @@ def test_an_outage_shows_one_failure_rate_and_its_rollback_is_the_headline_until
     play.storage.create_once(record.file_name, msgspec.json.encode(record))
 
     result = play.read()
-    assert (explanation.headline(result), words.action(result)) == ("Rolled back at 00:01, verified", None)
+    assert (explanation.headline(result), words.how_to_stop(result)) == ("Rolled back at 00:01, verified", None)
     assert (result.proposal, status(result, "assignment")) == ("pause", "shown")
     assert "To restart" in page(result)
     rows = by_urgency([summarize(result, []), FlagRow("unstopped", "ready", "Pause", proposal="pause")], [signal])

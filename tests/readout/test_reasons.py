@@ -8,7 +8,7 @@ from readout.decide.explain import explanation
 from readout.format import change, interval
 from readout.show import words
 from readout.show.terminal import render_readout
-from readout.show.undecided_words import margins, unknowns
+from readout.show.undecided_words import margins, undecided_metrics
 from readout.show.web.page import page
 from tests.support.readout.observations import a_readout
 
@@ -121,7 +121,7 @@ def test_a_reason_shared_by_all_variations_is_stated_once():
 
 def test_an_undecided_metric_is_listed_once_for_the_worst_variation():
     found = a_readout({"small": {"refunds": 0.102}, "large": BETTER})
-    reopened, refunds = unknowns(found)
+    reopened, refunds = undecided_metrics(found)
     assert (reopened.row.name, refunds.row.variation, refunds.allowed) == ("reopened", "small", "11.0%")
     assert float(refunds.could_be.rstrip("%")) > 11
     assert refunds.known == "25 June"

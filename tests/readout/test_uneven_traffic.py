@@ -361,4 +361,4 @@ def test_an_imported_test_counts_as_ended_and_gets_no_verdict_from_guesses(candi
 
 def test_an_imported_test_says_how_many_units_it_would_have_needed():
     result = readout(replace(in_state("ab", BETTER, units=1_000), imported=ImportFindings()))
-    assert {unknown.known for unknown in undecided_words.unknowns(result)} == {"with about 31,000 units"}
+    assert {unknown.known for unknown in undecided_words.undecided_metrics(result)} == {"with about 31,000 units"}

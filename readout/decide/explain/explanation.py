@@ -42,21 +42,24 @@ _CONTINUED: Final = {"internal": "with internal traffic", "canary": "the canary"
 
 
 def headline(readout: BaseReadout) -> str:
-    """Return the rollback that was made, or else the next step, in one short sentence."""
+    """Return the headline of a readout: the rollback that was made, or else the next step.
+
+    If one candidate was rolled back and another still causes harm, the headline asks to pause that other candidate.
+    """
     if rollback := leading_rollback(readout):
         return rollback_headline(rollback, readout.as_of)
     if stop := manual_stop(readout):
         return stop_headline(stop)
 
     stopped = stopped_variations(readout)
-    unstopped = [name for name, step in readout.next_steps.items() if step in STOP_STEPS and name not in stopped]
-    if stopped and unstopped:
-        return _HEADLINES["pause"].format(join_names(unstopped))
+    still_harmful = [name for name, step in readout.next_steps.items() if step in STOP_STEPS and name not in stopped]
+    if stopped and still_harmful:
+        return _HEADLINES["pause"].format(join_names(still_harmful))
     return _describe_next_step(readout)
 
 
 def summary(readout: BaseReadout) -> str:
-    """Explain the next step in one paragraph."""
+    """Explain the headline in one paragraph: the rollback that was made, or else the reasons for the next step."""
     if rollback := leading_rollback(readout):
         return explain_rollback(readout, rollback)
     if stop := manual_stop(readout):
@@ -64,15 +67,24 @@ def summary(readout: BaseReadout) -> str:
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
-        return " ".join([*reasons(readout), *warn_of_decision_date(readout), *offer_single_look(readout)])
-    fired = "A rollback rule has fired. " if any(signal.recent for signal in readout.signals) else ""
-    return fired + (readout.missing or "")
+        return " ".join([*reasons(readout), *closing_remarks(readout)])
+
+    signal_note = "A rollback rule has fired. " if any(signal.recent for signal in readout.signals) else ""
+    return signal_note + (readout.missing or "")
 
 
 def brief(readout: BaseReadout) -> str:
-    """Explain the next step in one sentence."""
-    sentences = reasons(readout) if isinstance(readout, FullReadout) and not is_guessed(readout) else []
-    return sentences[0] if sentences and not leading_rollback(readout) else summary(readout)
+    """Return the first reason for the next step. After a rollback, or without such a reason, return the summary."""
+    if isinstance(readout, FullReadout) and not is_guessed(readout) and not leading_rollback(readout):
+        sentences = reasons(readout)
+        if sentences:
+            return sentences[0]
+    return summary(readout)
+
+
+def closing_remarks(readout: FullReadout) -> list[str]:
+    """Return the sentences that follow the reasons: about the decision date, and about an import's single look."""
+    return [*_warn_of_decision_date(readout), *_offer_single_look(readout)]
 
 
 def manual_stop(readout: BaseReadout) -> Step | None:
@@ -86,22 +98,23 @@ def is_guessed(readout: BaseReadout) -> bool:
     return readout.imported is not None and bool(readout.imported.open_questions)
 
 
-def warn_of_decision_date(readout: FullReadout) -> list[str]:
-    """Warn if a running test will not have its answer by the decision date."""
+def _warn_of_decision_date(readout: FullReadout) -> list[str]:
+    """Warn if a running test has passed its decision date, or will not have its answer by then."""
     date = readout.decision.date
-    ready = expected_decision_time(readout)
+    expected_at = expected_decision_time(readout)
     if readout.proposal != "continue" or date is None or any(reason.rule == "ended" for reason in readout.reasons):
         return []
     if date < readout.as_of.date():
         passed = f"The decision date, {day(date)}, has passed; the test goes on until its state is set to decision."
         has_later_visits = any(row.counts_later_visits for row in readout.metrics)
         return [passed, "Later visits count only up to that date."] if has_later_visits else [passed]
-    if ready and ready.date() > date:
+    if expected_at and expected_at.date() > date:
         return [f"The answer will not be complete on {day(date)}, the decision date."]
     return []
 
 
-def offer_single_look(readout: BaseReadout) -> list[str]:
+def _offer_single_look(readout: BaseReadout) -> list[str]:
+    """Suggest `--single-look`, whose intervals are narrower, for an imported test that shows no winner."""
     if readout.imported and not readout.imported.single_look and readout.next_step == "keep_control":
         return [
             "If the test is over, and was not stopped because of its results, import all its files with --single-look."
@@ -110,8 +123,9 @@ def offer_single_look(readout: BaseReadout) -> list[str]:
 
 
 def _describe_next_step(readout: BaseReadout) -> str:
+    """Return the headline for the next step, such as "Expand candidate"."""
     if not isinstance(readout, FullReadout):
-        return _without_comparison(readout)
+        return _describe_step_without_comparison(readout)
     if readout.next_step is None:
         return "No recommendation yet" if readout.imported else "The experiment is offline"
     if readout.next_step == "keep_control":
@@ -124,15 +138,18 @@ def _describe_next_step(readout: BaseReadout) -> str:
 
 
 def _describe_waiting(readout: FullReadout) -> str:
-    if suspects := far_worse(readout):
-        metrics = dict.fromkeys(plain(metric) for metric, _ in suspects)
-        names = dict.fromkeys(name for _, name in suspects)
+    """Return the headline for the step `continue`: a warning of far worse values, or what to wait for."""
+    if far_worse_metrics := far_worse(readout):
+        metrics = dict.fromkeys(plain(metric) for metric, _ in far_worse_metrics)
+        names = dict.fromkeys(name for _, name in far_worse_metrics)
         return f"Check {join_names(names)}: far worse on {shortlist([*metrics])} so far"
     if any(has_ended(readout, name) for name, step in readout.next_steps.items() if step == "continue"):
         return "Wait for the last values"
     text = f"Continue {_CONTINUED[readout.compared_state]}"
-    ready = expected_decision_time(readout)
-    return f"{text} until about {future_day(ready, readout.as_of)}" if ready and ready != NEVER else text
+    expected_at = expected_decision_time(readout)
+    return (
+        f"{text} until about {future_day(expected_at, readout.as_of)}" if expected_at and expected_at != NEVER else text
+    )
 
 
 def _describe_choice(readout: FullReadout) -> str | None:
@@ -151,15 +168,17 @@ def _describe_choice(readout: FullReadout) -> str | None:
 
 
 def _format_possible_loss(row: MetricRow) -> str:
+    """Format how much worse a metric could be: in percent for a relative margin, else in points or in its unit."""
     if row.allowed.is_relative and row.relative is not None:
         return amount(row.could_lose, "relative")
     return amount(row.could_lose, "points") if is_percentage(row) else format_value(row.could_lose, row)
 
 
-def _without_comparison(readout: BaseReadout) -> str:
+def _describe_step_without_comparison(readout: BaseReadout) -> str:
+    """Return the headline of a readout that has nothing to compare yet."""
     if readout.next_step == "start_internal":
         return f"Start internal traffic for {join_names(readout.next_steps)}"
     if readout.next_step:
         return "Pause the rollout"
-    is_held = readout.gates and all(result.status != "passed" for result in readout.gates)
-    return "The offline gate is not passed" if is_held else "Nothing to compare yet"
+    is_stopped_by_gate = readout.gates and all(result.status != "passed" for result in readout.gates)
+    return "The offline gate is not passed" if is_stopped_by_gate else "Nothing to compare yet"

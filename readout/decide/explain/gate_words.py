@@ -31,16 +31,7 @@ def summary(result: GateResult) -> str:
             worse = [f"{plain(row.name)} ({change(row)})" for row in result.scores if row.verdict == "worse"]
             sentences = [f"It is worse than {result.control} on {join_names(worse)}."]
         case "open":
-            undecided = [plain(row.name) for row in result.scores if row.verdict == "open"]
-            sentences = [f"It could still be worse than allowed on {join_names(undecided)}."]
-            shown = [
-                f"{row.margin_shown} for {plain(row.name)}"
-                for row in result.scores
-                if row.verdict == "open" and row.margin_shown
-            ]
-            if shown:
-                sentences.append(f"These cases would pass with a margin of {join_names(shown)}.")
-            sentences.append(_what_is_needed(result))
+            sentences = [*_explain_open_scores(result)]
 
     if incomplete := max(row.incomplete_cases for row in result.scores):
         sentences.append(
@@ -57,15 +48,29 @@ def describe_inputs(result: GateResult) -> Iterator[str]:
         yield f"{name}: {count_of(counts.rows, 'row')} for {count_of(counts.cases, 'case')} ({per_case}); {faults}."
 
 
-def _what_is_needed(result: GateResult) -> str:
-    rows = [row for row in result.scores if row.verdict == "open"]
-    needed = max(row.cases_needed or math.inf for row in rows)
-    if needed <= result.cases:
+def _explain_open_scores(result: GateResult) -> Iterator[str]:
+    """Name the undecided scores, the margins with which they would pass, and how many cases they need."""
+    open_rows = [row for row in result.scores if row.verdict == "open"]
+    yield f"It could still be worse than allowed on {join_names(plain(row.name) for row in open_rows)}."
+
+    passing_margins = [f"{row.margin_shown} for {plain(row.name)}" for row in open_rows if row.margin_shown]
+    if passing_margins:
+        yield f"These cases would pass with a margin of {join_names(passing_margins)}."
+
+    cases_needed = max(row.cases_needed or math.inf for row in open_rows)
+    yield _advise_on_cases(cases_needed, result.cases)
+
+
+def _advise_on_cases(needed: float, present: int) -> str:
+    """Say whether a pass needs a rerun of the present cases, needs more cases, or is out of reach."""
+    if needed <= present:
         return "Rerun the cases with an error or without a result."
     if needed == math.inf:
         return "If the difference stays as it is, more cases will not give a pass."
-    step = 10 ** max(len(str(needed)) - 2, 0)
+
+    second_digit = 10 ** max(len(str(needed)) - 2, 0)
+    rounded_up = math.ceil(needed / second_digit) * second_digit  # 1,234 becomes 1,300
     return (
-        f"About {math.ceil(needed / step) * step:,} cases instead of {result.cases:,} would give an even chance "
+        f"About {rounded_up:,} cases instead of {present:,} would give an even chance "
         "to pass, if any loss so far is real and any gain is chance."
     )

@@ -7,52 +7,66 @@ from readout.result import GOOD_VERDICTS, ExclusionAdvice, FullReadout, MetricRo
 
 
 def reasons(readout: FullReadout) -> list[str]:
-    """Return the sentences for all variations that the next step is about."""
+    """Return the reasons for the flag's next step: those that all candidates share, then each candidate's own.
+
+    Only candidates with that step are included. If there are several candidates, a name precedes their reasons.
+    """
     sentences = shared_reasons(readout)
+    has_several_candidates = len(readout.next_steps) > 1
     for name, step in readout.next_steps.items():
-        if step == readout.next_step and (specific := variation_reasons(readout, name)):
-            sentences += [f"{name}: {specific[0]}", *specific[1:]] if len(readout.next_steps) > 1 else specific
+        own_reasons = variation_reasons(readout, name) if step == readout.next_step else []
+        if own_reasons and has_several_candidates:
+            own_reasons[0] = f"{name}: {own_reasons[0]}"
+        sentences += own_reasons
     return sentences
 
 
 def shared_reasons(readout: FullReadout) -> list[str]:
     """Return the sentences that apply to all candidates; none if there is only one candidate."""
-    first, *others = (_texts(readout, name) for name in readout.next_steps)
+    first, *others = (_reason_texts(readout, name) for name in readout.next_steps)
     if not others:
         return []
     return [text for text in first if all(text in texts for texts in others)]
 
 
 def variation_reasons(readout: FullReadout, name: str) -> list[str]:
-    """Return the sentences that are specific to one variation: its objections, and what its metrics show."""
+    """Return the sentences that are specific to one variation: its objections, and what its metrics show.
+
+    The metrics come first if they are the cause of the step. They are left out if they would distract from its cause.
+    """
     shared = shared_reasons(readout)
-    texts = [text for text in _texts(readout, name) if text not in shared]
-    rules = {reason.rule for reason in readout.reasons if reason.variation == name}
+    objections = [text for text in _reason_texts(readout, name) if text not in shared]
+    codes = {reason.rule for reason in readout.reasons if reason.variation == name}
     rows = [row for row in readout.metrics if row.variation == name]
     step = readout.next_steps[name]
 
-    if readout.compared_state != "ab" and "worse" not in rules:
-        return texts
-    if step == "roll_back" or "lead" in rules:
-        return [*_describe_metrics(rows), *texts]
-    if step in {"continue", "resume"} and "minimum_units" in rules:
-        return texts
-    is_in_headline = "open_guardrail" in rules and len(readout.next_steps) == 1
-    if is_in_headline or (step == "pause" and "worse" not in rules):
-        return texts
+    is_before_test = readout.compared_state != "ab"
+    if is_before_test and "worse" not in codes:
+        return objections
+    if step == "roll_back" or "lead" in codes:
+        return [*_describe_metrics(rows), *objections]
+
+    is_too_early = step in {"continue", "resume"} and "minimum_units" in codes
+    are_metrics_in_headline = "open_guardrail" in codes and len(readout.next_steps) == 1
+    is_paused_by_proof = step == "pause" and "worse" not in codes
+    if is_too_early or are_metrics_in_headline or is_paused_by_proof:
+        return objections
+
     if step == "exclude_segment":
         scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []
-        return [*texts, *scoped, _explain_exclusion(readout.exclude)]
-    return [*texts, *_describe_metrics(rows, has_ended=step in {"keep_control", "remove_route"})]
+        return [*objections, *scoped, _explain_exclusion(readout.exclude)]
+    return [*objections, *_describe_metrics(rows, has_ended=step in {"keep_control", "remove_route"})]
 
 
 def _explain_exclusion(advice: ExclusionAdvice | None) -> str:
+    """Say how to exclude a harmed segment. Without `advice`, no attribute identifies the segment's units."""
     if advice is None:
         return "To leave these units out of the test, publish an attribute that they share, and list it in exclusions."
     return f"Exclude it in your flag service, and write this under flag.assignment: {advice.line}"
 
 
-def _texts(readout: FullReadout, name: str) -> list[str]:
+def _reason_texts(readout: FullReadout, name: str) -> list[str]:
+    """Return the distinct sentences of a variation's reasons, in their order."""
     return [*dict.fromkeys(reason.text for reason in readout.reasons if reason.variation == name and reason.text)]
 
 
@@ -62,45 +76,50 @@ def _describe_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> 
     better = [row for row in rows if row.verdict == "better"]
     worse = [row for row in rows if row.role != "other" and row.verdict == "worse"]
     guardrails = [row for row in rows if row.role == "guardrail"]
-    unknown = [row for row in guardrails if row.verdict in {"open", "too_few"} and not row.problem]
-    risk = f"{shortlist([plain(row.name) for row in unknown])} could still be worse than is allowed."
+    open_guardrails = [row for row in guardrails if row.verdict in {"open", "too_few"} and not row.problem]
+    risk = f"{shortlist([plain(row.name) for row in open_guardrails])} could still be worse than is allowed."
 
     if worse and primary in better:
-        yield f"Better on {_with_change(better[:1])}, but worse on {_with_change(worse)}."
+        yield f"Better on {_names_with_changes(better[:1])}, but worse on {_names_with_changes(worse)}."
     elif worse:
-        yield f"Worse on {_with_change(worse)}."
-    elif primary in better and unknown:
-        yield f"Better on {_with_change(better[:1])}, but {risk}"
+        yield f"Worse on {_names_with_changes(worse)}."
+    elif primary in better and open_guardrails:
+        yield f"Better on {_names_with_changes(better[:1])}, but {risk}"
     elif primary is not None:
         yield from _describe_primary(primary, better, has_ended=has_ended)
-        if unknown:
+        if open_guardrails:
             yield capitalize_first(risk)
         elif better and guardrails and all(row.verdict in GOOD_VERDICTS for row in [primary, *guardrails]):
             yield "Every guardrail metric is within its margin."
 
-    if biased := [row for row in rows if row.cause == "attrition" and row.verdict == "open"]:
+    if explained_by_attrition := [row for row in rows if row.cause == "attrition" and row.verdict == "open"]:
+        metrics = _names_with_changes(explained_by_attrition)
         yield (
-            f"One variation's units leave sooner, which may explain the result on {_with_change(biased)}: "
+            f"One variation's units leave sooner, which may explain the result on {metrics}: "
             "it does not hold when each unit has the same weight."
         )
 
 
 def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: bool) -> Iterator[str]:
+    """Describe the primary metric's verdict, together with all metrics that are `better`."""
     name = plain(primary.name)
+    has_own_explanation = primary.verdict == "unfit" or primary.cause in {"dominant", "attrition"}
     if primary.verdict == "better":
-        yield f"Better on {_with_change(better)}."
+        yield f"Better on {_names_with_changes(better)}."
     elif primary.verdict == "as_good" and better:
-        yield f"As good on {name}, and better on {_with_change(better)}."
+        yield f"As good on {name}, and better on {_names_with_changes(better)}."
     elif primary.verdict == "as_good":
         yield f"As good on {name}, but not shown to be better."
     elif primary.verdict == "too_few" and primary.effect is not None:
         yield f"There are too few units for a verdict on {name} ({change(primary)} so far)."
-    elif primary.effect is not None and primary.verdict != "unfit" and primary.cause not in {"dominant", "attrition"}:
-        so_far = change(primary) if has_ended else f"{change(primary)} so far"
-        yield f"No difference is shown on {name} ({so_far})."
+    elif primary.effect is not None and not has_own_explanation:
+        effect = change(primary) if has_ended else f"{change(primary)} so far"
+        yield f"No difference is shown on {name} ({effect})."
         if better and primary.margin_is_default:
-            yield f"Better on {_with_change(better)}: if that is reason enough, give {name} a non-inferiority margin."
+            gains = _names_with_changes(better)
+            yield f"Better on {gains}: if that is reason enough, give {name} a non-inferiority margin."
 
 
-def _with_change(rows: Iterable[MetricRow]) -> str:
+def _names_with_changes(rows: Iterable[MetricRow]) -> str:
+    """List metrics with their effects, as in "cost (+12%) and latency (+8%)"."""
     return shortlist([f"{plain(row.name)} ({change(row)})" for row in rows])

@@ -9,7 +9,7 @@ from readout.release_result import GroupTraffic, SplitTraffic
 
 
 def stop_headline(stop: Step) -> str:
-    """Return the headline of a readout after a stop that no signal explains."""
+    """Return the headline for a rollback of a release plan that a person has ordered."""
     if stop.is_pending:
         return "A rollback is approved, but not applied yet"
     status = "verified" if stop.status == "verified" else "not verified yet"
@@ -17,6 +17,7 @@ def stop_headline(stop: Step) -> str:
 
 
 def describe_approval(step: Step) -> str:
+    """Say who approved a step, with their reason if they gave one."""
     return f"Approved by {step.by}" + (f": {step.why.rstrip('.')}." if step.why else ".")
 
 
@@ -28,6 +29,7 @@ def describe_traffic(traffic: SplitTraffic | None) -> str:
 
 
 def command(arguments: str, flag_key: str) -> str:
+    """Return the command `evidence release ARGUMENTS FLAG`, with the flag's key quoted for a shell."""
     separator = " --" if flag_key.startswith("-") else ""
     return f"evidence release {arguments}{separator} {shlex.quote(flag_key)}"
 

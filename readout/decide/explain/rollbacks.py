@@ -17,9 +17,9 @@ _ROLLBACK_HEADLINES: Final[Mapping[RollbackStatus, str]] = {
 
 
 def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
-    """Return the rollback that the headline reports.
+    """Return the rollback that the headline reports: a rollback that has failed, or else the newest rollback.
 
-    Returns None if other harm is still ongoing, because that harm gets the headline.
+    Returns None if another variation still causes harm, or if the test is over, because that gets the headline.
     """
     for rollback in readout.rollbacks:
         if rollback.status == "still_exposed":
@@ -27,16 +27,20 @@ def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
 
     harmful = {signal.variation for signal in readout.signals if signal.recent and signal.severity == "severe"}
     harmful |= {name for name, step in readout.next_steps.items() if step in STOP_STEPS}
-    if harmful - stopped_variations(readout) or readout.next_step in {"keep_control", "remove_route"}:
+    still_harmful = harmful - stopped_variations(readout)
+    is_over = readout.next_step in {"keep_control", "remove_route"}
+    if still_harmful or is_over:
         return None
     return next(iter(readout.rollbacks), None)
 
 
 def stopped_variations(readout: BaseReadout) -> set[str | None]:
+    """Return the variations that the responder has rolled back, unless their rollback has failed."""
     return {rollback.variation for rollback in readout.rollbacks if rollback.status != "still_exposed"}
 
 
 def rollback_headline(rollback: RollbackRecord, now: datetime) -> str:
+    """Return the time and status of a rollback, as in "Rolled back at 14:05, verified"."""
     preposition = "at" if rollback.changed_at.date() == now.date() else "on"
     return _ROLLBACK_HEADLINES[rollback.status].format(f"{preposition} {clock_time(rollback.changed_at, now)}")
 

@@ -14,15 +14,16 @@ _UNDECIDED_STEPS: Final[Sequence[NextStep]] = ("continue", "pause", "start_test"
 
 
 def undecided_rows(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
-    """Yield the metrics with one of these verdicts that count for a decision and could be worse than is allowed."""
+    """Yield the primary and guardrail metrics that have one of these verdicts, and could be worse than their margin.
+
+    Candidates that have won or are rolled back are left out, and so is internal traffic.
+    """
+    if readout.compared_state == "internal":
+        return
     for row in readout.metrics:
-        is_undecided = readout.next_steps[row.variation] in _UNDECIDED_STEPS
-        affects_decision = row.role != "other" and is_undecided and readout.compared_state != "internal"
-        if (
-            affects_decision
-            and row.verdict in verdicts
-            and (row.could_lose is None or row.could_lose >= row.allowed.amount)
-        ):
+        affects_decision = row.role != "other" and readout.next_steps[row.variation] in _UNDECIDED_STEPS
+        may_exceed_margin = row.could_lose is None or row.could_lose >= row.allowed.amount
+        if affects_decision and row.verdict in verdicts and may_exceed_margin:
             yield row
 
 
@@ -33,16 +34,20 @@ def expected_decision_time(readout: FullReadout) -> datetime | None:
     """
     if readout.compared_state != "ab" or any(proof.blocks for proof in readout.proofs):
         return None
-    rows = [*undecided_rows(readout, OPEN_VERDICTS)]
-    if any(row.counts_later_visits for row in rows):
+    open_rows = [*undecided_rows(readout, OPEN_VERDICTS)]
+    if any(row.counts_later_visits for row in open_rows):
         return None
-    times = [row.ready_at or NEVER for row in rows]
-    times += [readout.needed.ready_at or NEVER] if readout.needed else []
-    times += [readout.runs_until] if readout.runs_until else []
+
+    times = [row.ready_at or NEVER for row in open_rows]
+    if readout.needed:  # minimumUnits
+        times.append(readout.needed.ready_at or NEVER)
+    if readout.runs_until:  # minimumDays
+        times.append(readout.runs_until)
     return max(times, default=None)
 
 
 def has_ended(readout: FullReadout, variation: str) -> bool:
+    """Return whether a variation's comparison has ended, so that no new units enter it."""
     return any(reason.rule == "ended" and reason.variation == variation for reason in readout.reasons)
 
 

@@ -24,13 +24,14 @@ from unit_metrics.unit_values.duplicates import find_duplicates
 from unit_metrics.unit_values.observations import hash_rows
 from unit_metrics.unit_values.observing import duplicate_keys, hash_texts, observe_rows
 from unit_metrics.unit_values.requests import find_evaluations, find_last_attempts
+from unit_metrics.unit_values.served import COST_FIELD, LATENCY_FIELD
 
 _SHORT_STEP: Final = MINUTE // 6
 _MAX_AGE_FOR_SHORT_STEPS: Final = 5 * MINUTE
 
 _COLUMNS: Final = {"kind", "unit_id", "variation", "event_time", *FAILURE_COLUMNS}
 _MARKS: Final = ("fallback_used", "failed", "cancelled")
-_FIELDS: Final = ("latencyMs", "estimatedCost")
+_FIELDS: Final = (LATENCY_FIELD, COST_FIELD)
 
 _ROW: Final = np.dtype(
     [
@@ -55,8 +56,8 @@ class ActivityReader:
         self._rows: _Rows = np.empty(0, _ROW)
 
     def read(self, now: int) -> RecentActivity:
-        """Return the activity of the hour before `now`, in µs."""
-        since = (now - HOUR) // MINUTE * MINUTE + MINUTE
+        """Read the events that are new since the last call, and return the activity of the hour before `now` (µs)."""
+        since = (now - HOUR) // MINUTE * MINUTE + MINUTE  # the first whole minute
         flag_key = self._contract.flag_key
         event_filter = EventFilter(since, _COLUMNS, [flag_key], {flag_key: self._contract.window_us})
         new_events = NewEvents(self._storage, event_filter, dict(self._positions))
@@ -70,10 +71,13 @@ class ActivityReader:
 
         self._rows = rows[~is_duplicate]
         self._positions = new_events.positions
-        return _summarise_hour(self._contract, _requests_and_outcomes(self._rows[self._rows["time"] <= now]), now)
+
+        until_now = self._rows[self._rows["time"] <= now]
+        return _summarise_hour(self._contract, _requests_and_outcomes(until_now), now)
 
 
 def _to_rows(contract: Contract, events: pa.Table) -> _Rows:
+    """Convert the flag's exposures and outcomes to compact rows. Events of an unknown variation are dropped."""
     events = events.filter((pc.field("flag_key") == contract.flag_key) & (pc.field("kind") != "guardrail"))
     rows = np.empty(len(events), _ROW)
     if not len(events):
@@ -99,7 +103,10 @@ def _to_rows(contract: Contract, events: pa.Table) -> _Rows:
 
 
 def _requests_and_outcomes(rows: _Rows) -> _Rows:
-    """Drop flag evaluations, and all but the last attempt of each request."""
+    """Return the outcomes, and one exposure for each request: its last attempt. Flag evaluations are dropped.
+
+    A request counts as a fallback if any of its attempts used a fallback.
+    """
     exposures = rows[rows["is_exposure"]]
     is_evaluation = find_evaluations(
         exposures["variation"],
@@ -110,12 +117,21 @@ def _requests_and_outcomes(rows: _Rows) -> _Rows:
     )
     attempts = exposures[~is_evaluation]
     request_columns = (attempts[name] for name in ("unit", "variation", "trace", "time"))
-    last = find_last_attempts(*request_columns, failed=attempts["failed"], cancelled=attempts["cancelled"])
-    attempts["fallback_used"][last[attempts["fallback_used"]]] = True
-    return np.concatenate([attempts[last == np.arange(len(last))], rows[~rows["is_exposure"]]])
+    # For each attempt: the index of the last attempt of its request.
+    last_attempt = find_last_attempts(*request_columns, failed=attempts["failed"], cancelled=attempts["cancelled"])
+    requests_with_fallback = last_attempt[attempts["fallback_used"]]
+    attempts["fallback_used"][requests_with_fallback] = True
+
+    is_last = last_attempt == np.arange(len(attempts))
+    outcomes = rows[~rows["is_exposure"]]
+    return np.concatenate([attempts[is_last], outcomes])
 
 
 def _summarise_hour(contract: Contract, rows: _Rows, now: int) -> RecentActivity:
+    """Summarise the requests by variation, for the whole hour and for each time step since the first request.
+
+    A step is a minute, or ten seconds if the traffic is less than five minutes old.
+    """
     request_times = rows["time"][rows["is_exposure"]]
     if not len(request_times):
         return RecentActivity()
@@ -134,20 +150,24 @@ def _summarise_hour(contract: Contract, rows: _Rows, now: int) -> RecentActivity
 
 
 def _summarise_variations(contract: Contract, all_rows: _Rows) -> Iterator[tuple[str, RequestSummary]]:
-    for name in sorted(contract.variations, key=lambda name: name != contract.control):
-        rows = all_rows[all_rows["variation"] == sorted(contract.variations).index(name)]
+    """Yield the name and the summary of each variation that has rows, with control first."""
+    alphabetical = sorted(contract.variations)  # a row has its variation as an index into this list
+    control_first = sorted(contract.variations, key=lambda name: name != contract.control)
+    for name in control_first:
+        rows = all_rows[all_rows["variation"] == alphabetical.index(name)]
         if len(rows):
             summary = RequestSummary(
                 requests=int(rows["is_exposure"].sum()),
                 unanswered=int((rows["failed"] | rows["cancelled"]).sum()),
                 fallbacks=int(rows["fallback_used"].sum()),
-                latency_ms=_aggregate_known(rows["latencyMs"], np.median),
-                cost=_aggregate_known(rows["estimatedCost"], np.mean),
+                latency_ms=_aggregate_known(rows[LATENCY_FIELD], np.median),
+                cost=_aggregate_known(rows[COST_FIELD], np.mean),
                 **{fault: int(rows[fault].sum()) for fault in ANSWER_FAULTS},
             )
             yield name, summary
 
 
 def _aggregate_known(values: npt.NDArray[np.float64], aggregate: Callable[..., float]) -> float | None:
+    """Aggregate the values that are not NaN; None if there are none."""
     known = values[~np.isnan(values)]
     return finite_or_none(float(aggregate(known))) if len(known) else None

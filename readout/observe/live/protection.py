@@ -45,12 +45,14 @@ def rollbacks_in_effect(
         record = records[signal.id]
         settled_at = record.status_at if record.status == "rolled_back" else signal.ended
         last_request = traffic.last[traffic.is_variation(variation)].max(initial=0)
-        if settled_at is None or last_request <= to_microseconds(max(settled_at, record.status_at)):
+        was_restarted = settled_at is not None and last_request > to_microseconds(max(settled_at, record.status_at))
+        if not was_restarted:
             rollbacks.append(record)
     return rollbacks
 
 
 def running_responders(presences: Iterable[ResponderPresence], now: datetime) -> list[ResponderPresence]:
+    """Return the responders that have recorded their presence in the last three minutes."""
     return [presence for presence in presences if now - presence.seen_at < _MAX_SILENCE]
 
 
@@ -74,6 +76,7 @@ def protection_of(
 
 
 def _can_fire(rule: RollbackRule, state: State | None, *, has_control: bool) -> bool:
+    """Return whether a rule can fire now. Rules that compare with control need it to get traffic in a fitting state."""
     match rule:
         case ComparisonRule() | SegmentRule():
             return has_control and state in RANDOMISED_STATES

@@ -32,7 +32,11 @@ NOT_COMPARED: Final = "it entered while only one of the compared variations got 
 def caveats(
     incidents: Sequence[str], variation: str, *, answered: bool, is_open: bool, events_since: datetime | None
 ) -> str:
-    """Say what is special about a unit that counts; often nothing. `events_since` is given if its events are gone."""
+    """Say what is special about a unit that counts: its incidents, deleted records, or a missing outcome.
+
+    The text is often empty. `events_since` is given only if the unit's events were deleted, and is the time from which
+    the lake has events.
+    """
     sentences = [f"{capitalize_first(join_names(incidents))}. It counts all the same."] if incidents else []
     if events_since:
         deleted = day(events_since)
@@ -53,15 +57,23 @@ def as_other_unit(attribute: str, assigned_id: str, entered_at: datetime) -> str
 def explain_not_counted(
     windows: Sequence[UnitWindow], records: Sequence[RecordOfUnit], reason_at: Callable[[datetime], str]
 ) -> str:
-    """Say why a unit does not count in the readout. `reason_at` gives the reason for an exposure's time."""
+    """Say why a unit does not count in the readout.
+
+    Its fact was deleted, it is excluded, it entered at the wrong time, or it has no valid exposure. `reason_at` says
+    why an exposure at a given time does not count.
+    """
     exposures = [record for record in records if record.kind == "exposure" and record.reason != "rerouted"]
-    valid = [record.time for record in exposures if record.fate != "refused"]
     if not windows and exposures and exposures[0].fate == "joined":
         return "its fact was deleted because of its age"
-    if windows and (marks := [text for mark, text in _EXCLUDING.items() if mark in windows[-1].marks]):
-        return marks[0]
-    if windows or valid:
-        return reason_at(max([*valid, *(window.start for window in windows)]))
+
+    for mark, reason in _EXCLUDING.items():
+        if windows and mark in windows[-1].marks:
+            return reason
+
+    exposure_times = [record.time for record in exposures if record.fate != "refused"]
+    exposure_times += [window.start for window in windows]
+    if exposure_times:
+        return reason_at(max(exposure_times))
     if exposures:
         return f"its exposure {REASONS.get(exposures[0].reason or '', 'is not decided yet')}"
     return "it has no exposure, so no variation is known to have run"

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import duckdb
 import msgspec
@@ -43,63 +43,101 @@ _SIMILAR_IDS: Final = """
 _ByFlag = dict[str | None, list[Row]]
 
 
+class _FoundUnit(NamedTuple):
+    """The rows that name a unit's ID."""
+
+    records: _ByFlag
+    """The key is None for records that belong to no known flag."""
+    windows: list[Row]
+    flags_with_other_units: list[str]
+    """The flags that have a metric per customer, or per another unit that an attribute names."""
+
+
 def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress) -> PathOfUnit:
-    """Return all that the lake knows of a unit, by flag. Raises UnknownUnit, and the errors of `connect`."""
+    """Return all that the lake knows of an ID, by flag: first as a customer or similar, then as an assigned unit.
+
+    Raises UnknownUnit, and the errors of `connect`.
+    """
     progress("Finding records", None)
-    by_flag, windows, flags_with_other_units = query_unit(lake, partial(_find_unit, unit), unit)
-    flags: list[UnitUnderFlag] = []
-    # Finding a customer takes a pass over a flag's events, so it is done only if the ID may be a customer's.
-    without_flag = [row for row in next(iter(by_flag.values()), []) if row["fate"] == "by_unit"]
-    for key in flags_with_other_units if without_flag or by_flag.keys() <= {None} else ():
-        read = partial(as_other_units, UnitRows(unit, key, by_flag.get(key, without_flag)), progress)
-        with read_with_retries(lake, read, flag=key, flag_views=False) as results:
-            flags += results
-    as_other = {under.flag_key for under in flags}
+    found = query_unit(lake, partial(_find_unit, unit), unit)
+    results = _read_as_other_units(lake, unit, found, progress)
+    flags_as_other_unit = {result.flag_key for result in results}
 
-    if flags:  # these results already show the unit's events without a flag
-        rest = [row for row in by_flag.pop(None, []) if row["fate"] != "by_unit"]
-        by_flag |= {None: rest} if rest else {}
+    records_by_flag = dict(found.records)
+    if results:  # they already show the events that name only the unit
+        remaining = [row for row in records_by_flag.pop(None, []) if row["fate"] != "by_unit"]
+        if remaining:
+            records_by_flag[None] = remaining
 
-    for flag_key, rows in by_flag.items():
+    for flag_key, rows in records_by_flag.items():
         if flag_key is None:
             records = msgspec.convert(rows, list[RecordOfUnit])
-            flags.append(UnitUnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
+            results.append(UnitUnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
             continue
-        unit_rows = UnitRows(unit, flag_key, rows, [window for window in windows if window["flag_key"] == flag_key])
-        with read_with_retries(
-            lake, partial(as_assigned_unit, unit_rows, progress), flag=flag_key, flag_views=False
-        ) as under:
-            if under.windows or under.counts_as or flag_key not in as_other:
-                flags.append(under)
 
-    if not flags:
+        windows = [window for window in found.windows if window["flag_key"] == flag_key]
+        read = partial(as_assigned_unit, UnitRows(unit, flag_key, rows, windows), progress)
+        with read_with_retries(lake, read, flag=flag_key, flag_views=False) as result:
+            was_assigned = result.windows or result.counts_as
+            if was_assigned or flag_key not in flags_as_other_unit:
+                results.append(result)
+
+    if not results:
         raise UnknownUnit(explain_unknown_unit(lake, unit))
-    return PathOfUnit(unit_id=unit, flags=flags)
+    return PathOfUnit(unit_id=unit, flags=results)
 
 
-def _find_unit(unit: str, connection: duckdb.DuckDBPyConnection) -> tuple[_ByFlag, list[Row], list[str]]:
+def _read_as_other_units(lake: str | Path, unit: str, found: _FoundUnit, progress: Progress) -> list[UnitUnderFlag]:
+    """Return how an ID counts under each flag as a metric's own unit, such as a customer.
+
+    That takes a pass over each flag's events. So it is done only if the ID may be a customer's: it has events that name
+    no flag, or no records under any flag.
+    """
+    rows_of_any_flag = next(iter(found.records.values()), [])  # each flag lists all events that name no flag
+    without_flag = [row for row in rows_of_any_flag if row["fate"] == "by_unit"]
+    has_known_flag = any(flag_key is not None for flag_key in found.records)
+    if has_known_flag and not without_flag:
+        return []
+
+    results: list[UnitUnderFlag] = []
+    for flag_key in found.flags_with_other_units:
+        unit_rows = UnitRows(unit, flag_key, found.records.get(flag_key, without_flag))
+        read = partial(as_other_units, unit_rows, progress)
+        with read_with_retries(lake, read, flag=flag_key, flag_views=False) as flag_results:
+            results += flag_results
+    return results
+
+
+def _find_unit(unit: str, connection: duckdb.DuckDBPyConnection) -> _FoundUnit:
     """Return the unit's records by flag, its windows, and the flags that have a metric per customer or similar."""
-    texts = connection.sql(
+    newest_files = connection.sql(
         "SELECT DISTINCT ON (flag_key) contract_version, text FROM source.contracts ORDER BY flag_key, rowid DESC"
     )
-    contracts = (stored_contract(contract_name(version), text.encode()) for version, text in texts.fetchall())
+    contracts = (stored_contract(contract_name(version), text.encode()) for version, text in newest_files.fetchall())
     with_other_units = [
         contract.flag_key for contract in contracts if any(metric.unit for metric in contract.all_metrics)
     ]
-    records, windows = (_rows(connection, query, unit=unit) for query in (_RECORDS, _WINDOWS))
-    return _records_by_flag(records, windows, flag_keys(connection)), windows, with_other_units
+
+    records = _rows(connection, _RECORDS, unit=unit)
+    windows = _rows(connection, _WINDOWS, unit=unit)
+    return _FoundUnit(_records_by_flag(records, windows, flag_keys(connection)), windows, with_other_units)
 
 
-def _records_by_flag(records: Sequence[Row], windows: Sequence[Row], known: Collection[str]) -> _ByFlag:
-    keys = sorted({row["flag_key"] for row in (*records, *windows)}.intersection(known))
+def _records_by_flag(records: Sequence[Row], windows: Sequence[Row], known_flags: Collection[str]) -> _ByFlag:
+    """Group a unit's records by flag.
 
-    by_flag: _ByFlag = {key: [] for key in keys}
+    An event that names only the unit is listed under all of the unit's flags. A record with an unknown flag is listed
+    under the unit's only flag, or else under None.
+    """
+    unit_flags = sorted({row["flag_key"] for row in (*records, *windows)}.intersection(known_flags))
+
+    by_flag: _ByFlag = {key: [] for key in unit_flags}
     for row in records:
         record_flags: Sequence[str | None] = [None]
-        if row["flag_key"] in known:
+        if row["flag_key"] in known_flags:
             record_flags = [row["flag_key"]]
-        elif row["fate"] == "by_unit" or len(keys) == 1:  # counts for all flags, or probably belongs to the only flag
-            record_flags = keys or [None]
+        elif row["fate"] == "by_unit" or len(unit_flags) == 1:
+            record_flags = unit_flags or [None]
         for key in record_flags:
             by_flag.setdefault(key, []).append(row)
     return by_flag
@@ -109,20 +147,20 @@ def explain_unknown_unit(lake: str | Path, unit: str) -> str:
     """Say why the lake has no record of a unit: the lake is empty, its partition is unread, or the ID is misspelt."""
     manifests = newest_manifests(open_storage(str(lake)))
     topics = [topic for manifest in manifests for topic in manifest.topics.values()]
-    nothing = f"the lake has no record of {unit}"
+    no_record = f"the lake has no record of {unit}"
     if not any(topic.next_offset > topic.first_offset for topic in topics):
-        return f"{nothing}, nor of any other unit yet; see: evidence status"
+        return f"{no_record}, nor of any other unit yet; see: evidence status"
     partition = int(murmur2_partition([unit], max(topic.partitions for topic in topics))[0])
     if partition not in {manifest.partition for manifest in manifests}:
-        return f"{nothing}: its partition, {partition}, has no checkpoint yet; see: evidence status"
-    with read_with_retries(
-        lake, lambda connection: _rows(connection, _SIMILAR_IDS, unit=unit), flag_views=False
-    ) as alike:
-        if alike:
-            return f"{nothing}; similar IDs: {', '.join(row['unit_id'] for row in alike)}"
+        return f"{no_record}: its partition, {partition}, has no checkpoint yet; see: evidence status"
+
+    find_similar = partial(_rows, query=_SIMILAR_IDS, unit=unit)
+    with read_with_retries(lake, find_similar, flag_views=False) as similar_ids:
+        if similar_ids:
+            return f"{no_record}; similar IDs: {', '.join(row['unit_id'] for row in similar_ids)}"
     since = max((horizon.events_since for manifest in manifests for horizon in manifest.horizons.values()), default=0)
-    old = f", unless it is from before {format_time(since)[:10]}: older records were deleted" if since else ""
-    return f"{nothing}; check the ID{old}"
+    age_note = f", unless it is from before {format_time(since)[:10]}: older records were deleted" if since else ""
+    return f"{no_record}; check the ID{age_note}"
 
 
 def _rows(connection: duckdb.DuckDBPyConnection, query: str, **parameters: str) -> list[Row]:

@@ -31,16 +31,12 @@ class UnitRows(NamedTuple):
 
 
 def as_assigned_unit(unit_rows: UnitRows, progress: Progress, connection: duckdb.DuckDBPyConnection) -> UnitUnderFlag:
-    """Return how an ID counts as the unit that the flag assigns."""
+    """Return how an ID counts as the unit that the flag assigns: for which variation, with which values, or why not."""
     unit, flag_key, rows, _ = unit_rows
     records = msgspec.convert(rows, list[RecordOfUnit])
     configure_for_entries(connection)
     history = ExperimentHistory.read(connection, flag_key)
-    lengths = {version.contract.version: _duration(version.contract.window_us) for version in history.versions}
-    ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in unit_rows.windows]
-    windows = [
-        msgspec.convert({**row, "end": end}, UnitWindow) for row, end in zip(unit_rows.windows, ends, strict=True)
-    ]
+    windows = _to_windows(unit_rows.windows, history)
 
     entry = UnitEntry.read(connection, history, unit, None, progress)
     if entry.variation is None or not entry.is_compared:
@@ -86,7 +82,7 @@ def as_other_units(
         entry = UnitEntry.read(connection, history, unit, attribute, progress)
         if entry.variation is not None and entry.is_compared:
             counted_rows = [row for row in rows if row["fate"] == "by_unit" and not entry.is_from_outage(row["time"])]
-            under = UnitUnderFlag(
+            result = UnitUnderFlag(
                 flag_key=flag_key,
                 counts_as=entry.variation,
                 why=as_other_unit(attribute or "", entry.assigned_id, entry.entered_at),
@@ -95,20 +91,33 @@ def as_other_units(
                 ],
                 records=records,
             )
-            results.append(under)
+            results.append(result)
         elif exposed_at := entry.first_exposure:
             why = NOT_COMPARED if entry.variation else entry.reason_against(exposed_at)
             results.append(UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, records=records))
     return results
 
 
+def _to_windows(rows: Sequence[Row], history: ExperimentHistory) -> list[UnitWindow]:
+    """Convert rows to windows. An open window has no end yet, so it gets the length that its flag file gives it."""
+    lengths = {version.contract.version: _duration(version.contract.window_us) for version in history.versions}
+    windows = []
+    for row in rows:
+        end = row["end"] or row["start"] + lengths[row["contract_version"]]
+        windows.append(msgspec.convert({**row, "end": end}, UnitWindow))
+    return windows
+
+
 def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> MetricOfUnit:
+    """Return a unit's value of a metric, when it is known, and the records that it comes from."""
     value, is_known, left_out = entry.value(metric)
-    exposed = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
-    read = [row for row in rows if row["variation"] in {None, *exposed} and _reads(metric, row, entry)]
+    exposed_variations = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
+    source_rows = [
+        row for row in rows if row["variation"] in {None, *exposed_variations} and _reads(metric, row, entry)
+    ]
     # List no records if the metric is about another kind of unit, such as this unit's customer.
     if metric.unit != entry.attribute:
-        read = []
+        source_rows = []
     horizon = entry.population.horizon
     return MetricOfUnit(
         name=metric.name,
@@ -118,7 +127,7 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
         known=entry.entered_at + _duration(metric.window.minimum),
         is_known=is_known,
         problem=horizon.table_errors.get(metric.name),
-        records=[msgspec.convert(row, RecordOfUnit).place for row in _deciding_records(metric, read)],
+        records=[msgspec.convert(row, RecordOfUnit).place for row in _deciding_records(metric, source_rows)],
         is_deleted=entry.entered_at < to_datetime(horizon.events_since) and value is None and metric.table is None,
         measured_in=metric.measured_in,
         left_out=left_out,
@@ -126,7 +135,7 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
 
 
 def _reads(metric: Metric, row: Row, entry: UnitEntry) -> bool:
-    """Return whether a metric reads a record of the unit."""
+    """Return whether a metric reads a record: its event, window, field and conditions must all match."""
     event_name = row["guardrail"] if metric.reads == "guardrail" else row["event"]
     if not row["is_counted"] or (row["kind"], event_name) != (metric.reads, metric.event):
         return False

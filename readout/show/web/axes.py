@@ -4,14 +4,15 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from itertools import groupby
 from typing import Final, NamedTuple
 
 from contracts.formatting import duration
 from readout.format import moment
 
 _COLOR_COUNT: Final = 6  # in page.css
-_TIME_TICKS: Final = 5
+_ROUNDING_ERROR: Final = 1e-9
+_DAY_S: Final = 86_400
+_MAX_TIME_TICKS: Final = 5
 _LAST_TICK: Final = 84  # percent; a label that begins later does not fit on a phone
 
 
@@ -39,6 +40,7 @@ class PlotLine(NamedTuple):
 
     @property
     def path(self) -> str:
+        """The line as the `d` attribute of an SVG path."""
         return "M" + "L".join(f"{dot.x:.2f},{dot.y:.2f}" for dot in self.dots)
 
 
@@ -89,22 +91,28 @@ class TimePlot:
 
 
 class ValueAxis:
-    """An axis with ticks at round values, from about `low` to about `high`."""
+    """A vertical axis with ticks at round values."""
 
     def __init__(self, low: float, high: float) -> None:
-        spread = high - low or abs(high) / 10 or 1.0
-        magnitude = 10.0 ** math.floor(math.log10(spread / 3))
-        self._step = next(factor * magnitude for factor in (1, 2, 5, 10) if factor * magnitude >= spread / 3)
-        self._first = math.floor(low / self._step + 1e-9)
-        self._last = max(math.ceil(high / self._step - 1e-9), self._first + 1)
+        """Cover `low` to `high` in about three steps of 1, 2 or 5 times a power of ten: 3 to 47 gives 0, 20, 40, 60."""
+        spread = high - low or abs(high) / 10 or 1.0  # a constant value also needs an axis
+        min_step = spread / 3
+        magnitude = 10.0 ** math.floor(math.log10(min_step))
+        self._step = next(factor * magnitude for factor in (1, 2, 5, 10) if factor * magnitude >= min_step)
+
+        # The ends of the axis, as multiples of the step.
+        self._bottom = math.floor(low / self._step + _ROUNDING_ERROR)
+        self._top = max(math.ceil(high / self._step - _ROUNDING_ERROR), self._bottom + 1)
 
     def place(self, value: float) -> float:
-        from_top = (self._last - value / self._step) / (self._last - self._first)
+        """Return a value's distance from the top, in percent. A value beyond the axis is placed at its end."""
+        from_top = (self._top - value / self._step) / (self._top - self._bottom)
         return min(max(from_top, 0), 1) * 100
 
-    def ticks(self, write: Callable[[float], str]) -> list[AxisTick]:
-        values = [number * self._step for number in range(self._first, self._last + 1)]
-        return [AxisTick(self.place(value), write(value)) for value in values]
+    def ticks(self, format_value: Callable[[float], str]) -> list[AxisTick]:
+        """Return a label for each step of the axis."""
+        values = [number * self._step for number in range(self._bottom, self._top + 1)]
+        return [AxisTick(self.place(value), format_value(value)) for value in values]
 
 
 class TimeAxis:
@@ -117,6 +125,7 @@ class TimeAxis:
 
     @property
     def step_name(self) -> str:
+        """The length of a time step in words, such as `day`, `week` or `10 minutes`."""
         return duration(self._step // timedelta(microseconds=1)).removeprefix("1 ").replace("7 days", "week")
 
     @property
@@ -126,33 +135,56 @@ class TimeAxis:
         If no choice does, the labels are at the chart's time steps.
         """
         times = [time for time in self._starts if self.x(time) <= _LAST_TICK]
-        for unit_s in (60, 300, 3_600, 86_400):
-            whole = [time for time in times if not time.timestamp() % unit_s]
-            times = whole if len(whole) > 1 else times
-        times = times[:: math.ceil(len(times) / _TIME_TICKS)]
+        for unit_s in (60, 300, 3_600, _DAY_S):
+            round_times = [time for time in times if time.timestamp() % unit_s == 0]
+            if len(round_times) > 1:
+                times = round_times
+        stride = math.ceil(len(times) / _MAX_TIME_TICKS)
+        times = times[::stride]
 
-        clock = "%H:%M:%S" if any(time.second for time in times) else "%H:%M"
-        return [
-            AxisTick(self.x(time), time.strftime(clock if time.timestamp() % 86_400 else "%-d %b")) for time in times
-        ]
+        clock_format = "%H:%M:%S" if any(time.second for time in times) else "%H:%M"
+        ticks = []
+        for time in times:
+            is_midnight = time.timestamp() % _DAY_S == 0
+            ticks.append(AxisTick(self.x(time), time.strftime("%-d %b" if is_midnight else clock_format)))
+        return ticks
 
     def x(self, time: datetime) -> float:
-        return min(max((time - self._starts[0]) / (self._step * len(self._starts)), 0), 1) * 100
+        """Return a time's distance from the left, in percent. A time beyond the axis is placed at its end."""
+        from_left = (time - self._starts[0]) / (self._step * len(self._starts))
+        return min(max(from_left, 0), 1) * 100
 
     def lines(
-        self, steps: Sequence[Mapping[str, float]], axis: ValueAxis, write: Callable[[float], str]
+        self, steps: Sequence[Mapping[str, float]], axis: ValueAxis, format_value: Callable[[float], str]
     ) -> Iterator[PlotLine]:
-        """Yield the chart lines of each variation. A time step without a value interrupts the line."""
+        """Yield the chart lines of each variation, given each time step's values by variation.
+
+        A point is in the middle of its time step. A time step without a value interrupts the line.
+        """
         for variation, color in self.colors.items():
-            values = [(start, step.get(variation)) for start, step in zip(self._starts, steps, strict=True)]
-            for _, run in groupby(values, key=lambda pair: pair[1] is None):
-                dots = [
-                    PlotPoint(self.x(time + self._step / 2), axis.place(value), f"{moment(time)}: {write(value)}")
-                    for time, value in run
-                    if value is not None
-                ]
-                if dots:
+            dots = []
+            for start, values in zip(self._starts, steps, strict=True):
+                value = values.get(variation)
+                if value is not None:
+                    title = f"{moment(start)}: {format_value(value)}"
+                    dots.append(PlotPoint(self.x(start + self._step / 2), axis.place(value), title))
+                elif dots:
                     yield PlotLine(color, dots)
+                    dots = []
+            if dots:
+                yield PlotLine(color, dots)
+
+
+def svg_path(points: Iterable[tuple[float, float] | None]) -> str:
+    """Return the `d` attribute of an SVG path through these points. None leaves a gap in the line."""
+    commands = []
+    is_drawing = False
+    for point in points:
+        if point is not None:
+            x, y = point
+            commands.append(f"{'L' if is_drawing else 'M'}{x},{y}")
+        is_drawing = point is not None
+    return "".join(commands)
 
 
 def colors_of(variations: Iterable[str]) -> dict[str, int]:

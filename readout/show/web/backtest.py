@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Final
 
 from readout.show import signal_words as words
+from readout.show.web.axes import svg_path
 from readout.show.web.page import from_template
 from signals.backtest import Json
 
@@ -13,24 +14,21 @@ _HEIGHT: Final = 200
 
 
 def page(backtest: Json) -> str:
-    begin, end = (datetime.fromisoformat(backtest[name]) for name in ("from", "until"))
+    """Return the page of a backtest, with a chart of what each rule measured."""
+    begin = datetime.fromisoformat(backtest["from"])
+    end = datetime.fromisoformat(backtest["until"])
 
     def x_position(time: str) -> float:
         return round((datetime.fromisoformat(time) - begin) / (end - begin) * _WIDTH, 1)
 
     def curves(rule: Json) -> Iterator[str]:
-        """Yield the SVG path of each variation, with the worst variation last."""
+        """Yield the SVG path of each variation. The variation with the worst value is last, so it is drawn on top."""
         worst = rule["reached"]["value"]
         for curve in sorted(rule["curves"], key=lambda curve: worst in {point["value"] for point in curve["points"]}):
-            command = "M"
-            path = ""
-            for point in curve["points"]:
-                if point["value"] is None:
-                    command = "M"
-                else:
-                    path += f"{command}{x_position(point['at'])},{_y_position(rule, point['value'])}"
-                    command = "L"
-            yield path
+            yield svg_path(
+                None if point["value"] is None else (x_position(point["at"]), _y_position(rule, point["value"]))
+                for point in curve["points"]
+            )
 
     return from_template(
         "backtest.html",
@@ -47,5 +45,5 @@ def _y_position(rule: Json, value: float) -> float:
     """Return how far down a value is in the chart of its rule. Values below 0 are drawn at the bottom."""
     points = [point for curve in rule["curves"] for point in curve["points"]]
     values = [point["value"] or 0 for point in points]
-    top = float(max([*values, 1.25 * rule["limit"]])) or 1
+    top = float(max([*values, 1.25 * rule["limit"]])) or 1  # leaves space above the threshold
     return round(_HEIGHT * (1 - max(value, 0) / top), 1)

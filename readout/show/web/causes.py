@@ -22,7 +22,10 @@ _SUBJECTS: Final[Mapping[ReasonCode, str]] = {
 
 
 def causes(readout: BaseReadout) -> Iterator[str]:
-    """Yield the subjects of charts that explain the next step, the most telling first."""
+    """Yield the subjects of the charts that could explain the next step, the most relevant first.
+
+    These are the subjects of open signals, then those of the step's reasons, and then all metrics.
+    """
     yield from (signal.subject for signal in readout.signals if signal.recent and signal.subject)
     if not isinstance(readout, FullReadout):
         return

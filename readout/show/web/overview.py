@@ -58,6 +58,7 @@ class FlagRow:
 
     @property
     def has_unstopped_harm(self) -> bool:
+        """Whether a signal, a proposal or far worse values show harm that no verified rollback has stopped."""
         if any(signal.variation not in self.stopped for signal in self.signals):
             return True
         if self.rollback:
@@ -66,16 +67,14 @@ class FlagRow:
 
     @property
     def needs_decision(self) -> bool:
-        step = self.proposal or self.next_step
-        return (
-            bool(self.signals or self.rollback or self.far_worse)
-            or self.status == "unreadable"
-            or step not in {"continue", None}
-        )
+        """Whether a person should look at the flag: it shows harm, cannot be read, or has a step other than waiting."""
+        shows_harm = bool(self.signals or self.rollback or self.far_worse)
+        has_step = (self.proposal or self.next_step) not in {"continue", None}
+        return shows_harm or has_step or self.status == "unreadable"
 
 
 def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> FlagRow:
-    """Return the row of a flag, without signals."""
+    """Return a flag's row in the overview. `by_urgency` adds its signals later."""
     by_reason = Counter[str]()
     for count in dead_letters:
         by_reason[count.reason] += count.records
@@ -110,6 +109,7 @@ def by_urgency(rows: Iterable[FlagRow], signals: Iterable[Signal]) -> list[FlagR
         )
 
     def rank(row: FlagRow) -> tuple[bool, bool, bool, int, str]:
+        """Return a sort key: unstopped harm first, then signals, then pending decisions, then by proposal and name."""
         urgency = _URGENCY.index(row.proposal or row.status)
         return not row.has_unstopped_harm, not row.signals, not row.needs_decision, urgency, row.flag_key
 
@@ -117,5 +117,5 @@ def by_urgency(rows: Iterable[FlagRow], signals: Iterable[Signal]) -> list[FlagR
 
 
 def overview_page(rows: Sequence[FlagRow], now: datetime, letters_without_flag: int | None = None) -> str:
-    """Return the page of the rows, with the number of dead letters that belong to none of them."""
+    """Return the overview. `letters_without_flag` counts the dead letters that belong to no listed flag."""
     return render("overview.html", "./", rows=rows, now=now, letters_without_flag=letters_without_flag)

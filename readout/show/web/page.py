@@ -31,7 +31,7 @@ def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = 
     """
     why, advice = words.advice(readout)
     plots = ReleasePlots(readout) if readout.timeline.days else None
-    variables = {
+    variables: dict[str, object] = {
         "readout": readout,
         "root": home,
         "trace_url": trace_url,
@@ -53,27 +53,9 @@ def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = 
         "gate_words": gate_words,
         "gates": [(result, MarginScale(result.scores, result.scores)) for result in readout.gates],
     }
-    if not isinstance(readout, FullReadout):
-        return from_template("page.html", **variables)
-
-    settings = (name for route in readout.routes.variations.values() for name in route.settings)
-    titles = _TITLES | {f"settings.{name}": name for name in settings}
-    unequal = [words.CHECKS[check.name].lower() for check in readout.checks if not check.ok and check.name in INCIDENTS]
-    effects = [*_effects(readout, plots)] if plots and readout.compared_state != "internal" else []
-
-    return from_template(
-        "page.html",
-        **variables,
-        several=len(readout.proposals) > 1,
-        metrics=[[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
-        scale=MarginScale(readout.metrics, readout.metrics),
-        segment_scale=MarginScale(readout.metrics, readout.segments),
-        effects=effects,
-        unequal=unequal,
-        differing=next(_verdicts_changed_by_incidents(readout), None),
-        route_parts=titles,
-        differing_parts=[titles[part] for part in readout.routes.differing],
-    )
+    if isinstance(readout, FullReadout):
+        variables |= _comparison_variables(readout, plots)
+    return from_template("page.html", **variables)
 
 
 def message(title: str, text: str) -> str:
@@ -102,6 +84,24 @@ def _read_resource(name: str) -> str:
     return files(__package__).joinpath(name).read_text("utf-8")
 
 
+def _comparison_variables(readout: FullReadout, plots: ReleasePlots | None) -> dict[str, object]:
+    """Return the template's variables for the sections that compare the variations."""
+    settings = (name for route in readout.routes.variations.values() for name in route.settings)
+    part_titles = _TITLES | {f"settings.{name}": name for name in settings}
+    unequal_incidents = [check for check in readout.checks if not check.ok and check.name in INCIDENTS]
+    return {
+        "several": len(readout.proposals) > 1,
+        "metrics": [[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
+        "scale": MarginScale(readout.metrics, readout.metrics),
+        "segment_scale": MarginScale(readout.metrics, readout.segments),
+        "effects": [*_effect_plots(readout, plots)] if plots and readout.compared_state != "internal" else [],
+        "unequal": [words.CHECKS[check.name].lower() for check in unequal_incidents],
+        "differing": next(_verdicts_changed_by_incidents(readout), None),
+        "route_parts": part_titles,
+        "differing_parts": [part_titles[part] for part in readout.routes.differing],
+    }
+
+
 def _verdicts_changed_by_incidents(readout: FullReadout) -> Iterator[tuple[MetricRow, MetricRow]]:
     """Yield the first metric's row for all units and for the units without incidents, if their verdicts differ."""
     rows = {(row.name, row.variation): row for row in readout.metrics}
@@ -111,7 +111,8 @@ def _verdicts_changed_by_incidents(readout: FullReadout) -> Iterator[tuple[Metri
             yield row, clean
 
 
-def _effects(readout: FullReadout, plots: ReleasePlots) -> Iterator[TimePlot]:
+def _effect_plots(readout: FullReadout, plots: ReleasePlots) -> Iterator[TimePlot]:
+    """Yield for each metric and candidate a chart of how the effect has developed."""
     rows = {(row.name, row.variation): row for row in readout.metrics}
     for trend in readout.trend:
         if plot := plots.effect(trend, rows[trend.name, trend.variation]):

@@ -26,28 +26,31 @@ class ReleasePlots:
         self.time = TimeAxis(starts, readout.timeline.step, [*readout.units, *self._days[0].calls])
 
     def states(self) -> Iterator[StateBand]:
-        ladder = self._readout.ladder
-        edges = [*(self.time.x(step.from_) for step in ladder), 100]
-        for step, (left, right) in zip(ladder, pairwise(edges), strict=True):
+        """Yield a band for each state that overlaps the time axis. A state lasts until the next begins."""
+        states = self._readout.ladder
+        edges = [*(self.time.x(row.from_) for row in states), 100]
+        for row, (left, right) in zip(states, pairwise(edges), strict=True):
             if right > left:
-                yield StateBand(step.state, _STATE_NAMES.get(step.state, step.state.capitalize()), left, right - left)
+                title = _STATE_NAMES.get(row.state, row.state.capitalize())
+                yield StateBand(row.state, title, x=left, width=right - left)
 
     def markers(self) -> list[TimeMarker]:
-        """Return the milestones and the signals, in order of time."""
+        """Return the milestones and the ten newest signals, in order of time. Close markers share a numbered pin."""
         events = [
             (milestone.at, str(milestone.kind), milestone.text) for milestone in self._readout.timeline.milestones
         ]
         events += [(signal.time, "alarm", f"Signal: {signal.summary}") for signal in self._readout.signals[:10]]
-        pins: list[float] = []
+        pin_positions: list[float] = []
         markers = []
         for time, kind, text in sorted(events):
             x = self.time.x(time)
-            if not pins or x - pins[-1] >= _PIN_WIDTH:
-                pins.append(x)
-            markers.append(TimeMarker(time, kind, text, x, len(pins)))
+            if not pin_positions or x - pin_positions[-1] >= _PIN_WIDTH:
+                pin_positions.append(x)
+            markers.append(TimeMarker(time, kind, text, x, len(pin_positions)))
         return markers
 
-    def _traffic(self) -> TimePlot:
+    def _traffic_plot(self) -> TimePlot:
+        """Return a chart with a stacked bar for each day, which shows each variation's share of the calls."""
         boxes = []
         width = 100 / len(self._days)
         for day in self._days:
@@ -66,23 +69,25 @@ class ReleasePlots:
 
         The chart that explains the next step is first, followed by the traffic.
         """
-        plots = {TRAFFIC: self._traffic(), **dict(self._metrics()), **dict(self._incidents())}
+        plots = {TRAFFIC: self._traffic_plot(), **dict(self._metric_plots()), **dict(self._incident_plots())}
         first = next((subject for subject in causes(self._readout) if subject in plots), TRAFFIC)
         return [plots.pop(first), *plots.values()]
 
-    def _metrics(self) -> Iterator[tuple[str, TimePlot]]:
+    def _metric_plots(self) -> Iterator[tuple[str, TimePlot]]:
+        """Yield the name and the daily chart of each metric that has values. Provisional values are dashed."""
         rows = {row.name: row for row in self._readout.metrics} if isinstance(self._readout, FullReadout) else {}
         for row in rows.values():
             counted = [day.means.get(row.name, {}) for day in self._days]
             provisional = [day.provisional.get(row.name, {}) for day in self._days]
             if values := [value for day in (*counted, *provisional) for value in day.values()]:
                 axis = ValueAxis(*_axis_limits(values, row))
-                write = partial(format_value, row=row)
-                lines = [*self.time.lines(counted, axis, write)]
-                lines += [line._replace(is_dashed=True) for line in self.time.lines(provisional, axis, write)]
+                format_metric = partial(format_value, row=row)
+                lines = [*self.time.lines(counted, axis, format_metric)]
+                lines += [line._replace(is_dashed=True) for line in self.time.lines(provisional, axis, format_metric)]
                 yield row.name, TimePlot(label(row.name, row.quantile), axis.ticks(_tick_formatter(row)), lines)
 
-    def _incidents(self) -> Iterator[tuple[str, TimePlot]]:
+    def _incident_plots(self) -> Iterator[tuple[str, TimePlot]]:
+        """Yield the name and the daily chart of the fallback rate and of the failure rate, if they have values."""
         for name, title in INCIDENT_TITLES.items():
             days = [day.incidents.get(name, {}) for day in self._days]
             if values := [value for day in days for value in day.values()]:
@@ -90,39 +95,45 @@ class ReleasePlots:
                 yield name, TimePlot(title, axis.ticks(_percent), [*self.time.lines(days, axis, share)])
 
     def effect(self, trend: EffectTrend, row: MetricRow) -> TimePlot | None:
-        """Return the effect on all units up to each time, with its interval; None without two points."""
+        """Return a chart of the effect on all units up to each time, with its interval; None without two points."""
         points = trend.points
         if len(points) < 2:  # noqa: PLR2004 - a line
             return None
 
-        later = points[len(points) // 2 :]  # the first intervals are too wide to show
-        axis = ValueAxis(min(0, *(point.low for point in later)), max(0, *(point.high for point in later)))
-        line, low, high = (
-            [PlotPoint(self.time.x(point.at), axis.place(getattr(point, name))) for point in points]
-            for name in ("effect", "low", "high")
-        )
+        later_half = points[len(points) // 2 :]  # the first intervals are too wide to show
+        axis = ValueAxis(min(0, *(point.low for point in later_half)), max(0, *(point.high for point in later_half)))
+        estimates = [PlotPoint(self.time.x(point.at), axis.place(point.effect)) for point in points]
+        lower_edge = [PlotPoint(self.time.x(point.at), axis.place(point.low)) for point in points]
+        upper_edge = [PlotPoint(self.time.x(point.at), axis.place(point.high)) for point in points]
+
+        scale = 100 if is_percentage(row) else 1
+        unit = "points" if is_percentage(row) else row.measured_in
+        title = f"{label(row.name, row.quantile)}: change with {row.variation}"
         color = self.time.colors[row.variation]
-        scale, unit = (100, " in points") if is_percentage(row) else (1, "")
-        unit = unit or (f" in {row.measured_in}" if row.measured_in else "")
         return TimePlot(
-            title=f"{label(row.name, row.quantile)}: change with {row.variation}{unit}",
-            ticks=axis.ticks(lambda value: "+" * (value > 0) + digits(value * scale)),
-            lines=[PlotLine(color, line)],
-            band=PlotLine(color, [*low, *high[::-1]]),
+            title=f"{title} in {unit}" if unit else title,
+            ticks=axis.ticks(lambda value: ("+" if value > 0 else "") + digits(value * scale)),
+            lines=[PlotLine(color, estimates)],
+            band=PlotLine(color, [*lower_edge, *reversed(upper_edge)]),
             zero=axis.place(0),
         )
 
 
 def _axis_limits(values: Sequence[float], row: MetricRow) -> tuple[float, float]:
-    """Return the ends of an axis that is wide enough for noise and small differences to look small."""
-    low = min(values)
-    high = max(values)
-    noise = row.high - row.low if row.low is not None and row.high is not None else 0
-    middle = (low + high) / 2
-    half_range = max(noise, abs(low + high) / 2 * _MIN_HALF_RANGE)
-    bottom = min(low, middle - half_range)
-    top = max(high, middle + half_range)
-    return max(bottom, 0) if low >= 0 else bottom, min(top, 1) if is_percentage(row) else top
+    """Return the bottom and top of an axis that is wide enough for noise and small differences to look small."""
+    lowest = min(values)
+    highest = max(values)
+    middle = (lowest + highest) / 2
+    interval_width = row.high - row.low if row.low is not None and row.high is not None else 0
+    half_range = max(interval_width, abs(middle) * _MIN_HALF_RANGE)
+
+    bottom = min(lowest, middle - half_range)
+    top = max(highest, middle + half_range)
+    if lowest >= 0:
+        bottom = max(bottom, 0)
+    if is_percentage(row):
+        top = min(top, 1)
+    return bottom, top
 
 
 def _tick_formatter(row: MetricRow) -> Callable[[float], str]:

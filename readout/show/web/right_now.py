@@ -32,7 +32,7 @@ _MIN_SHARE_AXIS: Final = 0.1  # so that a single failure looks small
 
 
 def right_now_section(activity: RecentActivity, now: datetime, variations: Iterable[str]) -> Markup:
-    """Return the section. `variations` has the order of the colours in the page's other charts."""
+    """Return the HTML of the section. `variations` are in the order of their colours in the page's other charts."""
     time = TimeAxis([step.at for step in activity.steps], activity.step, [*variations, *activity.variations])
     plots = [*_request_plot(activity, time), *_share_plots(activity, time), *_measure_plots(activity, time)]
     html = render("right_now.html", "", activity=activity, now=now, time=time, plots=plots, words=words)
@@ -40,6 +40,7 @@ def right_now_section(activity: RecentActivity, now: datetime, variations: Itera
 
 
 def replace_right_now(page: str, section: str) -> str:
+    """Return a cached page with its section "Right now" replaced by a newer one."""
     return _SECTION.sub(lambda _: section, page, count=1)
 
 
@@ -51,10 +52,11 @@ def _request_plot(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot
     if activity.last_request is None:
         return
     complete_until = activity.last_request - timedelta(seconds=2 * activity.step)
-    counts = [
-        dict.fromkeys(activity.variations, 0.0) | requests if step.at <= complete_until else {}
-        for step, requests in zip(activity.steps, _by_step(activity, attrgetter("requests")), strict=True)
-    ]
+    no_requests = dict.fromkeys(activity.variations, 0.0)
+    counts = []
+    for step, requests in zip(activity.steps, _by_step(activity, attrgetter("requests")), strict=True):
+        is_complete = step.at <= complete_until
+        counts.append(no_requests | requests if is_complete else {})
     highest = max((count for step in counts for count in step.values()), default=0)
     axis = ValueAxis(0, max(highest, _MIN_COUNT_AXIS))
     incomplete_from = next(time.x(step.at) for step in activity.steps if step.at > complete_until)
@@ -62,9 +64,12 @@ def _request_plot(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot
 
 
 def _share_plots(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot]:
-    """Yield the charts of shares of requests, in which a small canary compares with control."""
+    """Yield a chart of the share of unanswered requests, and a chart for each other fault that has occurred.
+
+    Shares, unlike counts, make a small canary comparable with control.
+    """
     for field, title in _SHARES.items():
-        steps = _by_step(activity, partial(words.share_of_requests, count=field))
+        steps = _by_step(activity, partial(words.share_of_requests, field=field))
         highest = max((part for step in steps for part in step.values()), default=0)
         if highest or field == "unanswered":
             axis = ValueAxis(0, max(highest, _MIN_SHARE_AXIS))
@@ -72,15 +77,16 @@ def _share_plots(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot]
 
 
 def _measure_plots(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot]:
-    for field, (title, write) in _MEASURES.items():
+    """Yield the charts of latency and of cost, if any outcome reports them."""
+    for field, (title, format_value) in _MEASURES.items():
         steps = _by_step(activity, attrgetter(field))
         if values := [value for step in steps for value in step.values()]:
             axis = ValueAxis(min(0, *values), max(values))
-            yield TimePlot(title, axis.ticks(write), [*time.lines(steps, axis, write)])
+            yield TimePlot(title, axis.ticks(format_value), [*time.lines(steps, axis, format_value)])
 
 
 def _by_step(activity: RecentActivity, figure_of: Callable[[RequestSummary], float | None]) -> list[dict[str, float]]:
-    """Return a figure of each step by variation, where it is known."""
+    """Return for each time step a figure of each variation's requests. Unknown figures are left out."""
     steps = []
     for step in activity.steps:
         figures = {name: figure_of(summary) for name, summary in step.variations.items()}

@@ -8,6 +8,7 @@ from contracts.times import parse_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
 from readout.show import signal_words as words
 from readout.show.live_words import RESTART
+from readout.show.web.axes import svg_path
 from readout.show.web.site import render
 from signals.backtest import Json
 from signals.responses import RollbackRecord
@@ -26,22 +27,19 @@ class _Chart:
     top: float
 
     def x(self, time: int) -> float:
+        """Return the distance of a time (µs) from the left."""
         return round(100 * (time - self.since) / max(self.until - self.since, 1), 2)
 
     def y(self, value: float) -> float:
+        """Return the distance of a value from the top. Values below 0 are drawn at the bottom."""
         return round(100 * (1 - max(value, 0) / self.top), 2)
 
     def path(self, points: Sequence[Json]) -> str:
         """Return the SVG path of a curve, with gaps where it has no value."""
-        commands = []
-        command = "M"
-        for point in points:
-            if point["value"] is None:
-                command = "M"
-                continue
-            commands.append(f"{command}{self.x(parse_time(point['at']))},{self.y(point['value'])}")
-            command = "L"
-        return "".join(commands)
+        return svg_path(
+            None if point["value"] is None else (self.x(parse_time(point["at"])), self.y(point["value"]))
+            for point in points
+        )
 
 
 def signals_page(
@@ -56,7 +54,7 @@ def signals_page(
         urgent=urgent,
         past=past[:_MAX_LISTED],
         omitted=len(past[_MAX_LISTED:]),
-        state=lambda signal: _state(signal, reviews.get(signal.id), now),
+        state=lambda signal: _describe_status(signal, reviews.get(signal.id), now),
         to_datetime=to_datetime,
     )
 
@@ -70,8 +68,13 @@ def signal_page(  # noqa: PLR0913 - the parts of the page
     *,
     rollback: RollbackRecord | None = None,
 ) -> str:
-    """Return the page of a signal; `about` is its `explanation`, or a sentence that says why there is none."""
+    """Return the page of a signal, with what its rule measured and what was done about it.
+
+    `about` is the JSON that explains the signal, or else a sentence that says why there is no explanation.
+    """
     explanation = {} if isinstance(about, str) else about
+    can_restart = rollback is not None and rollback.status != "still_exposed"
+    restart = f"{RESTART} With a release plan, run evidence release advance instead." if can_restart else None
     return render(
         "signal.html",
         "../",
@@ -79,11 +82,9 @@ def signal_page(  # noqa: PLR0913 - the parts of the page
         review=review,
         rollback=rollback,
         headline=rollback_headline(rollback, to_datetime(now)) if rollback else signal.rule,
-        restart=f"{RESTART} With a release plan, run evidence release advance instead."
-        if rollback and rollback.status != "still_exposed"
-        else None,
+        restart=restart,
         is_open=signal.is_open(now),
-        state=_state(signal, review, now),
+        state=_describe_status(signal, review, now),
         about=explanation,
         note="" if explanation else about,
         chart=_chart(explanation.get("rule"), signal),
@@ -93,7 +94,8 @@ def signal_page(  # noqa: PLR0913 - the parts of the page
     )
 
 
-def _state(signal: Signal, review: IssueReview | None, now: int) -> str:
+def _describe_status(signal: Signal, review: IssueReview | None, now: int) -> str:
+    """Say whether a signal continues or has ended, and for a severe issue whether it is acknowledged."""
     state = words.describe_end(signal.model_dump(mode="json", include={"time", "ended"}), now)
     if review is None:
         return state
@@ -101,6 +103,7 @@ def _state(signal: Signal, review: IssueReview | None, now: int) -> str:
 
 
 def _chart(rule: Json | None, signal: Signal) -> _Chart | None:
+    """Return a chart whose axes cover a rule's curves, its threshold and the signal; None if it has no curves."""
     if rule is None or rule["measure"] == "events" or not rule["curves"]:
         return None
     points = [point for curve in rule["curves"] for point in curve["points"]]

@@ -21,7 +21,7 @@ REFRESH_SCRIPT: Final = files(__package__).joinpath("refresh.js").read_text("utf
 
 
 def render(template: str, root: str, **values: object) -> str:
-    """Return a page; `root` is the relative link from it to the overview."""
+    """Render a template with these values; `root` is the relative link from the page to the overview."""
     return _environment().get_template(template).render(root=root, **values)
 
 
@@ -44,6 +44,7 @@ def path_segment(name: str) -> str:
 
 @cache
 def _environment() -> Environment:
+    """Return the Jinja environment of the site, with its style sheets and the filters that its templates use."""
     loader = PackageLoader(__package__, "")
     environment = Environment(loader=loader, autoescape=True, undefined=StrictUndefined, auto_reload=False)
     style = "".join(files(__package__).joinpath(name).read_text("utf-8") for name in ("page.css", "site.css"))
