@@ -14,8 +14,6 @@ from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, o
 from tests.support.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
 from tests.support.readout.scenarios import UNSAFE, better, check, guarded
 
-UNSAFE |= {"goal": "decrease", "margin": 0.05}
-
 
 @pytest.mark.slow
 @pytest.mark.parametrize(

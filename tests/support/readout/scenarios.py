@@ -13,7 +13,15 @@ def better(play, days=5, count=2_000):
         yield day, unit, variation, 0.7 if variation == "candidate" else 0.5
 
 
-UNSAFE = {"guardrail": "unsafe", "kind": "proportion", "aggregate": "any", "missing": 0, "window": "1h"}
+UNSAFE = {
+    "guardrail": "unsafe",
+    "kind": "proportion",
+    "aggregate": "any",
+    "missing": 0,
+    "window": "1h",
+    "goal": "decrease",
+    "margin": 0.05,
+}
 
 
 def check(play, day, unit, variation, *, is_unsafe):
