@@ -64,10 +64,18 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
 
 
 def tested_routes(contract: Contract, names: Sequence[str]) -> TestedRoutes:
-    """Return each variation's route. The kind of test is `model` if only the model differs, and otherwise `route`."""
+    """Return these variations' routes, and the parts in which they differ, such as the model or the prompt.
+
+    The kind of test is `model` if only the model differs, and otherwise `route`.
+    """
     routes = {name: contract.variations[name] for name in names}
-    parts = dict.fromkeys([*ROUTE_DIMENSIONS, *(part for route in routes.values() for part in route.parts)])
-    differing = [part for part in parts if len({route.parts.get(part) for route in routes.values()}) > 1]
+    named_parts = [part for route in routes.values() for part in route.parts]
+
+    differing = []
+    for part in dict.fromkeys([*ROUTE_DIMENSIONS, *named_parts]):
+        values = {route.parts.get(part) for route in routes.values()}
+        if len(values) > 1:
+            differing.append(part)
     return TestedRoutes("model" if differing == ["model_route"] else "route", differing, routes)
 
 

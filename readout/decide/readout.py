@@ -4,7 +4,7 @@ For each candidate, `verdicts` judges each metric, `proofs` checks the evidence,
 question of the current state.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
 
@@ -24,6 +24,7 @@ from readout.decide.outline import (
 )
 from readout.decide.proofs.data_quality import describe_dominants, describe_gaps, describe_responses
 from readout.decide.proofs.hidden_harm import harm_row
+from readout.decide.proofs.proof import Proof
 from readout.decide.release.proposal import with_release
 from readout.decide.winners import choose_winner
 from readout.format import to_second
@@ -145,16 +146,18 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         sql=observed.sql,
         deleted=observed.deleted,
         compared_state=observed.phase,
-        proofs=[
-            ProofRow(proof.name, name, proof.status, proof.text, bool(proof.objections))
-            for name in proofs
-            for proof in proofs[name]
-        ],
+        proofs=[*_proof_rows(proofs)],
         harms=harms,
         exclude=_advise_exclusion(contract, harms, next_steps),
         periods=[period for assessment in assessments for period in assessment.stats.periods],
         traces=observed.traces,
     )
+
+
+def _proof_rows(proofs_by_candidate: Mapping[str, Sequence[Proof]]) -> Iterator[ProofRow]:
+    for candidate, proofs in proofs_by_candidate.items():
+        for proof in proofs:
+            yield ProofRow(proof.name, candidate, proof.status, proof.text, blocks=bool(proof.objections))
 
 
 def _advise_exclusion(

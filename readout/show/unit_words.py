@@ -145,7 +145,8 @@ def _details(record: RecordOfUnit) -> Iterator[str | None]:
         yield "a fallback" if record.fallback_used else None
         yield "the call failed" if record.failed else None
     elif record.kind == "guardrail":
-        yield " ".join([record.guardrail or "", *map(yes_or_no, (record.values or {}).values())])
+        results = [yes_or_no(value) for value in (record.values or {}).values()]
+        yield " ".join([record.guardrail or "", *results])
         yield record.severity
         yield "confirmed" if record.confirmed else "not confirmed"
     else:

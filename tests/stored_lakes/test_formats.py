@@ -7,7 +7,7 @@ import pytest
 
 from contracts.dead_letters import REASONS, DeadLetter
 from readout.decide.readout import readout
-from readout.observe.saved import read_saved
+from readout.observe.saved import read_saved, text_to_save
 from readout.observed import ObservedRelease
 from sinks.committing.manifest import SCHEMA_VERSION
 from tests.support.lake.formats import formats
@@ -38,3 +38,16 @@ def test_saved_readouts_of_releases_are_read(file: Path) -> None:
 
 def _content(file: Path):
     return json.loads(file.read_text())
+
+
+def _field_paths(value, path=()):
+    if not isinstance(value, dict | list):
+        return {path}
+    items = value.items() if isinstance(value, dict) else enumerate(value)
+    return {found for key, item in items for found in _field_paths(item, (*path, key))}
+
+
+def test_a_saved_readout_keeps_its_field_names() -> None:
+    file = STORED_LAKES / "0.5.0" / "readout.json"
+    saved_again = text_to_save(read_saved(file, "route"))
+    assert _field_paths(json.loads(file.read_text())) <= _field_paths(json.loads(saved_again))

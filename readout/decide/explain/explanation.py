@@ -88,9 +88,12 @@ def closing_remarks(readout: FullReadout) -> list[str]:
 
 
 def manual_stop(readout: BaseReadout) -> Step | None:
-    """Return the stop of a release plan that is in effect, unless it was the response to a signal."""
+    """Return the rollback of a release plan that is in effect, unless it was the response to a signal."""
     stop = readout.release.stop if readout.release else None
-    return stop if stop and all(signal.id != stop.signal_id for signal in readout.signals) else None
+    if stop is None:
+        return None
+    was_signalled = any(signal.id == stop.signal_id for signal in readout.signals)
+    return None if was_signalled else stop
 
 
 def is_guessed(readout: BaseReadout) -> bool:

@@ -87,7 +87,10 @@ class _SegmentCheck:
         Significant harm takes priority over likely harm, and harm in the whole test over harm in its last days.
         """
         reported = set()
-        for cause, judged_segments in (("segment", self._harmed()), ("doubtful_segment", self._doubtful())):
+        for cause, judged_segments in (
+            ("segment", self._harmed_segments()),
+            ("doubtful_segment", self._doubtful_segments()),
+        ):
             for segment, verdict, span in judged_segments:
                 if (segment.attribute, segment.value) in reported:
                     continue
@@ -103,7 +106,7 @@ class _SegmentCheck:
                     breaks=cause == "segment",
                 )
 
-    def _harmed(self) -> list[_JudgedSegment]:
+    def _harmed_segments(self) -> list[_JudgedSegment]:
         """Return the segments that are significantly worse than control, and also worse than the overall effect."""
         strict_level = self.assessment.budget.segments(self.assessment.segment_count)
         in_whole_test = self._judge(self._stats.segments, strict_level)
@@ -117,7 +120,7 @@ class _SegmentCheck:
         ]
         return [judged for judged in harmed if judged.segment in behind_overall]
 
-    def _doubtful(self) -> list[_JudgedSegment]:
+    def _doubtful_segments(self) -> list[_JudgedSegment]:
         """Return the segments that are probably harmed, except in a time in which all units are worse anyway."""
         suspects = []
         if not self.is_worse_overall:

@@ -43,7 +43,7 @@ _SIMILAR_IDS: Final = """
 _ByFlag = dict[str | None, list[Row]]
 
 
-class _FoundUnit(NamedTuple):
+class _RowsOfId(NamedTuple):
     """The rows that name a unit's ID."""
 
     records: _ByFlag
@@ -59,11 +59,11 @@ def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress
     Raises UnknownUnit, and the errors of `connect`.
     """
     progress("Finding records", None)
-    found = query_unit(lake, partial(_find_unit, unit), unit)
-    results = _read_as_other_units(lake, unit, found, progress)
+    id_rows = query_unit(lake, partial(_find_unit, unit), unit)
+    results = _read_as_other_units(lake, unit, id_rows, progress)
     flags_as_other_unit = {result.flag_key for result in results}
 
-    records_by_flag = dict(found.records)
+    records_by_flag = dict(id_rows.records)
     if results:  # they already show the events that name only the unit
         remaining = [row for row in records_by_flag.pop(None, []) if row["fate"] != "by_unit"]
         if remaining:
@@ -75,7 +75,7 @@ def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress
             results.append(UnitUnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
             continue
 
-        windows = [window for window in found.windows if window["flag_key"] == flag_key]
+        windows = [window for window in id_rows.windows if window["flag_key"] == flag_key]
         read = partial(as_assigned_unit, UnitRows(unit, flag_key, rows, windows), progress)
         with read_with_retries(lake, read, flag=flag_key, flag_views=False) as result:
             was_assigned = result.windows or result.counts_as
@@ -87,28 +87,28 @@ def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress
     return PathOfUnit(unit_id=unit, flags=results)
 
 
-def _read_as_other_units(lake: str | Path, unit: str, found: _FoundUnit, progress: Progress) -> list[UnitUnderFlag]:
+def _read_as_other_units(lake: str | Path, unit: str, id_rows: _RowsOfId, progress: Progress) -> list[UnitUnderFlag]:
     """Return how an ID counts under each flag as a metric's own unit, such as a customer.
 
     That takes a pass over each flag's events. So it is done only if the ID may be a customer's: it has events that name
     no flag, or no records under any flag.
     """
-    rows_of_any_flag = next(iter(found.records.values()), [])  # each flag lists all events that name no flag
+    rows_of_any_flag = next(iter(id_rows.records.values()), [])  # each flag lists all events that name no flag
     without_flag = [row for row in rows_of_any_flag if row["fate"] == "by_unit"]
-    has_known_flag = any(flag_key is not None for flag_key in found.records)
+    has_known_flag = any(flag_key is not None for flag_key in id_rows.records)
     if has_known_flag and not without_flag:
         return []
 
     results: list[UnitUnderFlag] = []
-    for flag_key in found.flags_with_other_units:
-        unit_rows = UnitRows(unit, flag_key, found.records.get(flag_key, without_flag))
+    for flag_key in id_rows.flags_with_other_units:
+        unit_rows = UnitRows(unit, flag_key, id_rows.records.get(flag_key, without_flag))
         read = partial(as_other_units, unit_rows, progress)
         with read_with_retries(lake, read, flag=flag_key, flag_views=False) as flag_results:
             results += flag_results
     return results
 
 
-def _find_unit(unit: str, connection: duckdb.DuckDBPyConnection) -> _FoundUnit:
+def _find_unit(unit: str, connection: duckdb.DuckDBPyConnection) -> _RowsOfId:
     """Return the unit's records by flag, its windows, and the flags that have a metric per customer or similar."""
     newest_files = connection.sql(
         "SELECT DISTINCT ON (flag_key) contract_version, text FROM source.contracts ORDER BY flag_key, rowid DESC"
@@ -120,7 +120,7 @@ def _find_unit(unit: str, connection: duckdb.DuckDBPyConnection) -> _FoundUnit:
 
     records = _rows(connection, _RECORDS, unit=unit)
     windows = _rows(connection, _WINDOWS, unit=unit)
-    return _FoundUnit(_records_by_flag(records, windows, flag_keys(connection)), windows, with_other_units)
+    return _RowsOfId(_records_by_flag(records, windows, flag_keys(connection)), windows, with_other_units)
 
 
 def _records_by_flag(records: Sequence[Row], windows: Sequence[Row], known_flags: Collection[str]) -> _ByFlag:

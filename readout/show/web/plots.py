@@ -101,7 +101,9 @@ class ReleasePlots:
             return None
 
         later_half = points[len(points) // 2 :]  # the first intervals are too wide to show
-        axis = ValueAxis(min(0, *(point.low for point in later_half)), max(0, *(point.high for point in later_half)))
+        lowest = min(point.low for point in later_half)
+        highest = max(point.high for point in later_half)
+        axis = ValueAxis(min(0, lowest), max(0, highest))
         estimates = [PlotPoint(self.time.x(point.at), axis.place(point.effect)) for point in points]
         lower_edge = [PlotPoint(self.time.x(point.at), axis.place(point.low)) for point in points]
         upper_edge = [PlotPoint(self.time.x(point.at), axis.place(point.high)) for point in points]
