@@ -21,10 +21,10 @@ from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.flags import Metric
 from contracts.margins import Margin
 from readout.decide.comparison import ComparisonCriteria, compare
-from readout.observe.samples import sample_of
 from readout.observed import MetricSample
 from readout.result import GOOD_VERDICTS, Verdict
 from readout.statistics import ErrorBudget
+from tests.support.readout.samples import sample_of
 from unit_metrics.population.values import GroupValues
 
 SPLITS: Final = {"50 : 50": 0.5, "95 : 5": 0.05}

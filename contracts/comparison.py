@@ -58,7 +58,8 @@ def squared_error_margins(
 
     unpooled = (control.variance / control.count, candidate.variance / candidate.count)
     pooled = (pooled_variance / control.count, pooled_variance / candidate.count)
-    control_variance, candidate_variance = max(unpooled, pooled, key=sum)
+    # With equal counts both sums are equal, and a rounding error must not choose between them.
+    control_variance, candidate_variance = pooled if sum(pooled) > sum(unpooled) * (1 + 1e-9) else unpooled
 
     z_squared = errors**2
     unseen = z_squared / 3 * (rare / min(control.count, candidate.count)) ** 2

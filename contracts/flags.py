@@ -451,7 +451,7 @@ def contract_of(document: FlagFile, text: str, file: str) -> Contract:
         eligible_segment=assignment.eligible_segment,
         exclusions=read_exclusions(assignment.exclusions),
         attributes=experiment.attributes if experiment else None,
-        variations=MappingProxyType(routes),
+        variations=routes,
         states=states,
         fact_metrics=fact_metrics,
         all_metrics=all_metrics,

@@ -1,7 +1,7 @@
 """Selects from the newest manifests the contracts and files that a query reads, for all flags or for one flag."""
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -18,7 +18,7 @@ from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.file_index import ANY_FLAG, flag_tag
-from sinks.formats.tables import day_of
+from sinks.formats.tables import day_of, partition_of
 from sinks.storage import Storage, damaged_file_fix, parallel_map
 
 _MARGIN: Final = DAY
@@ -49,6 +49,11 @@ class LakeSnapshot:
     @property
     def generation(self) -> int:
         return max((manifest.generation for manifest in self.manifests), default=1)
+
+    @property
+    def rows(self) -> int:
+        """The number of rows in the table files and segments. Some may belong to other flags."""
+        return sum(file.rows for file in self.files) + sum(segment.rows for _, segment in self.segments)
 
     @property
     def versions_by_flag(self) -> dict[str, list[Contract]]:
@@ -139,6 +144,16 @@ def select_tables(storage: Storage, selection: TableSelection) -> LakeSnapshot:
     return LakeSnapshot(selection.flag, manifests, (), files, (), missing, _count_unaccounted(manifests, listed))
 
 
+def group_partitions(snapshot: LakeSnapshot, min_rows: int) -> list[LakeSnapshot]:
+    """Divide a snapshot into snapshots of whole partitions, each with at least `min_rows` rows if there are enough.
+
+    For example, 12 partitions of 300,000 rows and a minimum of 1,000,000 give 3 snapshots of 4 partitions.
+    """
+    partitions = sorted({*map(partition_of, snapshot.files), *(manifest.partition for manifest in snapshot.manifests)})
+    count = max(min(snapshot.rows // min_rows, len(partitions)), 1)
+    return [_only_partitions(snapshot, partitions[first::count]) for first in range(count)]
+
+
 def active_flags(storage: Storage, flags: Sequence[str], since: int) -> list[str]:
     """Return the `flags` that may have events since a time in µs. Reads only the manifests."""
     manifests = newest_manifests(storage)
@@ -169,6 +184,15 @@ def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
                     f"{name} is missing, although manifest {manifest.seq} names it{others}; {damaged_file_fix(name)}"
                 )
     return FilesReplaced(f"{names[0]} was replaced; table files were merged while the query ran, run it again")
+
+
+def _only_partitions(snapshot: LakeSnapshot, partitions: Collection[int]) -> LakeSnapshot:
+    return replace(
+        snapshot,
+        manifests=[manifest for manifest in snapshot.manifests if manifest.partition in partitions],
+        files=[file for file in snapshot.files if partition_of(file) in partitions],
+        segments=[(manifest, segment) for manifest, segment in snapshot.segments if manifest.partition in partitions],
+    )
 
 
 def _list_files(storage: Storage, manifests: Sequence[Manifest]) -> pa.Table:

@@ -19,10 +19,9 @@ from operations.doctor.requests import last_attempts
 from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.units import match_id_variants, shared_id
 from readout.decide.proofs.traffic_split import find_ratio_mismatch
-from readout.observe.splits import period_rows
+from readout.observe.splits import period_rows_of_times
 from readout.statistics import proportions_differ
 from unit_metrics.population.history import DeclaredSplit
-from unit_metrics.population.periods import find_periods
 from unit_metrics.population.traffic import ALL_TIME
 
 SIGNIFICANCE_LEVEL: Final = 1e-6  # for differences between variations
@@ -243,8 +242,8 @@ def _check_split(flag: FlagSample) -> CheckResult:
         if not all(map(len, times)) and not _has_whole_topic(flag):
             continue  # a variation may have been rolled back before the sample begins
 
-        periods = period_rows(find_periods(*times), names, times, [DeclaredSplit(flag.allocation, ALL_TIME)])
-        if mismatch := find_ratio_mismatch([*periods]):
+        periods = period_rows_of_times(times, names, [DeclaredSplit(flag.allocation, ALL_TIME)])
+        if mismatch := find_ratio_mismatch(periods):
             details = _describe_split(flag, {control: mismatch.control_units, candidate: mismatch.units})
             return DoctorFinding("uneven_split", "the units are not split as the flag file says.", details)
     return PassedCheck(f"{total:,} units are split as the flag file says")

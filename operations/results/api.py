@@ -13,7 +13,7 @@ import pyarrow as pa
 from rich.console import Console
 
 from contracts.errors import EvidenceError
-from operations.results.tables import flag_keys, metrics_table, units_query
+from operations.results.tables import flag_keys, metrics_table
 from readout import result
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
@@ -23,8 +23,10 @@ from readout.show.web.page import page
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import is_bucket, location_of, open_storage
 from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.view import comparison_schema, read_comparison_rows
 from unit_metrics.query.read_only import check_read_only, lock_settings
-from unit_metrics.views import read_with_retries
+from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.views import read_in_tasks, read_with_retries
 
 __all__ = ["EvidenceError", "Lake", "Readout", "open_lake"]
 
@@ -89,12 +91,11 @@ class Lake:
     def units(self, flag: str, *, experiment: str | None = None) -> pa.Table:
         """Return the units that the flag's readout compares, with their weights and a column for each metric."""
 
-        def read(connection: duckdb.DuckDBPyConnection) -> pa.Table:
-            contract = ExperimentHistory.read(connection, flag, experiment).contract
-            return connection.sql(units_query(flag, contract.experiment_key)).to_arrow_table()
+        def read(reader: SnapshotReader) -> pa.Table:
+            history = ExperimentHistory.read(reader, flag, experiment)
+            return pa.Table.from_batches(read_comparison_rows(reader, history), comparison_schema(history.contracts))
 
-        with read_with_retries(self._location, read, flag=flag) as units:
-            return units
+        return read_in_tasks(self._location, flag, read)
 
     def sql(self, query: str, parameters: Sequence[object] | Mapping[str, object] = ()) -> pa.Table:
         """Run one DuckDB query on the lake's views. `parameters` are the values of its `?` or `$name`."""

@@ -1,24 +1,27 @@
 """Writes the results of flags as Parquet files, to a directory or a bucket."""
 
 import tempfile
+from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-import duckdb
 import msgspec
 import pyarrow.parquet as pq
 
 from contracts.errors import SettingsError, StorageUnavailable
 from contracts.flags import load_contract
-from operations.results.tables import metrics_table, units_query
+from operations.results.tables import metrics_table
 from readout.decide.readout import readout
-from readout.observe.lake import observe_on
+from readout.observe.lake import observe_snapshot
 from sinks.storage import Storage, is_bucket, location_of, open_storage
 from sinks.storage.temporary import process_directory
+from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.view import comparison_rows, comparison_schema, read_comparison_rows
 from unit_metrics.query.calls import read_calls
-from unit_metrics.views import read_with_retries
+from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.views import read_in_tasks
 
 TABLES: Final = ("units", "calls", "metrics")
 """The files are replaced in this order, so a new `metrics` file shows that the other files are new too."""
@@ -61,20 +64,23 @@ def export_flag(lake: str, flag_key: str, destination: ExportDestination, now: d
     with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
         files = {table: Path(scratch) / f"{table}.parquet" for table in TABLES}
 
-        def write(connection: duckdb.DuckDBPyConnection) -> None:
-            observed = observe_on(connection, lake, flag_key, now)
-            result = readout(observed)
-            units = connection.sql(units_query(flag_key, result.experiment_key))
-            units.write_parquet(str(files["units"]), compression="zstd")
-            calls = read_calls(connection, load_contract(observed.contract, f"{flag_key}.yaml"))
-            calls.write_parquet(str(files["calls"]), compression="zstd")
+        def write(reader: SnapshotReader) -> None:
+            history = ExperimentHistory.read(reader, flag_key)
+            observed, population = observe_snapshot(reader, history, now, with_ids=True)
+            units = comparison_rows(population) if population else read_comparison_rows(reader, history)
+            with closing(reader.whole.open()) as connection:
+                calls = read_calls(connection, load_contract(observed.contract, f"{flag_key}.yaml"))
+                calls.write_parquet(str(files["calls"]), compression="zstd")
             try:
-                pq.write_table(metrics_table(result), files["metrics"], compression="zstd")
+                with pq.ParquetWriter(files["units"], comparison_schema(history.contracts), compression="zstd") as file:
+                    for batch in units:
+                        file.write_batch(batch)
+                pq.write_table(metrics_table(readout(observed)), files["metrics"], compression="zstd")
             except OSError as error:
                 raise StorageUnavailable(f"cannot write in {scratch}: {error}; set TMPDIR to another disk") from None
 
-        with read_with_retries(lake, write, flag=flag_key):
-            rows = {table: pq.read_metadata(file).num_rows for table, file in files.items()}
+        read_in_tasks(lake, flag_key, write)
+        rows = {table: pq.read_metadata(file).num_rows for table, file in files.items()}
         for file in files.values():
             destination.storage.replace(f"{folder}/{file.name}", file.read_bytes())
     return ExportedFlag(flag_key, f"{destination.as_given}/{folder}", rows)

@@ -9,9 +9,7 @@ from contracts.columns import TIMESTAMP
 from readout.result import BaseReadout, FullReadout, MetricRow
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake_id
-from sinks.sql_text import literal, quote_identifier
 from sinks.storage import Storage
-from unit_metrics.query.flag_views import view_name
 
 _TYPES: Final = {
     msgspec.inspect.BoolType: pa.bool_(),
@@ -27,12 +25,6 @@ def flag_keys(storage: Storage) -> list[str]:
     """Return the keys of a lake's flags, sorted. Raises LakeError if there is no lake."""
     read_lake_id(storage)
     return sorted({contract.flag_key for contract in stored_contracts(storage, ())})
-
-
-def units_query(flag_key: str, experiment_key: str | None) -> str:
-    """Return the query for the units that the readout of an experiment compares."""
-    view = quote_identifier(view_name("comparison", flag_key))
-    return f"FROM {view} WHERE experiment_key = {literal(experiment_key or '')}"
 
 
 def metrics_table(readout: BaseReadout) -> pa.Table:

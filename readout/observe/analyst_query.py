@@ -15,7 +15,7 @@ def analyst_query(history: ExperimentHistory, final_at: int | None) -> str:
     `final_at` is the planned end of the test in µs, if its final analysis is due.
     """
     contract = history.contract
-    columns = comparison_columns([version.contract for version in history.versions])
+    columns = comparison_columns(history.contracts)
     selected = ["candidate", "variation", "count(*) FILTER (unit IS NULL) AS units"]
     for metric in metrics_by_role(contract):
         parts = [quote_identifier(columns[part.name]) for part in metric.parts]

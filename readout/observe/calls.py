@@ -1,74 +1,32 @@
 """Summarises a cohort's calls: which routes they ran, whether they were answered, and whether traffic continues."""
 
 from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
 
 import numpy as np
 
 from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY
+from contracts.windows import MetricWindow
 from readout.observe.differences import read_difference
 from readout.observe.influential_units import InfluenceFinder
-from readout.observe.samples import MetricSampler, sample_of
-from readout.observed import MetricSample, MetricStats, RequestStats, SamplePair
+from readout.observe.percentages import PercentageSums
+from readout.observe.samples import MetricSampler
+from readout.observed import MetricStats, RequestStats
 from readout.thresholds import MIN_UNITS_FOR_ROUTE
-from sinks.formats.arrays import Booleans
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import Percentages, UnitGroup
+from unit_metrics.population.cohort import EQUAL_WEIGHTS, Cohort, UnitWeights
+from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.population import LATEST_SCOPE, ExperimentPopulation
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
-from unit_metrics.population.values import Floats, GroupValues
+from unit_metrics.population.values import GroupValues, ReadValues
 from unit_metrics.unit_values.answers import ANSWER_FAULTS
 from unit_metrics.unit_values.requests import shares_of_requests
 
 
-def read_calls(
-    population: ExperimentPopulation, cohort: Cohort, dominance: InfluenceFinder, recent: Mapping[str, Cohort]
-) -> RequestStats:
-    """Summarise the calls of the compared phase and of recent traffic. `recent` starts with its shortest time span."""
-    group = cohort.groups.candidate
-    weights = cohort.request_weights.candidate
-    rates = {
-        "fallback": sample_of(units_with_fallback(group), weights),
-        "failure": sample_of(requests_with(group, "failures"), weights),
-        "unanswered": sample_of(requests_with(group, "unanswered"), weights),
-    }
-    unanswered = _unanswered_sampler(cohort)
-    concurrent = {scope: lately for scope, lately in recent.items() if lately.is_concurrent}
-    unanswered_lately = {scope: _unanswered_sampler(lately).pair() for scope, lately in concurrent.items()}
-    unusable_lately = {scope: _sample_unusable(lately) for scope, lately in concurrent.items()}
-
-    last_day = next(iter(recent.values()))
-    ran_lately = _ran_own_route(last_day)[last_day.groups.candidate["calls"] > 0]
-    recent_own_route_share = (
-        mean_share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= MIN_UNITS_FOR_ROUTE else 1.0
-    )
-    latest = population.cohort(cohort.names.candidate, LATEST_SCOPE).groups
-    stops_by_name = zip(cohort.names, cohort.stops, strict=True)
-    is_running = ControlAndCandidate(*(_is_running(population, name, stops) for name, stops in stops_by_name))
-    retried = ControlAndCandidate(
-        *(float(group["retries"].sum() / max(group["attempts"].sum(), 1)) for group in cohort.groups)
-    )
-
-    return RequestStats(
-        unanswered=MetricStats(
-            unanswered.pair(), recent=unanswered_lately, dominant_units=dominance.of_units(unanswered)
-        ),
-        rates=rates,
-        own_route_share=mean_share(_ran_own_route(cohort), weights),
-        control_route_share=mean_share(
-            group.route_percentages(cohort.names.control, cohort.history.contract.window), weights
-        ),
-        recent_own_route_share=recent_own_route_share,
-        latest_unanswered=ControlAndCandidate(*(_share_of_calls(group, "unanswered") for group in latest)),
-        latest_fallbacks=_share_of_calls(latest.candidate, "fallbacks"),
-        is_running=is_running,
-        quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),
-        unknown_route_share=_share_without_route(population, cohort.names.candidate),
-        retried=retried,
-        difference=read_difference(population, cohort.names.candidate),
-        unusable=MetricStats(_sample_unusable(cohort), recent=unusable_lately),
-        faults=_faults_by_frequency(cohort),
-    )
+def units_with_fallback(group: UnitGroup) -> GroupValues:
+    """Return 1 for each unit that had a fallback, and 0 for the other units with requests."""
+    return GroupValues(group["calls"] > 0, group["fallback"], group["fallback"].astype(float))
 
 
 def requests_with(group: UnitGroup, counted: str) -> GroupValues:
@@ -77,8 +35,89 @@ def requests_with(group: UnitGroup, counted: str) -> GroupValues:
     return GroupValues(group["calls"] > 0, shares > 0, shares)
 
 
-def units_with_fallback(group: UnitGroup) -> GroupValues:
-    return GroupValues(group["calls"] > 0, group["fallback"], group["fallback"].astype(float))
+failed_requests: Final = partial(requests_with, counted="failures")
+_unanswered_requests: Final = partial(requests_with, counted="unanswered")
+_fallback_requests: Final = partial(requests_with, counted="fallbacks")
+
+
+class _CallCounts(NamedTuple):
+    """The attempts and the unusable answers of a variation's units."""
+
+    attempts: int
+    retries: int
+    answers_by_fault: dict[str, int]
+
+
+class _RouteShares(NamedTuple):
+    """How often the calls of a variation's units ran the variation's own route, and control's route."""
+
+    own: PercentageSums
+    control: PercentageSums
+
+
+def read_calls(
+    population: ExperimentPopulation, cohort: Cohort, influence: InfluenceFinder, recent: Mapping[str, Cohort]
+) -> RequestStats:
+    """Summarise the calls of the compared phase and of recent traffic. `recent` starts with its shortest time span."""
+    candidate = cohort.names.candidate
+    concurrent = {scope: recent_cohort for scope, recent_cohort in recent.items() if recent_cohort.is_concurrent}
+    latest = population.cohort(candidate, LATEST_SCOPE)
+    counts = cohort.summarise(_count_calls)
+    routes = _read_route_shares(cohort, cohort.weights)
+
+    rates: dict[str, ReadValues] = {
+        "fallback": units_with_fallback,
+        "failure": failed_requests,
+        "unanswered": _unanswered_requests,
+    }
+    rate_samples = {
+        name: MetricSampler(cohort, values, weights=cohort.weights.of_requesting_units).pair().candidate
+        for name, values in rates.items()
+    }
+    unanswered = MetricSampler(cohort, _unanswered_requests)
+    recent_unanswered = {
+        scope: MetricSampler(units, _unanswered_requests).pair() for scope, units in concurrent.items()
+    }
+    recent_unusable = {scope: MetricSampler(units, _unusable_answers).pair() for scope, units in concurrent.items()}
+
+    return RequestStats(
+        unanswered=MetricStats(
+            unanswered.pair(), recent=recent_unanswered, dominant_units=influence.of_units(unanswered)
+        ),
+        rates=rate_samples,
+        own_route_share=routes.own.share,
+        control_route_share=routes.control.share,
+        recent_own_route_share=_recent_own_route_share(next(iter(recent.values()))),
+        latest_unanswered=MetricSampler(latest, _unanswered_requests, weights=EQUAL_WEIGHTS.of_units).pair(),
+        latest_fallbacks=MetricSampler(latest, _fallback_requests, weights=EQUAL_WEIGHTS.of_units).pair().candidate,
+        is_running=ControlAndCandidate(*map(partial(_is_running, population), cohort.names, cohort.stops)),
+        quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),
+        unknown_route_share=_share_without_route(population, candidate),
+        retried=ControlAndCandidate(*(side.retries / max(side.attempts, 1) for side in counts)),
+        difference=read_difference(population, candidate),
+        unusable=MetricStats(MetricSampler(cohort, _unusable_answers).pair(), recent=recent_unusable),
+        faults=_faults_by_frequency(counts),
+    )
+
+
+def _read_route_shares(cohort: Cohort, weights: UnitWeights) -> _RouteShares:
+    """Return which routes the candidate's calls ran."""
+    return cohort.units.candidate.summarise(
+        _sum_route_shares, cohort.names.control, cohort.history.contract.window, weights
+    )
+
+
+def _recent_own_route_share(last_day: Cohort) -> float:
+    """Return the share of the candidate's calls of the last day that ran its route; 1 if there are too few units."""
+    own_route = _read_route_shares(last_day, EQUAL_WEIGHTS).own
+    requesting_units = own_route.weight
+    return own_route.share if requesting_units >= MIN_UNITS_FOR_ROUTE else 1.0
+
+
+def _faults_by_frequency(counts: ControlAndCandidate[_CallCounts]) -> list[str]:
+    """Return the faults that any answer had, the candidate's most frequent fault first."""
+    faults = [fault for fault in ANSWER_FAULTS if any(side.answers_by_fault[fault] for side in counts)]
+    return sorted(faults, key=counts.candidate.answers_by_fault.__getitem__, reverse=True)
 
 
 def _share_without_route(population: ExperimentPopulation, variation: str) -> float:
@@ -89,48 +128,8 @@ def _share_without_route(population: ExperimentPopulation, variation: str) -> fl
     return float(traffic.calls[is_compared & is_unreported].sum() / max(traffic.calls[is_compared].sum(), 1))
 
 
-def _ran_own_route(cohort: Cohort) -> Percentages:
-    group = cohort.groups.candidate
-    percentages = group.route_percentages(cohort.names.candidate, cohort.history.contract.window)
-    return np.where(group["route_drift"], np.uint8(0), percentages)
-
-
-def mean_share(percentages: Percentages, weights: Floats, is_counted: Booleans | None = None) -> float:
-    """Return the weighted mean of the units' percentages, from 0 to 1."""
-    if len(percentages) and percentages.min() == percentages.max():  # the usual case
-        return int(percentages[0]) / 100
-    if is_counted is not None:
-        weights = weights * is_counted
-    return round(float(np.average(percentages, weights=weights)) / 100, 9) if weights.any() else 0.0
-
-
-def _unanswered_sampler(cohort: Cohort) -> MetricSampler:
-    """Return the share of each unit's calls that failed or were cancelled."""
-    return MetricSampler(cohort, ControlAndCandidate(*(requests_with(group, "unanswered") for group in cohort.groups)))
-
-
-def _sample_unusable(cohort: Cohort) -> SamplePair:
-    """Return the share of each unit's answers that were unusable, among the units that report their answers."""
-
-    def values_of(group: UnitGroup) -> GroupValues:
-        shares = shares_of_requests(group["unusable_answers"], group["reported_answers"])
-        return GroupValues(group["reported_answers"] > 0, shares > 0, shares)
-
-    return MetricSampler(cohort, ControlAndCandidate(*map(values_of, cohort.groups))).pair()
-
-
-def _faults_by_frequency(cohort: Cohort) -> list[str]:
-    counts = {fault: [int(group[f"{fault}_answers"].sum()) for group in cohort.groups] for fault in ANSWER_FAULTS}
-    seen = (fault for fault in ANSWER_FAULTS if any(counts[fault]))
-    return sorted(seen, key=lambda fault: counts[fault][-1], reverse=True)
-
-
-def _share_of_calls(group: UnitGroup, counted: str) -> MetricSample:
-    """Return the share of one variation's requests that the column `counted` counts, without period weights."""
-    return sample_of(requests_with(group, counted), np.ones(len(group)))
-
-
 def _is_running(population: ExperimentPopulation, variation: str, stops: Sequence[TimeSpan]) -> bool:
+    """Return whether a variation still gets traffic. `stops` are the spans in which it got none."""
     allocation = population.history.contract.allocation if population.phase == "ab" else None
     has_stopped = bool(stops) and stops[-1].until == ALL_TIME.until
     return not has_stopped and (not allocation or variation in allocation)
@@ -148,3 +147,24 @@ def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
     ran_route = traffic.variation.zip_with(traffic.route).where(runs_route)
     used = traffic.extent(ran_route) or traffic.extent(traffic.calls > 0)
     return max(population.horizon.watermark - used.until, 0) // DAY if used else 0
+
+
+def _unusable_answers(group: UnitGroup) -> GroupValues:
+    """Return the share of each unit's answers that were unusable, among the units that report their answers."""
+    shares = shares_of_requests(group["unusable_answers"], group["reported_answers"])
+    return GroupValues(group["reported_answers"] > 0, shares > 0, shares)
+
+
+def _count_calls(group: UnitGroup) -> _CallCounts:
+    answers_by_fault = {fault: int(group[f"{fault}_answers"].sum()) for fault in ANSWER_FAULTS}
+    return _CallCounts(int(group["attempts"].sum()), int(group["retries"].sum()), answers_by_fault)
+
+
+def _sum_route_shares(group: UnitGroup, control: str, window: MetricWindow, weights: UnitWeights) -> _RouteShares:
+    """Return the route shares of a block's units. If a unit has route drift, none of its calls ran its own route."""
+    own_route = np.where(group["route_drift"], np.uint8(0), group.route_percentages(group.variation, window))
+    unit_weights = weights.of_requesting_units(group)
+    return _RouteShares(
+        own=PercentageSums.of(own_route, unit_weights),
+        control=PercentageSums.of(group.route_percentages(control, window), unit_weights),
+    )

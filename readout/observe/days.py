@@ -5,48 +5,54 @@ from typing import Final
 
 import numpy as np
 
+from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY, HOUR
-from readout.observe.samples import MetricSampler
 from readout.thresholds import MAX_HOLIDAY
 from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.measurement import DueUnits
 from unit_metrics.population.traffic import TimeSpan
 
 _HOURS_PER_DAY: Final = DAY // HOUR
 
 
-def days_with_values(sampler: MetricSampler, phase: TimeSpan) -> float:
+def days_with_values(cohort: Cohort, due: ControlAndCandidate[DueUnits], phase: TimeSpan) -> float:
     """Return the days with units that have a value, including the nights, weekends and holidays between them.
 
     `phase` is the time in which such units could have entered. An hour does not count if units entered in it, but none
     of them has a value. An hour does count if both variations had only returning units in it. For example, a product
     that is used from 9 to 17 on weekdays still gains seven days per week.
     """
-    cohort = sampler.cohort
-    entry_hours = _distinct_hours(group.entered_at for group in cohort.groups)
-    hours_with_values = _distinct_hours(
-        group.entered_at[values.is_due & (weights > 0)]
-        for group, weights, values in zip(cohort.groups, cohort.weights, sampler.values, strict=True)
-    )
+    entry_hours = _distinct_hours(units.minutes.starts for units in cohort.units)
+    due_minutes = [side.minutes.starts for side in due]
+    hours_with_values = _distinct_hours(minutes[cohort.is_compared(minutes)] for minutes in due_minutes)
     if len(hours_with_values) < 2:  # noqa: PLR2004 - a duration needs two times
         return 0.0
 
+    # An hour with only returning units counts like the last hour in which units entered.
     active_hours = _hours_of_both(cohort)
     active_hours = active_hours[(active_hours > hours_with_values[0]) & (active_hours < phase.until // HOUR)]
-    last_entry = entry_hours[np.searchsorted(entry_hours, active_hours, "right") - 1]
-    hours_with_values = np.union1d(hours_with_values, active_hours[np.isin(last_entry, hours_with_values)])
-    usual_step = min(float(np.median(np.diff(hours_with_values))), _HOURS_PER_DAY)
+    last_entry_hours = entry_hours[np.searchsorted(entry_hours, active_hours, "right") - 1]
+    hours_with_values = np.union1d(hours_with_values, active_hours[np.isin(last_entry_hours, hours_with_values)])
 
-    hours = np.unique(
-        np.concatenate(
-            [hours_with_values, *_idle_hours(np.union1d(entry_hours, active_hours), phase, hours_with_values)]
-        )
-    )
+    busy_hours = np.union1d(entry_hours, active_hours)
+    counted_hours = np.unique(np.concatenate([hours_with_values, *_idle_hours(busy_hours, phase, hours_with_values)]))
+    is_first_or_last = np.isin(counted_hours, hours_with_values[[0, -1]])
+    is_offline = np.zeros(len(counted_hours), bool)
     for outage in cohort.history.spans_of_states(["offline"]):
-        hours = hours[~outage.contains(hours * HOUR) | np.isin(hours, hours_with_values[[0, -1]])]
-    steps = np.diff(hours)
-    last_step = max(hours_with_values[-1] + usual_step - hours[-1], 1)
-    return float(np.where(steps <= _HOURS_PER_DAY, steps, usual_step).sum() + last_step) / _HOURS_PER_DAY
+        is_offline |= outage.contains(counted_hours * HOUR)
+    return _total_hours(counted_hours[~is_offline | is_first_or_last], hours_with_values) / _HOURS_PER_DAY
+
+
+def _total_hours(counted_hours: Integers, hours_with_values: Integers) -> float:
+    """Return the time from the first counted hour to the end of the last.
+
+    A gap of over a day counts only as much as the usual step between two hours with values.
+    """
+    usual_step = min(float(np.median(np.diff(hours_with_values))), _HOURS_PER_DAY)
+    steps = np.diff(counted_hours)
+    last_step = max(hours_with_values[-1] + usual_step - counted_hours[-1], 1)
+    return float(np.where(steps <= _HOURS_PER_DAY, steps, usual_step).sum() + last_step)
 
 
 def _distinct_hours(times: Iterable[Integers]) -> Integers:
@@ -76,9 +82,8 @@ def _idle_hours(busy: Integers, phase: TimeSpan, hours_with_values: Integers) ->
 
     for gap in np.flatnonzero(np.diff(limits) > 1):
         before, after = limits[gap : gap + 2]
-        is_near = np.searchsorted(hours_with_values, before - _HOURS_PER_DAY) < np.searchsorted(
-            hours_with_values, after + _HOURS_PER_DAY
-        )
+        nearby = np.searchsorted(hours_with_values, [before - _HOURS_PER_DAY, after + _HOURS_PER_DAY])
+        is_near = nearby[0] < nearby[1]
         # Allow one extra day, because the pause also includes the nights before and after the holiday.
         if is_near and after - before <= (MAX_HOLIDAY.days + 1) * _HOURS_PER_DAY:
             yield np.arange(before + 1, after)

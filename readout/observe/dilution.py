@@ -1,76 +1,86 @@
 """Measures dilution (non-compliance): how much the variations ran each other's route, and how that biases quantiles."""
 
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
 from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
-from readout.observe.calls import mean_share
-from readout.observe.samples import MetricSampler, sample_of, share_below
+from contracts.windows import MetricWindow
+from readout.observe.percentages import PercentageSums
+from readout.observe.samples import MetricSampler, all_units
+from unit_metrics.population.cohort import UnitWeights
+from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.values import ReadValues
 
 _QUANTILE_EPSILON: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
 
-def contrast_of(sampler: MetricSampler, metric: Metric | RatioMetric) -> float:
-    """Return the contrast: how much more often the candidate's route ran for the candidate than for control.
+class Dilution(NamedTuple):
+    """How far the routes that ran differ from the assigned routes, for the units whose value of a metric is due."""
+
+    contrast: float
+    """How much more often the candidate's route ran for the candidate than for control.
 
     If 80% of the candidate's calls ran its route, and 10% of control's calls did too, the contrast is 0.7.
     """
+    undiluted_quantiles: ControlAndCandidate[float] | None = None
+    """The observed quantiles that bound the quantiles of the pure routes; None if no routes were mixed."""
+
+
+class _RouteSums(NamedTuple):
+    """The routes of a variation's units whose value is due."""
+
+    due_units: int
+    candidate_route: PercentageSums
+    """The share of their calls that ran the candidate's route."""
+    foreign_values: PercentageSums
+    """For control, the share of its values from the candidate's route; for the candidate, from any other route."""
+
+
+def measure_dilution(sampler: MetricSampler, metric: Metric | RatioMetric) -> Dilution:
+    """Return the contrast of a metric's units, and for a quantile also the bounds of the undiluted quantiles."""
     cohort = sampler.cohort
-    if not all(values.is_due.any() for values in sampler.values):
-        return 1.0
-    control, candidate = (
-        mean_share(group.route_percentages(cohort.names.candidate, metric.window), weights, values.is_due)
-        for group, weights, values in zip(cohort.groups, cohort.request_weights, sampler.values, strict=True)
+    control, candidate = cohort.summarise(
+        _sum_routes, sampler.values, cohort.weights, cohort.names.candidate, metric.window
     )
-    return round(candidate - control, 6)
+    if not control.due_units or not candidate.due_units:
+        return Dilution(1.0)
+
+    contrast = round(candidate.candidate_route.share - control.candidate_route.share, 6)
+    if metric.quantile is None or contrast == 1:
+        return Dilution(contrast)
+    foreign_shares = ControlAndCandidate(control.foreign_values.share, candidate.foreign_values.share)
+    low_is_good = metric.goal == "decrease"
+    return Dilution(contrast, _bound_quantiles(sampler, metric.quantile, foreign_shares, low_is_good=low_is_good))
 
 
-def undiluted_quantiles(sampler: MetricSampler, metric: Metric | RatioMetric) -> ControlAndCandidate[float] | None:
-    """Return the observed quantiles that bound the quantiles of the pure routes; None if no routes were mixed.
+def _bound_quantiles(
+    sampler: MetricSampler, quantile: float, foreign: ControlAndCandidate[float], *, low_is_good: bool
+) -> ControlAndCandidate[float]:
+    """Return the observed quantiles that bound the quantiles of the pure routes, in the worst case for the candidate.
 
     If a share f of the candidate's values come from other routes, they may be its best values. The quantile q of its
     own route is then the observed quantile q(1 - f) + f. For example, with 20% fast fallbacks, the route's p95 latency
     may be the observed p96. Control's values from the candidate's route are assumed to be control's worst values, but
     only as far as the candidate's own values are that bad.
     """
-    quantile = metric.quantile
-    weights = sampler.cohort.weights
-    if quantile is None or contrast_of(sampler, metric) == 1:
-        return None
+    # The share of each variation's foreign values that is assumed to be below the quantile.
+    candidate_below = 1.0 if low_is_good else 0.0
+    control_below = 1 - candidate_below
 
-    foreign = _foreign_shares(sampler, metric)
-    best_below = float(metric.goal == "decrease")  # the share of the best values that is below the quantile
-    below = 1 - best_below
     if foreign.control and foreign.candidate < 1:
-        best = sample_of(
-            sampler.values.control, weights.control, _quantile_in_mixture(quantile, foreign.control, below)
-        ).summary
-        observed = share_below(sampler.values.candidate, weights.candidate, best.value) if best else None
-        if observed is not None:
-            below = min(max((observed - foreign.candidate * best_below) / (1 - foreign.candidate), 0), 1)
+        control, candidate = (sums.distribution for [sums] in sampler.sums([all_units]))
+        if control and candidate:
+            best_case = control.quantiles(np.array(_quantile_in_mixture(quantile, foreign.control, control_below)))
+            observed_below = candidate.share_up_to(float(best_case))
+            own_route_below = (observed_below - foreign.candidate * candidate_below) / (1 - foreign.candidate)
+            control_below = min(max(own_route_below, 0), 1)
+
     return ControlAndCandidate(
-        _quantile_in_mixture(quantile, foreign.control, below),
-        _quantile_in_mixture(quantile, foreign.candidate, best_below),
+        _quantile_in_mixture(quantile, foreign.control, control_below),
+        _quantile_in_mixture(quantile, foreign.candidate, candidate_below),
     )
-
-
-def _foreign_shares(sampler: MetricSampler, metric: Metric | RatioMetric) -> ControlAndCandidate[float]:
-    """Return the share of control's values from the candidate's route, and of the candidate's from other routes."""
-    cohort = sampler.cohort
-    shares = []
-    for is_candidate, group, weights, values in zip(
-        (False, True), cohort.groups, cohort.request_weights, sampler.values, strict=True
-    ):
-        percentages = group.route_percentages(cohort.names.candidate, metric.window)
-        percentages = 100 - percentages if is_candidate else percentages
-        if values.is_per_call and values.size is not None:
-            shares.append(mean_share(percentages, weights * values.size, values.is_due))
-        else:
-            # A single call on another route may determine a unit's value, so the whole unit counts as affected.
-            shares.append(mean_share(np.where(percentages > 0, np.uint8(100), np.uint8(0)), weights, values.is_due))
-    return ControlAndCandidate(*shares)
 
 
 def _quantile_in_mixture(quantile: float, foreign: float, below: float) -> float:
@@ -79,3 +89,18 @@ def _quantile_in_mixture(quantile: float, foreign: float, below: float) -> float
     `foreign` is the share of values from other routes, and `below` the share of those values below the quantile.
     """
     return min(max(quantile * (1 - foreign) + foreign * below, _QUANTILE_EPSILON), 1 - _QUANTILE_EPSILON)
+
+
+def _sum_routes(
+    group: UnitGroup, read_values: ReadValues, unit_weights: UnitWeights, candidate: str, window: MetricWindow
+) -> _RouteSums:
+    values = read_values(group)
+    weights = unit_weights.of_requesting_units(group) * values.is_due
+    ran_candidate = group.route_percentages(candidate, window)
+
+    foreign = 100 - ran_candidate if group.variation == candidate else ran_candidate
+    if values.is_per_call and values.size is not None:
+        foreign_values = PercentageSums.of(foreign, weights * values.size)
+    else:  # a single call on another route may determine a unit's value, so the whole unit counts as affected
+        foreign_values = PercentageSums.of(np.where(foreign > 0, np.uint8(100), np.uint8(0)), weights)
+    return _RouteSums(int(np.count_nonzero(values.is_due)), PercentageSums.of(ran_candidate, weights), foreign_values)

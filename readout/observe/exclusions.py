@@ -5,11 +5,11 @@
 from collections.abc import Iterator
 from typing import Final
 
-import duckdb
-
 from contracts.exclusions import AttributeValue
 from readout.format import join_names, shortlist
+from readout.observe.segments import most_frequent
 from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.unit_values.eligibility import matches_sql
 
 _EXPOSURES: Final = """
@@ -22,13 +22,13 @@ _EXPOSURES: Final = """
     )
 """
 _VALUES: Final = """
-    SELECT source.value_of(attributes, $attribute) AS value FROM exposures WHERE value IS NOT NULL
+    SELECT source.value_of(attributes, $attribute) AS value, count(*) FROM exposures WHERE value IS NOT NULL
     GROUP BY value ORDER BY count(*) DESC, value
     LIMIT 1000
 """
 
 
-def describe_exclusions(connection: duckdb.DuckDBPyConnection, history: ExperimentHistory) -> Iterator[str]:
+def describe_exclusions(reader: SnapshotReader, history: ExperimentHistory) -> Iterator[str]:
     """Say for which segments the result does not hold, and which exclusions leave nobody out."""
     exclusions = history.contract.exclusions
     if not exclusions:
@@ -36,8 +36,8 @@ def describe_exclusions(connection: duckdb.DuckDBPyConnection, history: Experime
 
     parameters = {"flag_key": history.contract.flag_key, "events_since": history.traffic.events_since}
     columns = ", ".join(f"bool_or({matches_sql([exclusion])})" for exclusion in exclusions)
-    [matches] = connection.execute(f"{_EXPOSURES} SELECT {columns} FROM exposures", parameters).fetchall()
-    matched = [exclusion for exclusion, has_match in zip(exclusions, matches, strict=True) if has_match]
+    matches_by_part = reader.query(f"{_EXPOSURES} SELECT {columns} FROM exposures", parameters)
+    matched = [exclusion for exclusion, *matches in zip(exclusions, *matches_by_part, strict=True) if any(matches)]
     unmatched = [exclusion for exclusion in exclusions if exclusion not in matched]
 
     if matched:
@@ -48,8 +48,8 @@ def describe_exclusions(connection: duckdb.DuckDBPyConnection, history: Experime
             "To exclude by an attribute, write {attribute: value}."
         )
     for exclusion in (exclusion for exclusion in unmatched if isinstance(exclusion, AttributeValue)):
-        rows = connection.execute(_EXPOSURES + _VALUES, parameters | {"attribute": exclusion.attribute}).fetchall()
-        yield _explain_unmatched(exclusion, [value for (value,) in rows])
+        value_counts = reader.query(_EXPOSURES + _VALUES, parameters | {"attribute": exclusion.attribute})
+        yield _explain_unmatched(exclusion, most_frequent(value_counts))
 
 
 def _explain_unmatched(exclusion: AttributeValue, values: list[str]) -> str:

@@ -5,35 +5,31 @@ A unit or customer is influential if it has 5% of a variation's units, calls or 
 """
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from itertools import groupby
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
-import numpy.typing as npt
 
-from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
-from readout.observe.samples import MetricSampler
+from readout.observe.large_shares import IdColumn, IdKey, LargeShares, ReadAmounts, find_large_shares, without_ids
+from readout.observe.samples import MetricSampler, all_units
 from readout.observed import InfluentialUnit, SamplePair
-from readout.thresholds import DOMINANT_SHARE, MIN_UNITS_FOR_ABSENCE
-from sinks.formats.arrays import Booleans
+from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.entries import EntryTable, UnitGroup
 from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.values import Floats, GroupValues
+from unit_metrics.population.values import Floats, ReadValues
 
 _ID_NAME: Final = re.compile(
     r"(?i:(^|[_.-])(id|uuid|guid)$|^(customer|tenant|account|org|organi[sz]ation|company|workspace|user)([_.-]?name)?$)"
     r"|[a-z](Id|ID|Uuid|UUID)$"
 )
 
-_MAX_VALUES_PER_ATTRIBUTE: Final = 3
-"""How many IDs of one attribute are checked. The limit is low, because each ID takes another pass over all units."""
-
-_SAMPLE_SIZE: Final = 10_000
-"""The size of the random sample in which influential IDs are searched. It is large enough not to miss any."""
+_MAX_VALUES_PER_ATTRIBUTE: Final = 4
+"""How many IDs of one attribute are checked. The absence of the attribute may take one of these places."""
 
 _ID_BY_HASH: Final = """
     SELECT name
@@ -46,26 +42,21 @@ _ID_BY_HASH: Final = """
     LIMIT 1
 """
 
+_UNIT_COLUMN: Final = IdColumn("unit", "")
+
 _Whole = Literal["units", "calls", "total"]
 
 
 class _Contributor(NamedTuple):
-    """An `InfluentialUnit` with its rows, before the metric is measured without it."""
+    """An `InfluentialUnit`, before the metric is measured without it."""
 
     attribute: str | None
     value: str
     share: float
     whole: _Whole
-    rows: ControlAndCandidate[Booleans]
-    more: int = 0
-
-
-class _IdAttribute(NamedTuple):
-    """An ID attribute, with a numeric code for each unit. `value_of` returns a code's ID, or None for no ID."""
-
-    attribute: str
-    columns: Sequence[npt.NDArray[np.integer]]
-    value_of: Callable[[int], str | None]
+    column: IdColumn
+    keys: Sequence[IdKey]
+    """The IDs to leave out. `value` names the first."""
 
 
 @dataclass(frozen=True)
@@ -79,170 +70,127 @@ class InfluenceFinder:
     def of_metric(self, sampler: MetricSampler, metric: Metric | RatioMetric) -> list[InfluentialUnit]:
         """Return the customers and units that have a large share of the units, or of the metric's sums."""
         contributors = [*self._large_customers]
-        for whole, amounts in _sums(sampler.values, metric):
-            contributors += [*self._heavy_units(whole, amounts), *self._customers(whole, amounts)]
-        return [
-            *_measure_without(sampler, contributors),
-            *(self._influential_groups(sampler) if metric.role == "primary" else ()),
-        ]
+        for whole, amounts in _amounts_of(metric, sampler.values):
+            shares = find_large_shares(self.cohort, amounts, [_UNIT_COLUMN, *self._id_columns])
+            contributors += [*self._heavy_units(whole, shares), *self._customers(whole, shares)]
+
+        groups = self._influential_groups(sampler) if metric.role == "primary" else ()
+        return [*_measure_without(sampler, contributors), *groups]
 
     def of_units(self, sampler: MetricSampler) -> list[InfluentialUnit]:
         """Return only the customers with a large share of the units, for a rate in which each unit counts once."""
         return _measure_without(sampler, self._large_customers)
 
     def _influential_groups(self, sampler: MetricSampler) -> Iterator[InfluentialUnit]:
-        """Yield an attribute's influential values as one group, if they cause most of the effect.
+        """Yield an attribute's large customers as one group, if they cause most of the effect.
 
-        The group must have under half of the units.
-
-        A larger group is not left out, because even an effect that all units share would then often lose significance.
+        The group must have under half of the units. Without a larger group, even an effect that all units share would
+        often lose its significance.
         """
-        for _, of_attribute in groupby(self._large_customers, lambda contributor: contributor.attribute):
-            largest, *others = contributors = [*of_attribute]
-            rows = ControlAndCandidate(
-                *map(np.logical_or.reduce, zip(*(contributor.rows for contributor in contributors), strict=True))
-            )
-            share = max(float(is_member.mean()) for is_member in rows if len(is_member))
-            if others and 2 * share < 1:
-                [group] = _measure_without(sampler, [largest._replace(share=share, rows=rows, more=len(others))])
-                effect = _effect(sampler.pair())
-                if effect and 2 * _effect(group.others) / effect < 1:
-                    yield group
+        for column, of_column in groupby(self._large_customers, lambda customer: customer.column):
+            customers = [*of_column]
+            keys = [key for customer in customers for key in customer.keys]
+            share = self._unit_shares.combined_share(column, keys)
+            if len(customers) > 1 and 2 * share < 1:
+                everyone, others = sampler.pairs([all_units, without_ids(column, keys)])
+                if _effect(everyone) and 2 * _effect(others) / _effect(everyone) < 1:
+                    yield _as_influential(customers[0]._replace(share=share, keys=keys), others)
 
     @cached_property
     def _large_customers(self) -> list[_Contributor]:
-        return [
-            *self._customers(
-                "units", ControlAndCandidate(*(np.broadcast_to(1.0, len(group)) for group in self.cohort.groups))
-            )
-        ]
+        """The customers with a large share of a variation's units."""
+        return [*self._customers("units", self._unit_shares)] if self._id_columns else []
 
     @cached_property
-    def _ids(self) -> list[_IdAttribute]:
+    def _unit_shares(self) -> LargeShares:
+        return find_large_shares(self.cohort, _one_per_unit, self._id_columns)
+
+    @cached_property
+    def _id_columns(self) -> list[IdColumn]:
         """The attributes that are named like an ID, or have too many values for segments."""
-        groups = self.cohort.groups
-        query = groups.control.entries.query
-        id_attributes = []
-        for attribute in query.attributes:
-            columns = ControlAndCandidate(*(group.attribute(attribute) for group in groups))
-            names = columns.control.values
-            if _ID_NAME.search(attribute) or len(names) > MIN_UNITS_FOR_ABSENCE:
-                id_attributes.append(
-                    _IdAttribute(
-                        attribute, ControlAndCandidate(*(column.codes for column in columns)), names.__getitem__
+        query = self.cohort.query
+        values = self.cohort.units.control.entries.summarise(_sample_attribute_values) if query.attributes else {}
+        texts = [
+            name for name in query.attributes if _ID_NAME.search(name) or len(values[name]) > MIN_UNITS_FOR_ABSENCE
+        ]
+        return [*(IdColumn("text", name) for name in texts), *(IdColumn("hash", name) for name in query.ids)]
+
+    def _customers(self, whole: _Whole, shares: LargeShares) -> Iterator[_Contributor]:
+        """Yield the largest influential values of each ID attribute."""
+        for column in self._id_columns:
+            for key in shares.influential_keys(column)[:_MAX_VALUES_PER_ATTRIBUTE]:
+                name = self._look_up_id(column.attribute, key) if isinstance(key, int) else key
+                if name is not None:
+                    yield _Contributor(
+                        column.attribute, name, shares.combined_share(column, [key]), whole, column, [key]
                     )
-                )
 
-        for attribute in query.ids:
-            hashes = ControlAndCandidate(*(group.id_hashes(attribute) for group in groups))
-            id_attributes.append(_IdAttribute(attribute, hashes, partial(self._look_up_id, attribute)))
-        return id_attributes
-
-    def _customers(self, whole: _Whole, amounts: ControlAndCandidate[Floats]) -> Iterator[_Contributor]:
-        """Yield each dominant value of an ID attribute."""
-        for attribute, columns, value_of in self._ids:
-            for number, rows in _find_large_values(columns, amounts):
-                if (value := value_of(number)) is not None:
-                    yield _Contributor(attribute, value, _share(amounts, rows), whole, rows)
-
-    def _heavy_units(self, whole: _Whole, amounts: ControlAndCandidate[Floats]) -> Iterator[_Contributor]:
+    def _heavy_units(self, whole: _Whole, shares: LargeShares) -> Iterator[_Contributor]:
         """Yield the heaviest unit, grouped with all other influential units, because there may be several bots."""
-        totals = [*map(_total, amounts)]
-        rows = ControlAndCandidate(
-            *(column >= DOMINANT_SHARE * total for column, total in zip(amounts, totals, strict=True))
-        )
-        if count := int(sum(map(np.count_nonzero, rows))):
-            side = int(
-                np.argmax([column.max(initial=0) / total for column, total in zip(amounts, totals, strict=True)])
+        if keys := shares.influential_keys(_UNIT_COLUMN):
+            attribute = self.cohort.query.unit
+            name = self._look_up_id(attribute, int(keys[0] or 0))
+            yield _Contributor(
+                attribute, name or "", shares.combined_share(_UNIT_COLUMN, keys), whole, _UNIT_COLUMN, keys
             )
-            group = self.cohort.groups[side]
-            attribute = group.entries.query.unit
-            name = self._look_up_id(attribute, int(group["unit"][amounts[side].argmax()]))
-            yield _Contributor(attribute, name or "", _share(amounts, rows), whole, rows, count - 1)
 
     def _look_up_id(self, attribute: str | None, hashed: int) -> str | None:
-        """Look up the ID that has this hash. Entries store no IDs, to save memory."""
+        """Look up the ID that has this hash; None for 0, which stands for no ID. Entries store only hashes."""
         if not hashed:
             return None
         if (attribute, hashed) not in self._names:
             parameters = {"flag_key": self.population.history.contract.flag_key, "attribute": attribute, "hash": hashed}
-            rows = self.population.connection.execute(_ID_BY_HASH, parameters).fetchall()
+            rows = self.population.reader.query(_ID_BY_HASH, parameters)
             self._names[attribute, hashed] = rows[0][0] if rows else "(deleted)"
         return self._names[attribute, hashed]
 
 
-def _sums(
-    values: ControlAndCandidate[GroupValues], metric: Metric | RatioMetric
-) -> Iterator[tuple[_Whole, ControlAndCandidate[Floats]]]:
+def _amounts_of(metric: Metric | RatioMetric, values: ReadValues) -> Iterator[tuple[_Whole, ReadAmounts]]:
     """Yield what each unit adds to the sums of a metric. One value cannot dominate a proportion or a quantile."""
-
-    def due_amounts(columns: Iterable[Floats]) -> ControlAndCandidate[Floats]:
-        return ControlAndCandidate(
-            *(
-                np.where(side.is_due & ~np.isnan(column), np.abs(column), 0)
-                for side, column in zip(values, columns, strict=True)
-            )
-        )
-
-    sizes = [side.size for side in values if side.size is not None]
-    if sizes:
-        yield "calls" if metric.per_call else "total", due_amounts(sizes)
-    if not metric.per_call and metric.kind not in {"proportion", "quantile"}:
-        yield "total", due_amounts(side.total for side in values)
-
-
-def _find_large_values(
-    columns: Sequence[npt.NDArray[np.integer]], amounts: ControlAndCandidate[Floats]
-) -> Iterator[tuple[int, ControlAndCandidate[Booleans]]]:
-    """Yield the ID codes that have a dominant share of a variation's total, with their units; the largest first."""
-    sampled: dict[int, float] = {}
-    for column, unit_amounts in zip(columns, amounts, strict=True):
-        if np.isfinite(total := _total(unit_amounts)):
-            places = np.sort(np.random.default_rng(0).uniform(0, total, _SAMPLE_SIZE))
-            values, counts = np.unique(
-                column.take(np.searchsorted(unit_amounts.cumsum(), places), mode="clip"), return_counts=True
-            )
-            for row in np.flatnonzero(counts >= DOMINANT_SHARE / 2 * _SAMPLE_SIZE):
-                sampled[int(values[row])] = max(sampled.get(int(values[row]), 0), counts[row])
-
-    # Take one extra value, because the most frequent value may be the absence of the attribute.
-    for value in sorted(sampled, key=lambda value: (-sampled[value], value))[: _MAX_VALUES_PER_ATTRIBUTE + 1]:
-        rows = ControlAndCandidate(*(column == value for column in columns))
-        if _share(amounts, rows) >= DOMINANT_SHARE:
-            yield value, rows
-
-
-def _share(amounts: ControlAndCandidate[Floats], rows: ControlAndCandidate[Booleans]) -> float:
-    """Return the selected units' share of a variation's total, in the variation where that share is largest."""
-    return max(
-        float(column[is_counted].sum()) / _total(column) for column, is_counted in zip(amounts, rows, strict=True)
-    )
-
-
-def _total(amounts: Floats) -> float:
-    """Return the sum of the amounts, as the denominator for shares.
-
-    If only a few units contribute, large shares are normal. The result is then infinity, so that every share is 0.
-    """
-    return float(amounts.sum()) if np.count_nonzero(amounts) >= MIN_UNITS_FOR_ABSENCE else np.inf
-
-
-def _effect(pair: SamplePair) -> float:
-    return (
-        pair.candidate.summary.value - pair.control.summary.value
-        if pair.control.summary and pair.candidate.summary
-        else 0.0
-    )
+    sizes = partial(_due_amounts, read_values=values, of_sizes=True)
+    if metric.per_call:
+        yield "calls", sizes
+        return
+    if isinstance(metric, RatioMetric):
+        yield "total", sizes
+    if metric.kind not in {"proportion", "quantile"}:
+        yield "total", partial(_due_amounts, read_values=values, of_sizes=False)
 
 
 def _measure_without(sampler: MetricSampler, contributors: Sequence[_Contributor]) -> list[InfluentialUnit]:
     """Measure the metric without each contributor. A contributor that is listed twice is measured once."""
     distinct: dict[tuple[str | None, str, int], _Contributor] = {}
     for contributor in contributors:
-        distinct.setdefault((contributor.attribute, contributor.value, contributor.more), contributor)
-    return [
-        InfluentialUnit(
-            attribute, value, share, whole, sampler.pair([np.flatnonzero(~is_member) for is_member in rows]), more
-        )
-        for attribute, value, share, whole, rows, more in distinct.values()
-    ]
+        distinct.setdefault((contributor.attribute, contributor.value, len(contributor.keys)), contributor)
+    pairs = sampler.pairs([without_ids(contributor.column, contributor.keys) for contributor in distinct.values()])
+    return [*map(_as_influential, distinct.values(), pairs)]
+
+
+def _as_influential(contributor: _Contributor, others: SamplePair) -> InfluentialUnit:
+    further_ids = len(contributor.keys) - 1
+    return InfluentialUnit(
+        contributor.attribute, contributor.value, contributor.share, contributor.whole, others, further_ids
+    )
+
+
+def _effect(pair: SamplePair) -> float:
+    """Return the candidate's value minus control's; 0 if either has no value."""
+    control, candidate = (sample.summary for sample in pair)
+    return candidate.value - control.value if control and candidate else 0.0
+
+
+def _one_per_unit(group: UnitGroup) -> Floats:
+    return np.ones(len(group))
+
+
+def _due_amounts(group: UnitGroup, read_values: ReadValues, *, of_sizes: bool) -> Floats:
+    """Return the absolute value of each unit's total or size; 0 for a unit that does not count."""
+    values = read_values(group)
+    amounts = values.size if of_sizes and values.size is not None else values.total
+    return np.where(values.is_due & ~np.isnan(amounts), np.abs(amounts), 0)
+
+
+def _sample_attribute_values(block: EntryTable) -> dict[str, dict[str | None, None]]:
+    """Return enough distinct values of each attribute to tell whether it has over `MIN_UNITS_FOR_ABSENCE`."""
+    attributes = block.layout.query.attributes
+    return {name: dict.fromkeys(block.attribute_values(name)[: MIN_UNITS_FOR_ABSENCE + 1]) for name in attributes}

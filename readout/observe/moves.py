@@ -1,25 +1,26 @@
 """Finds changes of the split from each unit's last call. A ramp moves returning units, which entries do not show."""
 
+from collections.abc import Sequence
+
 import numpy as np
 
 from contracts.comparison import ControlAndCandidate
+from contracts.durations import MINUTE
 from contracts.times import to_datetime
 from readout.observed import CurrentSplit
-from sinks.formats.arrays import Booleans
 from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.periods import find_periods
+from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.tasks.summaries import TimeCounts
 
 
 def current_split(cohort: Cohort) -> CurrentSplit | None:
     """Return how the units are split whose last call came after the last change of the split; None without units."""
-    last_calls = [
-        np.sort(np.concatenate([group["last_at"][group.was_last_in(name)] for group in cohort.groups]))
-        for name in cohort.names
-    ]
-    if not any(map(len, last_calls)):
+    control, candidate = cohort.summarise_both(_count_last_calls, cohort.names)
+    if not control.total and not candidate.total:
         return None
-    period = find_periods(*last_calls)[-1]
+    period = find_periods(control, candidate)[-1]
     return CurrentSplit(to_datetime(period.since), ControlAndCandidate(period.control, period.candidate))
 
 
@@ -28,12 +29,17 @@ def count_moved(cohort: Cohort) -> ControlAndCandidate[int]:
 
     Moves by a rollback or a full rollout do not count, because the comparison leaves out their time.
     """
+    return cohort.summarise(_count_moved, cohort.names, [*cohort.stops.control, *cohort.stops.candidate])
 
-    def has_moved(group: UnitGroup, other: str) -> Booleans:
-        is_moved: Booleans = group["crossover"] & group.was_last_in(other)
-        for stop in (*cohort.stops.control, *cohort.stops.candidate):
-            is_moved &= ~stop.contains(group["last_at"])
-        return is_moved
 
-    moved = map(has_moved, cohort.groups, cohort.names[::-1])
-    return ControlAndCandidate(*(int(np.count_nonzero(is_moved)) for is_moved in moved))
+def _count_last_calls(group: UnitGroup, variations: Sequence[str]) -> list[TimeCounts]:
+    """Return for each variation how many units had their last call on it, in each minute."""
+    return [TimeCounts.of(np.sort(group["last_at"][group.was_last_in(name)]), MINUTE) for name in variations]
+
+
+def _count_moved(group: UnitGroup, names: ControlAndCandidate[str], stops: Sequence[TimeSpan]) -> int:
+    other_variation = names.candidate if group.variation == names.control else names.control
+    has_moved = group["crossover"] & group.was_last_in(other_variation)
+    for stop in stops:
+        has_moved &= ~stop.contains(group["last_at"])
+    return int(np.count_nonzero(has_moved))

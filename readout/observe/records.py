@@ -4,8 +4,6 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-import duckdb
-
 from contracts.durations import DAY
 from contracts.flags import Metric
 from contracts.times import to_datetime
@@ -13,6 +11,7 @@ from readout.format import day, join_names, label, moment, plain
 from readout.observed import RecordLosses
 from unit_metrics.population.population import ExperimentPopulation
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import count_unaccounted
 
 _REFUSED: Final = """
@@ -68,11 +67,12 @@ class RefusedCounts(NamedTuple):
 
 
 def read_refused(
-    connection: duckdb.DuckDBPyConnection, flag_key: str, spans: Sequence[TimeSpan]
+    reader: SnapshotReader, flag_key: str, spans: Sequence[TimeSpan]
 ) -> dict[tuple[str | None, str], RefusedCounts]:
     """Count the dead letters in these spans that no valid event has replaced, by variation and reason."""
     parameters = {"flag_key": flag_key}
-    if not spans or not connection.execute(_ANY_REFUSED, parameters).fetchall()[0][0]:
+    [(has_dead_letters,)] = reader.metadata.execute(_ANY_REFUSED, parameters).fetchall()
+    if not spans or not has_dead_letters:
         return {}
     is_within = " OR ".join(f"(time >= {span.since} AND time < {span.until})" for span in spans)
     query = f"""
@@ -82,19 +82,19 @@ def read_refused(
         GROUP BY ALL
         ORDER BY ALL
     """  # noqa: S608 - our own query
-    rows = connection.execute(query, parameters).fetchall()
+    rows = reader.undivided.query(query, parameters)  # a dead letter may be in another partition than its unit
     return {(variation, reason): RefusedCounts(*counts) for variation, reason, *counts in rows}
 
 
 def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> tuple[RecordLosses, list[str]]:
     """Return the records that the compared phase lacks, and a sentence about its recorded gaps, if there are any."""
-    connection = population.connection
+    connection = population.reader.metadata
     history = population.history
     spans = history.spans_of_states([population.phase], min(population.candidates.values(), default=0))
     refused = Counter[str]()
     unassigned = 0
     unexposed = {}
-    for (variation, reason), letters in read_refused(connection, history.contract.flag_key, spans).items():
+    for (variation, reason), letters in read_refused(population.reader, history.contract.flag_key, spans).items():
         if variation is None:
             unassigned += letters.records
         elif reason == "no_exposure":
@@ -128,7 +128,7 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
         yield f"Exposures so far: {join_names(f'{count:,} {place}' for place, count in places.items())}."
 
     reasons = Counter[str]()
-    for (_, reason), letters in read_refused(population.connection, history.contract.flag_key, [ALL_TIME]).items():
+    for (_, reason), letters in read_refused(population.reader, history.contract.flag_key, [ALL_TIME]).items():
         reasons[reason] += letters.records
     if reasons:
         counts = join_names(f"{count:,} {plain(reason)}" for reason, count in sorted(reasons.items()))

@@ -95,4 +95,5 @@ def _count_unreadable(population: ExperimentPopulation, metric: Metric, entered:
         "since": entered.since,
         "until": entered.until + metric.window_us,
     }
-    return int(population.connection.execute(_UNREADABLE, parameters).fetchall()[0][0])
+    [(count,)] = population.reader.undivided.query(_UNREADABLE, parameters)
+    return int(count)

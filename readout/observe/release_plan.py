@@ -1,11 +1,9 @@
 """Reads a flag's release plan from the lake, and counts who has got the candidate since its last step."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
-
-import duckdb
 
 from contracts.durations import DAY
 from contracts.exclusions import AttributeValue
@@ -19,6 +17,8 @@ from signals.responses import ResponderPresence
 from signals.signal import Signal
 from sinks.sql_text import literal
 from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.tasks.summaries import Extent, merge
 from unit_metrics.unit_values.eligibility import is_excluded_sql, matches_sql
 
 _SPANS: Final = 200
@@ -37,14 +37,14 @@ _UNITS: Final = """
         WHERE flag_key = {flag_key} AND kind = 'exposure' AND epoch_us(event_time) >= {since} AND NOT ({is_left_out})
         GROUP BY unit_id
     )
-    SELECT min(time), segment, count(*), count(*) FILTER (has_candidate)
+    SELECT (time - {since}) // {span} AS span_number, segment, min(time), count(*), count(*) FILTER (has_candidate)
     FROM units
-    GROUP BY (time - {since}) // {span}, segment
+    GROUP BY span_number, segment
 """
 
 
 def observe_plan(
-    connection: duckdb.DuckDBPyConnection,
+    reader: SnapshotReader,
     history: ExperimentHistory,
     flag: PlannedFlag,
     signals: Iterable[Signal],
@@ -55,7 +55,7 @@ def observe_plan(
     is_current = (expected.flag, expected.experiment) == (history.contract.flag, history.contract.experiment)
     last_call = int(history.traffic.last.max(initial=0))
     current, pending = (
-        _read_traffic(connection, flag, step, last_call) if step else None
+        _read_traffic(reader, flag, step, last_call) if step else None
         for step in (flag.history.current, flag.history.pending)
     )
     canary_time = timedelta(microseconds=flag.plan.canary_time) if flag.plan.canary_time else None
@@ -74,7 +74,7 @@ def _signalled_segments(flag: PlannedFlag, signals: Iterable[Signal]) -> Iterato
             yield from filter(None, [watched.get(signal.segment or "")])
 
 
-def _read_traffic(connection: duckdb.DuckDBPyConnection, flag: PlannedFlag, step: Step, last_call: int) -> SplitTraffic:
+def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_call: int) -> SplitTraffic:
     """Judge a step by each unit's last exposure since then."""
     before = flag.history.split_before(step)
     segments = segments_to_count(before, step.split)
@@ -91,7 +91,16 @@ def _read_traffic(connection: duckdb.DuckDBPyConnection, flag: PlannedFlag, step
         is_left_out=is_excluded_sql(replace(flag.file, exclusions=outside_split)),
         span=max(last_call - since, 0) // _SPANS + 1,
     )
-    groups = [None, *segments]
-    rows = connection.execute(query).fetchall()
-    counts = [UnitCount(to_datetime(time), groups[number], units, hits) for time, number, units, hits in rows]
-    return judge_traffic(before, step.split, counts)
+    return judge_traffic(before, step.split, _merge_counts(reader.query(query), [None, *segments]))
+
+
+def _merge_counts(rows: Iterable[tuple[int, ...]], segments: Sequence[AttributeValue | None]) -> list[UnitCount]:
+    """Merge the rows of `_UNITS` from all parts of the snapshot. Segment number 0 has the units in no segment."""
+    totals: dict[tuple[int, int], tuple[Extent, int, int]] = {}
+    for span_number, segment_number, time, units, candidate_units in rows:
+        key = span_number, segment_number
+        totals[key] = merge(totals.get(key), (Extent(time, time), units, candidate_units))
+    return [
+        UnitCount(to_datetime(int(times.low)), segments[segment_number], units, candidate_units)
+        for (_, segment_number), (times, units, candidate_units) in totals.items()
+    ]

@@ -1,17 +1,20 @@
 """Divides units into segments: by the values of an attribute at entry, and by the `segments` that exposures name."""
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
-import duckdb
 import numpy as np
 
 from contracts.exclusions import AttributeValue, Exclusion
-from contracts.flags import Contract
-from readout.observe.sources import attribute_names
-from sinks.formats.arrays import Integers
+from readout.observe.samples import Subset
+from readout.observe.sums import Rows
+from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.tasks.reader import SnapshotReader
 
 _MAX_ATTRIBUTES: Final = 8
 """If the flag file lists no attributes: the limit for segment attributes, and also for ID attributes."""
@@ -34,48 +37,44 @@ _NAMES: Final = """
         FROM source.records
         WHERE flag_key = $flag_key AND kind = 'exposure' AND segments IS NOT NULL AND hash(unit_id) % $one_in = 0
     )
-    SELECT name FROM named
+    SELECT name, count(*) FROM named
     WHERE NOT list_contains($left_out, name) AND NOT list_contains(known, name)
     GROUP BY name
-    ORDER BY count(*) DESC, name
-    LIMIT $max_names
 """
 
 
-class SegmentMembers(NamedTuple):
-    """The units of a segment."""
+class Segment(NamedTuple):
+    """A segment of a cohort."""
 
     attribute: str
     value: str
-    rows: Sequence[Integers]
-    """The segment's rows in control, and in the candidate."""
+    members: Subset
     exclusion: Exclusion | None
+    """What would leave these units out of the test; None for the units that are in no named segment."""
 
 
-def choose_attributes(connection: duckdb.DuckDBPyConnection, contract: Contract) -> tuple[list[str], list[str]]:
+def choose_attributes(history: ExperimentHistory) -> tuple[list[str], list[str]]:
     """Return the attributes that form segments, and the attributes that are IDs.
 
     Segments use the attributes that the flag file lists. Without a list, they use the attributes with few distinct
-    values.
+    values. An attribute that is the unit of a metric, such as `customer_id`, is always an ID.
     """
-    units = [*dict.fromkeys(metric.unit for metric in contract.all_metrics if metric.unit)]
+    contract = history.contract
+    metric_units = [*dict.fromkeys(metric.unit for metric in contract.all_metrics if metric.unit)]
     if contract.attributes is not None:
-        return [name for name in contract.attributes if name not in units], units
+        return [name for name in contract.attributes if name not in metric_units], metric_units
 
-    names = {
-        name: repeats for name, repeats in attribute_names(connection, contract.flag_key).items() if name not in units
-    }
-    attributes = [name for name, repeats in names.items() if repeats]
-    ids = [name for name, repeats in names.items() if not repeats]
-    return attributes[:_MAX_ATTRIBUTES], [*units, *ids[:_MAX_ATTRIBUTES]]
+    forms_segments = history.survey.attributes
+    names = [name for name in forms_segments if name not in metric_units]
+    attributes = [name for name in names if forms_segments[name]]
+    ids = [name for name in names if not forms_segments[name]]
+    return attributes[:_MAX_ATTRIBUTES], [*metric_units, *ids[:_MAX_ATTRIBUTES]]
 
 
-def choose_segment_names(
-    connection: duckdb.DuckDBPyConnection, history: ExperimentHistory, attributes: Sequence[str]
-) -> list[str]:
-    """Return the most frequent names in `segments`.
+def choose_segment_names(reader: SnapshotReader, history: ExperimentHistory, attributes: Sequence[str]) -> list[str]:
+    """Return the most frequent names in the `segments` of exposures.
 
-    Names that decide eligibility, or that repeat an attribute's value, are left out.
+    Names that decide eligibility, or that repeat the value of one of the `attributes`, are left out.
     """
     contract = history.contract
     if not history.traffic.has_segments:
@@ -85,53 +84,92 @@ def choose_segment_names(
         "attributes": [*attributes, ""],  # an empty list would have no type
         "left_out": [*contract.excluded_segments, contract.eligible_segment or ""],
         "one_in": max(int(history.traffic.calls.sum()) // _SAMPLE_SIZE, 1),
-        "max_names": _MAX_SEGMENT_NAMES,
     }
-    return [name for (name,) in connection.execute(_NAMES, parameters).fetchall()]
+    return most_frequent(reader.query(_NAMES, parameters))[:_MAX_SEGMENT_NAMES]
 
 
-def find_segments(cohort: Cohort) -> list[SegmentMembers]:
+def most_frequent(rows: Sequence[tuple[str, int]]) -> list[str]:
+    """Return the distinct texts of rows of text and count, in descending order of their total count."""
+    totals = Counter[str]()
+    for text, count in rows:
+        totals[text] += count
+    return sorted(totals, key=lambda text: (-totals[text], text))
+
+
+def find_segments(cohort: Cohort) -> list[Segment]:
     """Return the segments of a cohort. Each attribute's segments are in descending order of size."""
-    query = cohort.groups.control.entries.query
-    by_attribute = (members for attribute in query.attributes for members in _by_value(cohort, attribute))
-    return [*by_attribute, *_by_name(cohort, query.segments)]
+    query = cohort.query
+    units_by_value = cohort.summarise_both(count_attribute_values, query.attributes) if query.attributes else {}
+    by_value = [segment for name, counts in units_by_value.items() for segment in _segments_by_value(name, counts)]
+    return [*by_value, *_segments_by_name(cohort)]
 
 
-def _by_value(cohort: Cohort, attribute: str) -> Iterator[SegmentMembers]:
-    columns = [group.attribute(attribute) for group in cohort.groups]
-    values = [_NO_VALUE if value is None else value for value in columns[0].values]
-    units = np.sum([np.bincount(column.codes, minlength=len(values)) for column in columns], axis=0)
-    present = np.flatnonzero(units).tolist()
-    if [values[code] for code in present] == [_NO_VALUE]:
+def count_attribute_values(group: UnitGroup, attributes: Sequence[str]) -> dict[str, dict[str | None, int]]:
+    """Return for each attribute the number of units with each of its values."""
+    return {name: count_values(group, name, slice(None)) for name in attributes}
+
+
+def count_values(group: UnitGroup, attribute: str, rows: Rows) -> dict[str | None, int]:
+    """Return how many of these units have each value of an attribute. None counts the units without it."""
+    column = group.attribute(attribute)
+    counts = np.bincount(column.codes[rows]).tolist()
+    return {column.values[code]: count for code, count in enumerate(counts) if count}
+
+
+def has_value(group: UnitGroup, attribute: str, value: str | None) -> Booleans:
+    """Return which units have this value of an attribute."""
+    column = group.attribute(attribute)
+    is_equal: Booleans = column.codes == (column.values.index(value) if value in column.values else -1)
+    return is_equal
+
+
+def _segments_by_value(attribute: str, units: Mapping[str | None, int]) -> Iterator[Segment]:
+    """Yield the segments of an attribute's most frequent values; none if no unit has the attribute."""
+    titles = {value: _NO_VALUE if value is None else value for value in units}
+    if [*titles.values()] == [_NO_VALUE]:
         return
-    for code in sorted(present, key=lambda code: (-units[code], values[code]))[:_MAX_VALUES_PER_ATTRIBUTE]:
-        rows = [np.flatnonzero(column.codes == code) for column in columns]
-        yield SegmentMembers(attribute, values[code], rows, AttributeValue(attribute, columns[0].values[code]))
+    for value in sorted(units, key=lambda value: (-units[value], titles[value]))[:_MAX_VALUES_PER_ATTRIBUTE]:
+        members = partial(_rows_with_value, attribute=attribute, value=value)
+        yield Segment(attribute, titles[value], members, AttributeValue(attribute, value))
 
 
-def _by_name(cohort: Cohort, names: Sequence[str]) -> list[SegmentMembers]:
-    """Return the named segments, which may overlap, and a segment of all other units.
+def _segments_by_name(cohort: Cohort) -> list[Segment]:
+    """Return the named segments, which may overlap, and a segment of all other units; the largest first.
 
     A name that every unit has forms no segment.
     """
-    if not names:
+    if not cohort.query.segments:
         return []
-    units = sum(map(len, cohort.groups))
-    masks = {name: [group.is_in(name) for group in cohort.groups] for name in names}
-    masks = {name: mask_pair for name, mask_pair in masks.items() if 0 < sum(map(np.count_nonzero, mask_pair)) < units}
-    if not masks:
-        return []
-
-    in_any = [np.logical_or.reduce(side) for side in zip(*masks.values(), strict=True)]
-    masks[_NO_VALUE] = [~is_named for is_named in in_any]
-    segments = [
-        SegmentMembers(
-            _NAMED_SEGMENT_ATTRIBUTE, name, [*map(np.flatnonzero, mask_pair)], name if name in names else None
-        )
-        for name, mask_pair in masks.items()
+    named = [
+        Segment(_NAMED_SEGMENT_ATTRIBUTE, name, partial(_rows_in, name=name), name) for name in cohort.query.segments
     ]
-    return sorted(filter(_size, segments), key=_size, reverse=True)
+    all_units = sum(map(len, cohort.units))
+    segments = [segment for segment, size in _with_sizes(cohort, named) if 0 < size < all_units]
+    if not segments:
+        return []
+
+    others = partial(_rows_in_none, names=[segment.value for segment in segments])
+    sized = _with_sizes(cohort, [*segments, Segment(_NAMED_SEGMENT_ATTRIBUTE, _NO_VALUE, others, None)])
+    return [segment for segment, size in sorted(sized, key=lambda pair: pair[1], reverse=True) if size]
 
 
-def _size(members: SegmentMembers) -> int:
-    return sum(map(len, members.rows))
+def _with_sizes(cohort: Cohort, segments: Sequence[Segment]) -> list[tuple[Segment, int]]:
+    sizes = cohort.summarise_both(count_members, [segment.members for segment in segments])
+    return [*zip(segments, sizes, strict=True)]
+
+
+def count_members(group: UnitGroup, subsets: Sequence[Subset]) -> list[int]:
+    """Return the number of units in each subset."""
+    return [len(group.entered_at[subset(group)]) for subset in subsets]
+
+
+def _rows_with_value(group: UnitGroup, attribute: str, value: str | None) -> Integers:
+    return np.flatnonzero(has_value(group, attribute, value))
+
+
+def _rows_in(group: UnitGroup, name: str) -> Integers:
+    return np.flatnonzero(group.is_in(name))
+
+
+def _rows_in_none(group: UnitGroup, names: Sequence[str]) -> Integers:
+    return np.flatnonzero(~np.logical_or.reduce([group.is_in(name) for name in names]))

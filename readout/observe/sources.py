@@ -2,19 +2,21 @@
 # ruff: noqa: S608 - SQL is composed of our own names; users' texts are parameters
 
 from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
-
-import duckdb
-import numpy as np
 
 from contracts.flags import Metric, RatioMetric
 from contracts.formatting import share
 from contracts.times import to_datetime
 from readout.observed import SourceCoverage, SourceStop
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE, PLACEHOLDER_SHARE
-from unit_metrics.population.cohort import Cohort, CohortMeasurement
+from unit_metrics.population.attribute_names import read_attribute_names
+from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.measurement import CohortMeasurement
 from unit_metrics.population.population import ExperimentPopulation
 from unit_metrics.population.silences import MIN_EXPECTED_HITS
+from unit_metrics.tasks.summaries import Extent, merge_all
 from unit_metrics.warehouse.views import relation_name
 
 _EVENTS: Final = """
@@ -47,16 +49,30 @@ class _DeliveredRows(NamedTuple):
     """The ID in the newest row that has the field."""
 
 
+@dataclass(frozen=True, slots=True)
+class _Members:
+    """How many assigned units the customers of a cohort have in total, and which customer has the most."""
+
+    total: int
+    of_largest: int
+    largest_id: str
+
+    def __add__(self, other: "_Members") -> "_Members":
+        larger = self if self.of_largest >= other.of_largest else other
+        return replace(larger, total=self.total + other.total)
+
+
 def coverage_of(
     population: ExperimentPopulation, cohort: Cohort, metric: Metric | RatioMetric, measured: CohortMeasurement
 ) -> SourceCoverage:
     """Return which units a metric's source covers, and the cause of any gaps."""
-    first_due, last_due = _due_entries(cohort, measured)
-    due_units = sum(np.count_nonzero(values.is_due) for values in measured.values)
+    due_entries = merge_all(side.entry_times for side in measured.due) or Extent(0, 0)
+    first_due, last_due = int(due_entries.low), int(due_entries.high)
     has_open_gap = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
-    is_silent = due_units >= MIN_UNITS_FOR_ABSENCE and not any(
-        (values.has_rows & values.is_due).any() for values in measured.values
-    )
+
+    due_units = sum(side.minutes.total for side in measured.due)
+    units_without_rows = sum(side.without_rows.total for side in measured.due)
+    is_silent = due_units >= MIN_UNITS_FOR_ABSENCE and units_without_rows == due_units
 
     problem = None
     stray_id = None
@@ -93,52 +109,22 @@ def coverage_of(
     )
 
 
-def attribute_names(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dict[str, bool]:
-    """Return the attributes of a flag's exposures, the most frequent first, and whether each can form segments.
-
-    An attribute cannot form segments if its values hardly repeat, as with an ID.
-    """
-    rows = connection.execute(
-        """
-        WITH named AS (
-            SELECT unnest(map_entries(attributes)) AS entry FROM source.facts WHERE flag_key = $flag_key
-            UNION ALL
-            SELECT unnest(attributes) FROM source.records
-            WHERE flag_key = $flag_key AND kind = 'exposure' AND window_start IS NULL
-        )
-        SELECT entry.key, approx_count_distinct(entry.value) <= greatest(count(*) / 20, 20)
-        FROM named
-        GROUP BY ALL
-        ORDER BY count(*) DESC, 1
-        """,
-        {"flag_key": flag_key},
-    ).fetchall()
-    return dict(rows)
-
-
 def _stops(measured: CohortMeasurement) -> Iterator[SourceStop]:
     for is_of_candidate, since in zip((False, True), measured.stopped_since, strict=True):
         if since is not None:
             yield SourceStop(is_of_candidate, to_datetime(since))
 
 
-def _due_entries(cohort: Cohort, measured: CohortMeasurement) -> tuple[int, int]:
-    """Return the first and last entry time of the units whose value is due; zeros if there are no such units."""
-    times: list[int] = []
-    for group, values in zip(cohort.groups, measured.values, strict=True):
-        if values.is_due.any():
-            times += group.entered_at[[values.is_due.argmax(), -1 - values.is_due[::-1].argmax()]].tolist()
-    return min(times, default=0), max(times, default=0)
-
-
 def _read_delivered(population: ExperimentPopulation, metric: Metric, since: int, until: int) -> _DeliveredRows:
+    """Count the rows of a metric's source from `since` to `until`, both included."""
     parameters: dict[str, object] = {"since": since, "until": until}
     if metric.table:
         rows = f"SELECT unit_id, event_time, true AS has_field FROM {relation_name(metric)}"
     else:
         rows = _EVENTS
         parameters |= {"flag_key": population.history.contract.flag_key, "event": metric.event, "field": metric.field}
-    return _DeliveredRows(*population.connection.execute(_SUMMARY.format(rows=rows), parameters).fetchall()[0])
+    [counts] = population.reader.undivided.query(_SUMMARY.format(rows=rows), parameters)
+    return _DeliveredRows(*counts)
 
 
 def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> str | None:
@@ -162,20 +148,32 @@ def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> 
 
 
 def _unit_problem(population: ExperimentPopulation, cohort: Cohort, metric: Metric) -> str | None:
-    """Say why the attribute that names a metric's unit cannot be used."""
+    """Say why the attribute that names a metric's unit, such as `customer_id`, cannot be used; None if it can.
+
+    Either no exposure has the attribute, or most have the same placeholder, such as `unknown`.
+    """
     if metric.unit is None:
         return None
-    members = np.concatenate([group["members"] for group in cohort.groups])
-    if not len(members):
-        if not any(map(len, population.cohort(cohort.names.candidate).groups)):
+    members = cohort.summarise_both(_count_members)
+    if members is None:
+        if not any(map(len, population.cohort(cohort.names.candidate).units)):
             return None
-        others = ", ".join([*attribute_names(population.connection, population.history.contract.flag_key)][:10])
+        others = ", ".join(read_attribute_names(population.reader, population.history.contract.flag_key)[:10])
         return f"no exposure has the attribute {metric.unit}" + (f"; exposures have: {others}" if others else "")
 
-    largest = members.max() / members.sum()
-    if members.sum() < MIN_UNITS_FOR_ABSENCE or largest <= PLACEHOLDER_SHARE or len(members) == 2:  # noqa: PLR2004 - one of two IDs always has half
+    largest_share = members.of_largest / members.total
+    is_one_of_two = sum(map(len, cohort.units)) == 2  # noqa: PLR2004 - one of two IDs always has half
+    if members.total < MIN_UNITS_FOR_ABSENCE or largest_share <= PLACEHOLDER_SHARE or is_one_of_two:
         return None
-    ids = [unit_id for group in cohort.groups for unit_id in group["unit_id"].filter(group["members"] == members.max())]
     return (
-        f"{share(largest)} of the units have the {metric.unit} {ids[0].as_py()!r}; omit the attribute if it is unknown"
+        f"{share(largest_share)} of the units have the {metric.unit} {members.largest_id!r}; "
+        "omit the attribute if it is unknown"
     )
+
+
+def _count_members(group: UnitGroup) -> _Members | None:
+    if not len(group):
+        return None
+    members = group["members"]
+    largest = int(members.argmax())
+    return _Members(int(members.sum()), int(members[largest]), group["unit_id"][largest].as_py())

@@ -1,23 +1,30 @@
 """Checks the assignment of a cohort: its split in each period, and the balance of its attributes at entry."""
 
 import math
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 import numpy as np
 
 from contracts.comparison import ControlAndCandidate
+from contracts.durations import MINUTE, SECOND
 from contracts.times import to_datetime
-from readout.observe.samples import share_of
+from readout.observe.samples import MetricSampler
+from readout.observe.segments import count_values, has_value
 from readout.observed import CovariateImbalance
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
 from sinks.formats.arrays import Integers
 from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.history import DeclaredSplit
-from unit_metrics.population.periods import Period
+from unit_metrics.population.periods import Period, find_periods
 from unit_metrics.population.silences import find_silences
 from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.population.values import GroupValues
+from unit_metrics.tasks.summaries import TimeCounts, align_counts, merge
 
 _PRIOR_VARIANCE: Final = 0.2
 """The variance of the log odds ratios that the balance test looks for."""
@@ -29,10 +36,14 @@ With less variance, the normal approximation is unreliable.
 """
 
 
+CountSeconds = Callable[[TimeSpan], Sequence[TimeCounts]]
+"""Returns how many units of control and of the candidate entered in each second of a span."""
+
+
 def period_rows(
     periods: Sequence[Period],
     names: ControlAndCandidate[str],
-    entry_times: Sequence[Integers],
+    count_seconds: CountSeconds,
     allocations: Sequence[DeclaredSplit],
 ) -> Iterator[PeriodRow]:
     """Yield the periods, each checked for a sample ratio mismatch if there are `allocations`."""
@@ -42,7 +53,8 @@ def period_rows(
         is_declared = None
         if allocations and (period.weight or not total):
             splits = [*_declared_splits(period, names, allocations)]
-            p_values = (split_p_value(units, split) for units in _unit_counts(period, entry_times) for split in splits)
+            unit_counts = _unit_counts(period, count_seconds)
+            p_values = (split_p_value(units, split) for units in unit_counts for split in splits)
             is_declared = any(p_value >= SPLIT_LEVEL / len(periods) for p_value in p_values)
         yield PeriodRow(
             variation=names.candidate,
@@ -55,23 +67,40 @@ def period_rows(
         )
 
 
+def period_rows_of_times(
+    entry_times: Sequence[Integers], names: ControlAndCandidate[str], allocations: Sequence[DeclaredSplit]
+) -> list[PeriodRow]:
+    """Like `period_rows`, for units whose ascending entry times are at hand: those of control and of the candidate."""
+
+    def count_seconds(span: TimeSpan) -> list[TimeCounts]:
+        return [TimeCounts.of(times[span.contains(times)], SECOND) for times in entry_times]
+
+    control, candidate = (TimeCounts.of(times, MINUTE) for times in entry_times)
+    return [*period_rows(find_periods(control, candidate), names, count_seconds, allocations)]
+
+
 def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> CovariateImbalance | None:
     """Test for covariate imbalance: whether any attribute differs between the variations; None if none is testable."""
     if not cohort.is_concurrent:
         return None
-    evidence = {attribute: _log_bayes_factors(cohort, attribute) for attribute in attributes}
-    totals = {attribute: sum(by_value.values()) for attribute, by_value in evidence.items() if len(by_value) > 1}
-    if not totals:
+    factors = {attribute: _log_bayes_factors(cohort, attribute) for attribute in attributes}
+    evidence = {attribute: sum(by_value.values()) for attribute, by_value in factors.items() if len(by_value) > 1}
+    if not evidence:
         return None
 
-    attribute = max(totals, key=lambda name: round(totals[name], 6))
-    value = max(evidence[attribute], key=lambda name: (round(evidence[attribute][name], 6), str(name)))
-    members = (group.attribute(attribute).where(lambda name: name == value) for group in cohort.groups)
-    p_value = min(len(totals) * math.exp(-max(totals[attribute], 0)), 1)
-    return CovariateImbalance(attribute, value, ControlAndCandidate(*map(share_of, members, cohort.weights)), p_value)
+    attribute = max(evidence, key=lambda name: round(evidence[name], 6))
+    value = max(factors[attribute], key=lambda name: (round(factors[attribute][name], 6), str(name)))
+    shares = MetricSampler(cohort, partial(_is_member, attribute=attribute, value=value)).pair()
+    p_value = min(len(evidence) * math.exp(-max(evidence[attribute], 0)), 1)
+    return CovariateImbalance(attribute, value, shares, p_value)
 
 
-def _unit_counts(period: Period, entry_times: Sequence[Integers]) -> Iterator[list[int]]:
+def count_entry_seconds(group: UnitGroup, span: TimeSpan) -> TimeCounts:
+    """Return how many units entered in each second of a span."""
+    return TimeCounts.of(group.entered_at[group.rows_in(span)], SECOND)
+
+
+def _unit_counts(period: Period, count_seconds: CountSeconds) -> Iterator[list[int]]:
     """Yield both variations' unit counts in a period, in up to two versions.
 
     The first version has all units. The second leaves out the seconds in which either variation was switched off.
@@ -81,9 +110,7 @@ def _unit_counts(period: Period, entry_times: Sequence[Integers]) -> Iterator[li
     """
     yield [period.control, period.candidate]
 
-    entry_seconds = [times[TimeSpan(period.since, period.until).contains(times)] // 1_000_000 for times in entry_times]
-    seconds = np.unique(np.concatenate(entry_seconds))
-    counts = np.array([np.diff(np.searchsorted(times, seconds), append=len(times)) for times in entry_seconds])
+    _, counts = align_counts(*count_seconds(TimeSpan(period.since, period.until)))
     interruptions = [run for units in counts for run in find_silences(counts.sum(axis=0), units)]
     for run in interruptions:
         counts[:, run] = 0
@@ -99,14 +126,16 @@ def _declared_splits(
     The flag file and the flag service are never changed at the same instant. A rollback declares no split.
     """
     allocations = [split for split in allocations if all(split.shares.get(name) for name in names)]
-    used = {number: allocation.used for number, allocation in enumerate(allocations) if allocation.used}
-    not_over = [number for number, span in used.items() if span.until > period.since] or [len(allocations) - 1]
-    in_force = [number for number in not_over if number in used and used[number].since < period.until]
-    in_force = in_force or not_over[:1]
-    before = max((number for number in used if number < min(in_force)), default=0)
-    after = min((number for number in used if number > max(in_force)), default=len(allocations))
+    spans = {number: allocation.used for number, allocation in enumerate(allocations) if allocation.used}
 
-    for allocation in allocations[before : after + 1]:
+    # If no allocation overlaps the period, the next one counts as in force, or else the last one.
+    not_ended = [number for number, span in spans.items() if span.until > period.since] or [len(allocations) - 1]
+    overlapping = [number for number in not_ended if number in spans and spans[number].since < period.until]
+    in_force = overlapping or not_ended[:1]
+
+    previous = max((number for number in spans if number < min(in_force)), default=0)
+    following = min((number for number in spans if number > max(in_force)), default=len(allocations))
+    for allocation in allocations[previous : following + 1]:
         shares = [allocation.shares[name] for name in names]
         yield [share / sum(shares) for share in shares]
 
@@ -119,18 +148,30 @@ def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float
     The sum of these logarithms is a sequential form of Pearson's chi-squared test, so small imbalances in many values
     add up.
     """
-    columns = [group.attribute(attribute) for group in cohort.groups]
-    values = columns[0].values
-    excess, variance = np.zeros((2, len(values)))
-    for period in (period for period in cohort.periods if period.weight):
-        control, candidate = (
-            np.bincount(column.codes[group.rows_in(TimeSpan(period.since, period.until))], minlength=len(values))
-            for column, group in zip(columns, cohort.groups, strict=True)
-        )
-        share = period.candidate / (period.control + period.candidate)
-        excess += candidate - share * (control + candidate)
-        variance += share * (1 - share) * (control + candidate)
+    periods = [period for period in cohort.periods if period.weight]
+    counts = cohort.summarise(_count_values_by_period, attribute, periods)
 
-    precision = 1 + _PRIOR_VARIANCE * variance
-    factors = (_PRIOR_VARIANCE * excess**2 / precision - np.log(precision)) / 2
-    return {values[code]: float(factors[code]) for code in np.flatnonzero(variance >= _MIN_VARIANCE).tolist()}
+    excess = defaultdict[str | None, float](float)  # the candidate's units beyond its share of the period
+    variance = defaultdict[str | None, float](float)
+    for period, in_control, in_candidate in zip(periods, *counts, strict=True):
+        share = period.candidate / (period.control + period.candidate)
+        for value, units in merge(in_control, in_candidate).items():
+            excess[value] += in_candidate.get(value, 0) - share * units
+            variance[value] += share * (1 - share) * units
+
+    def log_bayes_factor(value: str | None) -> float:
+        precision = 1 + _PRIOR_VARIANCE * variance[value]
+        return (_PRIOR_VARIANCE * excess[value] ** 2 / precision - math.log(precision)) / 2
+
+    return {value: log_bayes_factor(value) for value in variance if variance[value] >= _MIN_VARIANCE}
+
+
+def _count_values_by_period(group: UnitGroup, attribute: str, periods: Sequence[Period]) -> list[dict[str | None, int]]:
+    spans = [TimeSpan(period.since, period.until) for period in periods]
+    return [count_values(group, attribute, group.rows_in(span)) for span in spans]
+
+
+def _is_member(group: UnitGroup, attribute: str, value: str | None) -> GroupValues:
+    """Return 1 for each unit with this value of an attribute, and 0 for all others."""
+    is_member = has_value(group, attribute, value)
+    return GroupValues(np.ones(len(group), bool), is_member, is_member.astype(float))

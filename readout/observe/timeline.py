@@ -1,31 +1,22 @@
 """The timeline of a release: each day's traffic and values, edits of the flag file, and changes of model versions."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
 
-import numpy as np
 from pydantic import BaseModel
 
-from contracts.comparison import SummaryStats
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Contract
 from contracts.formatting import share
 from contracts.model_names import parse_model
 from contracts.times import to_datetime
-from readout.format import join_names, moment, round_significant, to_second
-from readout.observe.calls import requests_with, units_with_fallback
-from readout.observe.live.values import provisional_values
-from readout.observe.samples import sample_of
-from readout.observed import FAILURE_RATE, FALLBACK_RATE, metrics_by_role
-from readout.result import DayRow, ExperimentRow, ReleaseTimeline, TimelineMilestone
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import UnitGroup
+from readout.format import join_names, moment, to_second
+from readout.observe.timeline_steps import read_steps
+from readout.result import ExperimentRow, ReleaseTimeline, TimelineMilestone
 from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.population import RELEASE_SCOPE, ExperimentPopulation
-from unit_metrics.population.traffic import ALL_TIME, SLOT, TimeSpan
-from unit_metrics.population.values import GroupValues
+from unit_metrics.population.population import ExperimentPopulation
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan
 
 _STEPS: Final = {
     MINUTE // 6: 5 * MINUTE,
@@ -38,24 +29,6 @@ _STEPS: Final = {
     7 * DAY: ALL_TIME.until,
 }
 """Maps each possible time step of a timeline to the maximum duration of a release that is shown with that step."""
-
-_MIN_UNITS_PER_DAY: Final = 10
-"""A day with fewer units gets no value, because its noise would only stretch the chart."""
-
-_RATES: Final[Mapping[str, Callable[[UnitGroup], GroupValues]]] = {
-    FALLBACK_RATE: units_with_fallback,
-    FAILURE_RATE: partial(requests_with, counted="failures"),
-}
-
-_CALLS_BY_STEP: Final = """
-    SELECT variation, epoch_us(event_time) // $step, count(*)
-    FROM source.records
-    WHERE flag_key = $flag_key AND kind = 'exposure' AND epoch_us(event_time) BETWEEN $since AND $until
-    GROUP BY ALL
-"""
-
-_ByName = dict[str, dict[str, float]]
-"""Values by name and variation."""
 
 
 def read_timeline(population: ExperimentPopulation, now: int) -> ReleaseTimeline:
@@ -71,7 +44,7 @@ def read_timeline(population: ExperimentPopulation, now: int) -> ReleaseTimeline
     milestones = [*_edits(history, now), *_model_changes(history)]
     return ReleaseTimeline(
         step=step / 1_000_000,
-        days=[*_days(population, spans)],
+        days=read_steps(population, spans),
         milestones=sorted(milestones, key=lambda milestone: milestone.at),
     )
 
@@ -113,72 +86,6 @@ def list_experiments(history: ExperimentHistory) -> Iterator[ExperimentRow]:
         since = min(span.since for span in used)
         until = max(span.until for span in used)
         yield ExperimentRow(key=key, from_=to_second(to_datetime(since)), until=to_second(to_datetime(until)))
-
-
-def _days(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> Iterator[DayRow]:
-    history = population.history
-    provisional: list[_ByName] = [{} for _ in spans]
-    means: list[_ByName] = [{} for _ in spans]
-    incidents: list[_ByName] = [{} for _ in spans]
-
-    def add(
-        days: list[_ByName], name: str, cohort: Cohort, values: Iterable[GroupValues], quantile: float | None
-    ) -> None:
-        """Store each variation's values in `days`, which stands for the last `len(days)` time steps of the timeline."""
-        summaries = cohort.map(
-            partial(_summaries_by_day, spans[len(spans) - len(days) :], quantile), cohort.groups, values
-        )
-        for variation, daily_summaries in zip(cohort.names, summaries, strict=True):
-            for summary, of_day in zip(daily_summaries, days, strict=True):
-                if summary and summary.count >= _MIN_UNITS_PER_DAY:
-                    of_day.setdefault(name, {})[variation] = round_significant(summary.value)
-
-    units = {None, *(metric.unit for metric in history.contract.all_metrics)}
-    for candidate in population.candidates:
-        cohorts = {unit: population.cohort(candidate, RELEASE_SCOPE, unit) for unit in units}
-        for metric in metrics_by_role(history.contract):
-            measured = cohorts[metric.unit].measure(metric, so_far=population.is_provisional)
-            add(means, metric.name, cohorts[metric.unit], measured.values, metric.quantile)
-            if measured.pending_units:
-                counted = max((number for number, of_step in enumerate(means, 1) if metric.name in of_step), default=0)
-                values = [provisional_values(population, group, metric) for group in cohorts[metric.unit].groups]
-                add(provisional[counted:], metric.name, cohorts[metric.unit], values, metric.quantile)
-        for name, rate in _RATES.items():
-            shares = [*map(rate, cohorts[None].groups)]
-            if any(side.has_rows.any() for side in shares):
-                add(incidents, name, cohorts[None], shares, None)
-
-    starts = [to_datetime(span.since) for span in spans]
-    return map(DayRow, starts, _count_calls(population, spans), means, incidents, provisional)
-
-
-def _count_calls(population: ExperimentPopulation, spans: Sequence[TimeSpan]) -> list[dict[str, int]]:
-    """Return the calls of each variation in each span."""
-    history = population.history
-    traffic = history.traffic
-    is_in_experiment = history.span.contains(traffic.first)
-    masks = {name: traffic.is_variation(name) & is_in_experiment for name in history.contract.variations}
-    masks = {name: mask for name, mask in masks.items() if mask.any()}
-
-    step = spans[0].length
-    if step >= SLOT:
-        return [
-            {name: int(traffic.calls[mask & span.contains(traffic.first)].sum()) for name, mask in masks.items()}
-            for span in spans
-        ]
-
-    # For a very short release, the time slots of `TrafficCounts` are too coarse, so count the calls again.
-    parameters = {"flag_key": history.contract.flag_key, "step": step, **history.span._asdict()}
-    rows = population.connection.execute(_CALLS_BY_STEP, parameters).fetchall()
-    calls = {(name, number * step): count for name, number, count in rows}
-    return [{name: calls.get((name, span.since), 0) for name in masks} for span in spans]
-
-
-def _summaries_by_day(
-    spans: Sequence[TimeSpan], quantile: float | None, group: UnitGroup, values: GroupValues
-) -> list[SummaryStats | None]:
-    weights = np.ones(len(group))
-    return [sample_of(values, weights, quantile, group.rows_in(span)).summary for span in spans]
 
 
 def _edits(history: ExperimentHistory, now: int) -> Iterator[TimelineMilestone]:

@@ -1,29 +1,39 @@
 """Measures how much and how long units use a feature, which decides what kind of metric suits them."""
 
 from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 
-from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
+from contracts.windows import MetricWindow
 from readout.observe.samples import MetricSampler
 from readout.observed import SamplePair, UnitUsage
 from readout.statistics import ATTRITION_LEVEL, effect_of, mean_bounds
 from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.values import GroupValues
+from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.values import GroupValues, ReadValues
+
+
+class _RequestSums(NamedTuple):
+    """Sums of the units' numbers of answered requests."""
+
+    in_window: int
+    squares_in_window: int
+    at_any_time: int
 
 
 def usage_of(cohort: Cohort, metric: Metric | RatioMetric) -> UnitUsage:
     """Return how the answered requests of control's units are distributed."""
-    group = cohort.groups.control
-    requests = group.answers(metric.window)
-    total = int(requests.sum())
-    if not total:
+    control = cohort.units.control
+    requests = control.summarise(_sum_requests, metric.window)
+    if not requests.in_window:
         return UnitUsage()
-
-    squares = int(np.square(requests, dtype=np.uint16).sum())
-    counted_share = total / max(int(group["all_answers"].sum()), total)
-    return UnitUsage(counted_share, unevenness=len(requests) * squares / total**2)
+    return UnitUsage(
+        counted_share=requests.in_window / max(requests.at_any_time, requests.in_window),
+        unevenness=len(control) * requests.squares_in_window / requests.in_window**2,
+    )
 
 
 def sample_after_attrition(sampler: MetricSampler, metric: Metric | RatioMetric) -> SamplePair | None:
@@ -35,18 +45,30 @@ def sample_after_attrition(sampler: MetricSampler, metric: Metric | RatioMetric)
     if not metric.per_call or not metric.window.grows:
         return None
 
-    lifetimes = (
-        GroupValues(values.is_due, values.has_rows, group.metric_column(metric.name, "_last_age"))
-        for group, values in zip(sampler.cohort.groups, sampler.values, strict=True)
-    )
-    control, candidate = (sample.summary for sample in replace(sampler, values=ControlAndCandidate(*lifetimes)).pair())
+    lifetimes = partial(_time_of_last_event, read_values=sampler.values, metric=metric.name)
+    control, candidate = (sample.summary for sample in replace(sampler, values=lifetimes).pair())
     if control is None or candidate is None or min(control.count, candidate.count) <= 1:
         return None
 
     errors = ATTRITION_LEVEL.critical_value(control.count + candidate.count)
-    difference = effect_of(*mean_bounds(control, candidate, errors)).absolute
-    if difference.low <= 0 <= difference.high:
+    lifetime_difference = effect_of(*mean_bounds(control, candidate, errors)).absolute
+    if lifetime_difference.low <= 0 <= lifetime_difference.high:
         return None
+    return replace(sampler, values=partial(_mean_per_unit, read_values=sampler.values)).pair()
 
-    means = (replace(values, total=values.means, size=None, is_per_call=False) for values in sampler.values)
-    return replace(sampler, values=ControlAndCandidate(*means)).pair()
+
+def _sum_requests(group: UnitGroup, window: MetricWindow) -> _RequestSums:
+    requests = group.answers(window)
+    squares = np.square(requests, dtype=np.uint16)
+    return _RequestSums(int(requests.sum()), int(squares.sum()), int(group["all_answers"].sum()))
+
+
+def _time_of_last_event(group: UnitGroup, read_values: ReadValues, metric: str) -> GroupValues:
+    """Return how long after its entry each unit had its last event of a metric."""
+    values = read_values(group)
+    return GroupValues(values.is_due, values.has_rows, group.metric_column(metric, "_last_age"))
+
+
+def _mean_per_unit(group: UnitGroup, read_values: ReadValues) -> GroupValues:
+    values = read_values(group)
+    return replace(values, total=values.means, size=None, is_per_call=False)

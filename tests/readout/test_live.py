@@ -13,7 +13,7 @@ from readout.decide.explain import explanation
 from readout.live_result import RequestSummary
 from readout.observe.live.activity import ActivityReader
 from readout.observe.live.protection import protection_of
-from readout.observe.splits import period_rows
+from readout.observe.splits import period_rows_of_times
 from readout.show import words
 from readout.show.live_words import describe_protection, source_hints
 from readout.show.web.overview import FlagRow, by_urgency, summarize
@@ -23,7 +23,6 @@ from signals.store import SignalStore
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, split, status
 from tests.support.signals.example import SIGNAL
 from unit_metrics.population.history import DeclaredSplit
-from unit_metrics.population.periods import find_periods
 from unit_metrics.population.traffic import ALL_TIME
 
 RULES = {"unanswered": {"failed": True, "above": 0.05, "window": "15m", "minimumUnits": 50}}
@@ -159,5 +158,5 @@ def test_a_brief_rollback_is_not_a_sample_ratio_mismatch_but_scattered_losses_ar
     control = np.arange(0, 120_000_000, 100_000)
     times = [control, control[~np.isin(control // 1_000_000, lost_seconds)]]
     names = ControlAndCandidate("control", "candidate")
-    periods = period_rows(find_periods(*times), names, times, [DeclaredSplit(split(0.5), ALL_TIME)])
+    periods = period_rows_of_times(times, names, [DeclaredSplit(split(0.5), ALL_TIME)])
     assert {period.is_declared for period in periods} == {is_declared}

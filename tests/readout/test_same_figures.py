@@ -26,9 +26,9 @@ METRICS = {
 FIGURES = ("units", "metrics", "segments", "periods", "proofs", "checks", "trend", "next_step")
 
 
-def played(root, seed):
+def played(root, seed, new_play=Play):
     """Return a ramp with units that return, switch, fall back and fail; no worker has read its events."""
-    play = Play(
+    play = new_play(
         root, allocation=None, metrics=METRICS, states=[("canary", 0), ("ab", 1)], attributes=["plan", "customer_id"]
     )
     chance = random.Random(seed)  # noqa: S311 - made-up events
@@ -52,8 +52,8 @@ def nearly(value):
     """Return a value whose comparison ignores rounding differences from the order of summation."""
     if isinstance(value, dict):
         return {key: nearly(each) for key, each in value.items()}
-    if isinstance(value, list):
-        return [*map(nearly, value)]
+    if isinstance(value, list | tuple):
+        return type(value)(map(nearly, value))
     return pytest.approx(value, rel=1e-6, abs=1e-9) if isinstance(value, float) else value
 
 
@@ -64,15 +64,6 @@ def test_facts_give_the_same_readout_as_open_events(tmp_path, seed):
     assert play.ask("SELECT count(*) FROM facts") == [(0,)]
     assert figures(play.read()) == nearly(from_events)
     assert play.ask("SELECT count(*) > 500 FROM facts") == [(True,)]
-
-
-def test_computing_in_threads_gives_the_same_readout(tmp_path, monkeypatch):
-    play = played(tmp_path, 0)
-    expected = play.read()
-    monkeypatch.setattr("unit_metrics.population.threads._MIN_ROWS_FOR_THREADS", 0)
-    result = play.read()
-    assert figures(result) == nearly(figures(expected))
-    assert to_builtins(result.timeline) == nearly(to_builtins(expected.timeline))
 
 
 @pytest.mark.parametrize("seed", range(2))

@@ -11,10 +11,10 @@ from contracts.flags import Metric, Role
 from contracts.margins import Margin
 from readout.decide.comparison import ComparisonCriteria
 from readout.decide.verdicts import VerdictContext, judge
-from readout.observe.samples import sample_of
 from readout.observed import EMPTY_SAMPLE, MetricSample, MetricStats
 from readout.result import Verdict
 from readout.statistics import ConfidenceLevel
+from tests.support.readout.samples import sample_of
 from unit_metrics.population.values import GroupValues
 
 POINT = Margin(0.01, is_relative=False)

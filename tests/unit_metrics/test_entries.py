@@ -4,6 +4,7 @@ import json
 import zlib
 from dataclasses import dataclass, field
 from datetime import timedelta
+from itertools import product
 from statistics import fmean
 
 import numpy as np
@@ -15,14 +16,13 @@ from contracts.times import to_microseconds
 from contracts.windows import MetricWindow
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.releases import MODELS, Play, metric
-from unit_metrics.population import entry_query
-from unit_metrics.population.entries import EntryTable
+from tests.support.readout.slicing import slice_finely
 from unit_metrics.population.entry_query import EntryQuery
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.population.unit_sets import EntrySet
 from unit_metrics.population.values import values_of
-from unit_metrics.query.session import configure_for_entries
-from unit_metrics.views import connect
+from unit_metrics.views import read_in_tasks
 
 pytestmark = pytest.mark.slow
 
@@ -153,10 +153,10 @@ def model_entry(events, scope):
     return entry
 
 
-def rows_of(entries, contract, scope):
+def rows_of(blocks, contract, scope):
     """Yield the ID and the entry of each unit in a scope, as the model has them."""
-    for variation in VARIATIONS:
-        group = entries.group(variation, scope)
+    for block, variation in product(blocks, VARIATIONS):
+        group = block.group(variation, scope)
         plans = group.attribute("plan")
         names = ("entered_at", "calls", "unanswered", "fallbacks", "crossover", "active_seconds", "answered")
         columns = {name: group[name] for name in (*names, "variation_mismatch")}
@@ -176,7 +176,7 @@ def rows_of(entries, contract, scope):
 
 @pytest.mark.parametrize(("seed", "calls_per_slice", "single_calls"), [(0, 10**6, 0), (1, 100, 0), (2, 1_000, 2_000)])
 def test_entries_match_the_reference_model(tmp_path, monkeypatch, seed, calls_per_slice, single_calls):
-    monkeypatch.setattr(entry_query, "CALLS_PER_SLICE", calls_per_slice)
+    slice_finely(monkeypatch, calls_per_slice)
     rng = np.random.default_rng(seed)
     play = Play(
         tmp_path,
@@ -197,11 +197,13 @@ def test_entries_match_the_reference_model(tmp_path, monkeypatch, seed, calls_pe
         play.work(close=is_first_half)
 
     scopes = {name: [TimeSpan(*map(time_of, hours))] for name, hours in SCOPES.items()}
-    with connect(tmp_path, flag="route", flag_views=False) as connection:
-        configure_for_entries(connection)
-        history = ExperimentHistory.read(connection, "route")
-        query = EntryQuery(scopes, VARIATIONS, attributes=["plan"], with_ids=True)
-        entries = EntryTable.read(connection, history, query)
+
+    def read(reader):
+        history = ExperimentHistory.read(reader, "route")
+        entries = EntrySet.read(reader, history, EntryQuery(scopes, VARIATIONS, attributes=["plan"], with_ids=True))
+        return history, [*entries.map_blocks(lambda block: block)]
+
+    history, entries = read_in_tasks(tmp_path, "route", read)
 
     by_unit = {}
     for event in events:

@@ -2,7 +2,7 @@
 {% set since = "make_timestamptz(" ~ events_since ~ ")" %}
 {% set fact_is_excluded = "(list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch']) OR " ~ fact_has_excluded_value ~ ") IS TRUE" %}
 -- A row is a call, as the current flag file interprets it. Texts become numbers here, so that the rows are small.
-WITH exposures AS (
+WITH exposures AS NOT MATERIALIZED (
     -- A row is an exposure, and whether the flag file excludes it.
     SELECT
         unit_id, variation, event_time, copy, partition, attributes, segments, model_route, prompt_version,
@@ -56,6 +56,12 @@ owned AS (
         unit_id AS owner
         {% endif %}
     FROM exposures
+    {% if query.unit and slice.divisor > 1 %}
+    -- Keeps the window function from sorting the exposures of all slices.
+    WHERE unit_id IN (
+        SELECT unit_id FROM exposures WHERE {{ codes.is_in_slice("source.value_of(attributes, " ~ query.unit | literal ~ ")", slice) }}
+    )
+    {% endif %}
 )
 SELECT
     hash(owner) AS unit,
@@ -85,4 +91,4 @@ SELECT
     {% endif %}
 FROM owned
 JOIN reported_routes USING (report)
-WHERE owner {{ "= " ~ query.only | literal if query.only else "IS NOT NULL" }}
+WHERE owner {{ "= " ~ query.only | literal if query.only else "IS NOT NULL" }} AND {{ codes.is_in_slice("owner", slice) }}

@@ -10,6 +10,11 @@ CASE {% for name in names %}WHEN {{ text }} = {{ name | literal }} THEN {{ loop.
 (false{% for span in spans %} OR time BETWEEN {{ span.since }} AND {{ span.until - 1 }}{% endfor %})
 {%- endmacro %}
 
+{# Whether a unit ID belongs to a `HashSlice`. #}
+{% macro is_in_slice(unit_id, slice) -%}
+{{ "hash(%s) %% %d = %d" % (unit_id, slice.divisor, slice.remainder) if slice.divisor > 1 else "true" }}
+{%- endmacro %}
+
 {# A bit for each of the names that a list contains. #}
 {% macro bits_of_names(list, names) -%}
 (0{% for name in names %} + if(list_contains({{ list }}, {{ name | literal }}), {{ 2 ** loop.index0 }}, 0){% endfor %})::UTINYINT

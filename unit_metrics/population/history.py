@@ -19,7 +19,9 @@ from contracts.flag_files import State
 from contracts.flags import Contract, Route, unit_kind
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.formats.arrays import Booleans
+from unit_metrics.population.survey import FlagSurvey
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan, TrafficCounts
+from unit_metrics.tasks.reader import SnapshotReader
 
 Phase = Literal["internal", "canary", "ab"]
 """The states whose units are compared. `decision` and `cleanup` keep the result of `ab`."""
@@ -52,38 +54,40 @@ class ExperimentHistory:
     """All versions of the flag file, of any experiment, oldest first."""
     contract: Contract
     """The newest version of this experiment, with its `tested_routes`."""
-    traffic: TrafficCounts
+    survey: FlagSurvey
 
     @classmethod
     def read(
-        cls,
-        connection: duckdb.DuckDBPyConnection,
-        flag_key: str,
-        experiment: str | None = None,
-        newer: Contract | None = None,
+        cls, reader: SnapshotReader, flag_key: str, experiment: str | None = None, newer: Contract | None = None
     ) -> Self:
         """Read the experiment with this key, or the newest one. `newer` is a flag file that no worker has read yet.
 
         Raises UnknownFlag or UnknownExperiment.
         """
-        stored = connection.execute(
-            "SELECT contract_version, text, epoch FROM source.contracts WHERE flag_key = ? ORDER BY rowid", [flag_key]
-        ).fetchall()
-        if not stored:
-            raise UnknownFlag(f"the lake has no flag {flag_key}; it has: {', '.join(flag_keys(connection)) or 'none'}")
-
-        contracts = [(stored_contract(contract_name(version), text.encode()), epoch) for version, text, epoch in stored]
+        epochs = _read_contracts(reader.metadata, flag_key)
         if newer is not None:
-            contracts.append((newer, contracts[-1][1]))
+            _, newest_epoch = epochs[-1]
+            epochs.append((newer, newest_epoch))
+        contracts = [contract for contract, _ in epochs]
+        current = _newest_contract(contracts, experiment)
 
-        routes = [route for contract, _ in contracts for route in contract.variations.values()]
-        traffic = TrafficCounts.read(connection, flag_key, (name for route in routes for name in route.settings))
+        routes = [route for contract in contracts for route in contract.variations.values()]
+        survey = FlagSurvey.read(reader, current, (name for route in routes for name in route.settings))
+        traffic = survey.traffic
         versions = [
-            FlagVersion(contract, epoch, traffic.extent(_read_under(traffic, [contract])))
-            for contract, epoch in contracts
+            FlagVersion(contract, epoch, traffic.extent(_read_under(traffic, [contract]))) for contract, epoch in epochs
         ]
-        history = cls(versions, _newest_contract(versions, experiment), traffic)
-        return replace(history, contract=replace(history.contract, variations=history.tested_routes()))
+        history = cls(versions, current, survey)
+        return replace(history, contract=replace(current, variations=history.tested_routes()))
+
+    @property
+    def traffic(self) -> TrafficCounts:
+        return self.survey.traffic
+
+    @property
+    def contracts(self) -> list[Contract]:
+        """All versions of the flag file, oldest first."""
+        return [version.contract for version in self.versions]
 
     def as_of(self, version: str) -> Self:
         """Return the history as a version of the flag file interprets it."""
@@ -303,14 +307,25 @@ def flag_keys(connection: duckdb.DuckDBPyConnection) -> list[str]:
     return [key for (key,) in connection.sql("SELECT DISTINCT flag_key FROM source.contracts ORDER BY ALL").fetchall()]
 
 
-def _newest_contract(versions: Sequence[FlagVersion], experiment: str | None) -> Contract:
-    experiments = [version.contract for version in versions if version.contract.experiment_key]
+def _read_contracts(connection: duckdb.DuckDBPyConnection, flag_key: str) -> list[tuple[Contract, int]]:
+    """Return the versions of a flag file with their epochs, oldest first. Raises UnknownFlag."""
+    stored = connection.execute(
+        "SELECT contract_version, text, epoch FROM source.contracts WHERE flag_key = ? ORDER BY rowid", [flag_key]
+    ).fetchall()
+    if not stored:
+        raise UnknownFlag(f"the lake has no flag {flag_key}; it has: {', '.join(flag_keys(connection)) or 'none'}")
+    return [(stored_contract(contract_name(version), text.encode()), epoch) for version, text, epoch in stored]
+
+
+def _newest_contract(versions: Sequence[Contract], experiment: str | None) -> Contract:
+    """Return the newest version of the named experiment, or of the newest experiment. Raises UnknownExperiment."""
+    experiments = [contract for contract in versions if contract.experiment_key]
     if experiment is None:
-        return experiments[-1] if experiments else versions[-1].contract
+        return experiments[-1] if experiments else versions[-1]
 
     by_key = {str(contract.experiment_key): contract for contract in experiments}
     if experiment not in by_key:
-        flag_key = versions[-1].contract.flag_key
+        flag_key = versions[-1].flag_key
         raise UnknownExperiment(f"{flag_key} has no experiment {experiment}; it has: {', '.join(by_key) or 'none'}")
     return by_key[experiment]
 

@@ -3,9 +3,10 @@
 Earlier data was deleted by retention, and data after the watermark may still arrive.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Self
+from functools import partial
+from typing import Final, NamedTuple, Self
 
 import duckdb
 import numpy as np
@@ -16,40 +17,25 @@ from sinks.formats.arrays import Integers
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.silences import find_silences
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
-from unit_metrics.query.metrics import EventName, flagless_event_names_sql, has_same_definition
+from unit_metrics.query.metrics import EventName, has_same_definition
+from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.warehouse.views import read_tables, relation_name
 
-_PARTITIONS: Final = """
-    WITH closed AS (
-        SELECT partition, max(window_end) AS until, max(last_exposure_at) AS last_call
-        FROM source.facts
-        WHERE flag_key = $flag_key
-        GROUP BY partition
-    )
-    SELECT
-        partition,
-        -- After a move to fewer partitions, the remaining partitions have the units of the removed partitions.
-        coalesce(epoch_us(if(seq IS NULL, (SELECT min(watermark) FROM manifests), watermark)), 0),
-        coalesce(epoch_us(until), 0),
-        coalesce(epoch_us(last_call), 0)
-    FROM manifests
-    FULL JOIN closed USING (partition)
-"""
+_WATERMARKS: Final = "SELECT partition, coalesce(epoch_us(watermark), 0) FROM manifests"
 
-_DAYS: Final = f"""
-    WITH delivered AS (
-        SELECT event, event_time FROM unit_events
-        UNION ALL
-        SELECT event, event_time FROM events WHERE flag_key = $flag_key AND kind = 'outcome'
-        UNION ALL
-        SELECT event, event_time FROM unjoined WHERE flag_key = $flag_key AND kind = 'outcome'
-        UNION ALL
-        SELECT event, event_time FROM source.open_events WHERE flag_key = $flag_key AND kind = 'outcome'
-    )
-    SELECT event, epoch_us(event_time) // {DAY}, count(*) FROM delivered GROUP BY ALL
-"""  # noqa: S608 - a number
+_RETENTION: Final = "SELECT epoch_us(max(events_since)), epoch_us(max(facts_since)) FROM retention WHERE flag_key = ?"
 
 _WEEKEND: Final = {2, 3}  # Saturday and Sunday, as days since 1970, modulo 7
+
+
+class _TableRows(NamedTuple):
+    """When the rows of a metric's warehouse table are from."""
+
+    newest: int
+    by_day: Mapping[int, int]
+    """The number of rows on each day since 1970."""
+    error: str | None
+    """Why the table cannot be read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,34 +62,34 @@ class DataHorizon:
     """For each metric with a window of over a day, the days on which its source has no rows."""
 
     @classmethod
-    def read(cls, connection: duckdb.DuckDBPyConnection, history: ExperimentHistory) -> Self:
-        """Read the time limits from the lake, and load the tables of the experiment's metrics."""
-        flag_key = history.contract.flag_key
-        metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric) and metric.table]
-        unread = read_tables(connection, metrics)
-        by_table = {metric.name: _newest_row(connection, metric) for metric in metrics}
+    def read(cls, reader: SnapshotReader, history: ExperimentHistory) -> Self:
+        """Read the time limits from the manifests, and from the tables of the experiment's metrics."""
+        connection = reader.metadata
+        metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric)]
+        tables: Mapping[str, _TableRows] = {}
+        if table_metrics := [metric for metric in metrics if metric.table]:
+            [tables] = reader.undivided.map(partial(_describe_tables, table_metrics), "Reading tables")
 
-        [(events_since, facts_since)] = connection.execute(
-            "SELECT epoch_us(max(events_since)), epoch_us(max(facts_since)) FROM retention WHERE flag_key = ?",
-            [flag_key],
-        ).fetchall()
-        by_unit = {*connection.sql(flagless_event_names_sql("unit_events")).fetchall()}
+        [(events_since, facts_since)] = connection.execute(_RETENTION, [history.contract.flag_key]).fetchall()
+        flagless = {name for name, counts in history.survey.events.items() if counts.flagless}
+        long_metrics = [metric for metric in metrics if metric.window_us > DAY]
         return cls(
-            by_partition=_complete_until(connection, history),
+            by_partition=_complete_until(dict(connection.sql(_WATERMARKS).fetchall()), history),
             watermark=connection.sql("SELECT epoch_us(min(watermark)) FROM manifests").fetchall()[0][0] or 0,
-            by_table=by_table,
-            table_errors=unread,
+            by_table={name: rows.newest for name, rows in tables.items()},
+            table_errors={name: rows.error for name, rows in tables.items() if rows.error},
             events_since=events_since or 0,
             facts_since=facts_since or 0,
-            flagless_events=by_unit,
-            missing_days={name: _find_missing_days(rows, history) for name, rows in _rows_by_day(connection, history)},
+            flagless_events=flagless.union(connection.sql("FROM source.deleted_names").fetchall()),
+            missing_days={
+                metric.name: _find_missing_days(_rows_by_day(metric, history, tables), history)
+                for metric in long_metrics
+            },
         )
 
-    def known_until(self, metric: Metric, partitions: Integers) -> Integers | int:
-        """Return up to when a metric's rows are complete for units in these partitions."""
-        if metric.table or self.by_partition.min() == self.by_partition.max():
-            return self.complete_until(metric)
-        return self.of_partitions(partitions)
+    def known_until(self, metric: Metric) -> Integers:
+        """Return for each partition up to when a metric's rows are complete, in the form of `by_partition`."""
+        return np.array([self.by_table[metric.name]]) if metric.table else self.by_partition
 
     def of_partitions(self, partitions: Integers) -> Integers:
         """Return up to when all events are in the lake for units in these partitions."""
@@ -128,16 +114,19 @@ class DataHorizon:
         return min(self.events_since, max(ends_of_versions_without_metric, default=0))
 
 
-def _complete_until(connection: duckdb.DuckDBPyConnection, history: ExperimentHistory) -> Integers:
-    rows = connection.execute(_PARTITIONS, {"flag_key": history.contract.flag_key}).fetchall()
-    partitions, watermarks, closed_until, last_calls = np.array(rows or [(0, 0, 0, 0)], np.int64).T
-    until = np.full(partitions.max() + 2, watermarks.min())
-    until[partitions] = watermarks
+def _complete_until(watermarks: Mapping[int, int], history: ExperimentHistory) -> Integers:
+    """Return `DataHorizon.by_partition`, given the watermark of each partition."""
+    # After a move to fewer partitions, the remaining partitions have the units of the removed partitions.
+    slowest = min(watermarks.values(), default=0)
+    until: Integers = np.array(
+        [watermarks.get(partition, slowest) for partition in range(max(watermarks, default=0) + 2)]
+    )
 
     # A worker with --close-windows closes metric windows before the watermark reaches their end. The data of these
     # windows counts as complete, unless newer calls have arrived since.
-    if last_calls.max() >= history.traffic.last.max(initial=0):
-        until = np.maximum(until, closed_until.max())
+    closed = history.survey.closed
+    if closed and max(windows.last_call for windows in closed) >= history.traffic.last.max(initial=0):
+        until = np.maximum(until, max(windows.last_end for windows in closed))
 
     # If the flag is still in the state `offline`, no rows after the start of that state count.
     outages = history.spans_of_states(["offline"])
@@ -146,23 +135,12 @@ def _complete_until(connection: duckdb.DuckDBPyConnection, history: ExperimentHi
     return until
 
 
-def _rows_by_day(
-    connection: duckdb.DuckDBPyConnection, history: ExperimentHistory
-) -> Iterator[tuple[str, dict[int, int]]]:
-    """Yield each metric with a window of over a day, and how many rows its source has on each day since 1970."""
-    metrics = [
-        metric for metric in history.contract.all_metrics if isinstance(metric, Metric) and metric.window_us > DAY
-    ]
-    event_counts = []
-    if any(metric.reads == "outcome" for metric in metrics):
-        event_counts = connection.execute(_DAYS, {"flag_key": history.contract.flag_key}).fetchall()
-
-    for metric in metrics:
-        if metric.table:
-            query = f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {relation_name(metric)} GROUP BY 1"  # noqa: S608 - our own name
-            yield metric.name, dict(connection.sql(query).fetchall())
-        elif metric.reads == "outcome":
-            yield metric.name, {day: rows for event, day, rows in event_counts if event == metric.event}
+def _rows_by_day(metric: Metric, history: ExperimentHistory, tables: Mapping[str, _TableRows]) -> Mapping[int, int]:
+    """Return how many rows a metric's source has on each day since 1970. Guardrails are too rare to be counted."""
+    if metric.table:
+        return tables[metric.name].by_day
+    events = history.survey.events.get((metric.reads, metric.event))
+    return events.by_day if events and metric.reads == "outcome" else {}
 
 
 def _find_missing_days(by_day: Mapping[int, int], history: ExperimentHistory) -> list[TimeSpan]:
@@ -177,6 +155,13 @@ def _find_missing_days(by_day: Mapping[int, int], history: ExperimentHistory) ->
     return [TimeSpan(run[0] * DAY, (run[-1] + 1) * DAY) for run in runs if not {day % 7 for day in run} <= _WEEKEND]
 
 
-def _newest_row(connection: duckdb.DuckDBPyConnection, metric: Metric) -> int:
-    query = f"SELECT epoch_us(max(event_time)) FROM {relation_name(metric)} WHERE event_time <= now()"  # noqa: S608 - our own name
-    return connection.sql(query).fetchall()[0][0] or 0
+def _describe_tables(metrics: Sequence[Metric], connection: duckdb.DuckDBPyConnection) -> dict[str, _TableRows]:
+    """Return when the rows of each metric's table are from. Rows with a time in the future do not count as newest."""
+    errors = read_tables(connection, metrics)
+    tables = {}
+    for metric in metrics:
+        rows = connection.sql(f"FROM {relation_name(metric)}")
+        [(newest,)] = rows.filter("event_time <= now()").aggregate("epoch_us(max(event_time))").fetchall()
+        by_day = rows.project(f"epoch_us(event_time) // {DAY} AS day").aggregate("day, count(*)").fetchall()
+        tables[metric.name] = _TableRows(newest or 0, dict(by_day), errors.get(metric.name))
+    return tables

@@ -13,8 +13,9 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.durations import MINUTE
-from sinks.formats.arrays import Booleans, Integers, is_run_start
+from sinks.formats.arrays import Integers
 from unit_metrics.population.silences import find_silences
+from unit_metrics.tasks.summaries import TimeCounts, align_counts
 
 _MIN_LIKELIHOOD_GAIN: Final = 12.0
 """The gain in log-likelihood needed to start a new period.
@@ -43,34 +44,11 @@ class Period:
     """The inverse-variance weight n0·n1/(n0+n1), such as 90 for 900 and 100 units; 0 if a variation was off."""
 
 
-@dataclass(frozen=True, slots=True)
-class EntryMinutes:
-    """The minutes in which any unit of two variations entered."""
+def find_periods(control: TimeCounts, candidate: TimeCounts, edits: Iterable[int] = ()) -> list[Period]:
+    """Return the periods, given both variations' units per minute, and the times of edits that start a period."""
+    minutes, counts = align_counts(control, candidate)
 
-    starts: Integers
-    """In µs."""
-
-    @classmethod
-    def of(cls, *entry_times: Integers) -> "EntryMinutes":
-        """Collect the minutes from arrays of ascending entry times."""
-        minutes = [times // MINUTE for times in entry_times]
-        return cls(np.unique(np.concatenate([ascending[is_run_start(ascending)] for ascending in minutes])) * MINUTE)
-
-    def count(self, entry_times: Integers, is_counted: Booleans | None = None) -> Integers:
-        """Return how many of these ascending times are in each minute."""
-        first_rows = np.searchsorted(entry_times, self.starts)
-        counts = np.diff(first_rows, append=len(entry_times))
-        if is_counted is not None and not is_counted.all():
-            counts[counts > 0] = np.add.reduceat(is_counted, first_rows[counts > 0], dtype=np.int32)
-        return counts
-
-
-def find_periods(control: Integers, candidate: Integers, edits: Iterable[int] = ()) -> list[Period]:
-    """Return the periods, given both variations' sorted entry times, and the times of edits that start a period."""
-    minutes = EntryMinutes.of(control, candidate)
-    counts = np.array([minutes.count(control), minutes.count(candidate)])
-
-    cuts = {0, len(minutes.starts), *np.searchsorted(minutes.starts, [*edits]).tolist()}
+    cuts = {0, len(minutes), *np.searchsorted(minutes, [*edits]).tolist()}
     for find_cuts in (_find_changes, _find_interruptions, _find_changes):
         for start, end in pairwise(sorted(cuts)):
             cuts.update(find_cuts(counts, start, end))
@@ -80,8 +58,8 @@ def find_periods(control: Integers, candidate: Integers, edits: Iterable[int] = 
     best_balance = max((min(pair) / sum(pair) for pair in units), default=0)
     return [
         Period(
-            since=int(minutes.starts[start]),
-            until=int(minutes.starts[end - 1]) + MINUTE,
+            since=int(minutes[start]),
+            until=int(minutes[end - 1]) + MINUTE,
             control=in_control,
             candidate=in_candidate,
             weight=_weight(in_control, in_candidate, best_balance),

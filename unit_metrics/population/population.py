@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
-import duckdb
 import numpy as np
 
 from contracts.comparison import ControlAndCandidate
@@ -13,12 +12,12 @@ from contracts.durations import DAY
 from contracts.flag_files import State
 from sinks.formats.arrays import Booleans
 from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import EntryTable, UnitGroup
 from unit_metrics.population.entry_query import EntryQuery
 from unit_metrics.population.history import ExperimentHistory, Phase
 from unit_metrics.population.horizon import DataHorizon
-from unit_metrics.population.progress import Progress, no_progress
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.population.unit_sets import EntrySet, UnitSet
+from unit_metrics.tasks.reader import SnapshotReader
 
 PHASE_SCOPE: Final = "phase"
 """The scope of the units that decide who wins."""
@@ -38,9 +37,9 @@ _PUBLIC_STATES: Final[Sequence[State]] = ("canary", "ab", "decision", "cleanup")
 
 @dataclass(frozen=True)
 class ExperimentPopulation:
-    """Reads the entries of an experiment on demand, and caches them."""
+    """Reads the entries and cohorts of an experiment on demand, and caches them."""
 
-    connection: duckdb.DuckDBPyConnection
+    reader: SnapshotReader
     history: ExperimentHistory
     phase: Phase
     control: str
@@ -49,8 +48,8 @@ class ExperimentPopulation:
     segments: Sequence[str] = ()
     """`attributes`, `ids` and `segments` are read from each unit's entry; see `EntryQuery`."""
     with_ids: bool = False
-    progress: Progress = no_progress
-    _entries: dict[tuple[int, str | None, str | None], EntryTable] = field(default_factory=dict)
+    _entries: dict[tuple[int, str | None, str | None], EntrySet] = field(default_factory=dict)
+    _cohorts: dict[tuple[str, str, str | None], Cohort] = field(default_factory=dict)
 
     @property
     def is_provisional(self) -> bool:
@@ -62,7 +61,7 @@ class ExperimentPopulation:
 
     @cached_property
     def horizon(self) -> DataHorizon:
-        return DataHorizon.read(self.connection, self.history)
+        return DataHorizon.read(self.reader, self.history)
 
     @cached_property
     def candidates(self) -> Mapping[str, int]:
@@ -85,18 +84,19 @@ class ExperimentPopulation:
 
         `unit` is an attribute such as `customer_id`, for metrics that do not use the assigned unit.
         """
-        names = ControlAndCandidate(self.control, candidate)
-        entries = self.entries(self.candidates[candidate], unit)
-        return Cohort(
-            self.history, self.horizon, names, ControlAndCandidate(*(entries.group(name, scope) for name in names))
-        )
+        if (candidate, scope, unit) not in self._cohorts:
+            names = ControlAndCandidate(self.control, candidate)
+            entries = self.entries(self.candidates[candidate], unit)
+            units = ControlAndCandidate(*(entries.units(name, scope) for name in names))
+            self._cohorts[candidate, scope, unit] = Cohort(self.history, self.horizon, names, units)
+        return self._cohorts[candidate, scope, unit]
 
-    def groups(self, unit: str | None = None, only: str | None = None) -> dict[str, UnitGroup]:
+    def units_by_variation(self, unit: str | None = None, only: str | None = None) -> dict[str, UnitSet]:
         """Return the units of each variation in the compared phase; control is first."""
         since = {self.control: min(self.candidates.values(), default=0), **self.candidates}
-        return {name: self.entries(time, unit, only).group(name, PHASE_SCOPE) for name, time in since.items()}
+        return {name: self.entries(time, unit, only).units(name, PHASE_SCOPE) for name, time in since.items()}
 
-    def entries(self, since: int, unit: str | None = None, only: str | None = None) -> EntryTable:
+    def entries(self, since: int, unit: str | None = None, only: str | None = None) -> EntrySet:
         """Return the entries of the comparisons that began at `since`. `only` limits them to one unit ID."""
         if (since, unit, only) not in self._entries:
             query = EntryQuery(
@@ -111,7 +111,7 @@ class ExperimentPopulation:
                 only=only,
                 grows_until=self.grows_until,
             )
-            self._entries[since, unit, only] = EntryTable.read(self.connection, self.history, query, self.progress)
+            self._entries[since, unit, only] = EntrySet.read(self.reader, self.history, query)
         return self._entries[since, unit, only]
 
     def traffic_of(self, candidate: str) -> Booleans:

@@ -24,4 +24,4 @@ SELECT
         coalesce(faults, {{ answers.UNREPORTED }})::TINYINT AS faults
     )
 FROM readings
-WHERE NOT {{ codes.is_during(offline) }} {{ "AND unit_id = " ~ query.only | literal if query.only }}
+WHERE NOT {{ codes.is_during(offline) }} AND {{ codes.is_in_slice("unit_id", slice) }} {{ "AND unit_id = " ~ query.only | literal if query.only }}

@@ -1,12 +1,13 @@
 """The calls of a flag, counted by time slot, variation and route."""
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Final, NamedTuple, Self
 
 import duckdb
 import numpy as np
 import numpy.typing as npt
+import pyarrow as pa
 
 from contracts.durations import MINUTE
 from contracts.flags import ROUTE_COLUMNS
@@ -20,6 +21,19 @@ SLOT: Final = 5 * MINUTE
 
 _EVENTS_SINCE: Final = """
     SELECT coalesce(epoch_us(max(greatest(events_since, facts_since))), 0) FROM retention WHERE flag_key = ?
+"""
+
+_MERGED: Final = """
+    WITH slots AS (
+        SELECT
+            * EXCLUDE (calls, first, last, has_segments),
+            sum(calls)::BIGINT AS calls, min(first) AS first, max(last) AS last, bool_or(has_segments) AS has_segments
+        FROM traffic_of_parts
+        GROUP BY ALL
+    )
+    SELECT *, hash(variation, model_route, prompt_version, retrieval_profile, settings) AS report
+    FROM slots
+    ORDER BY ALL
 """
 
 
@@ -74,14 +88,8 @@ class TrafficCounts:
     """Earlier events were deleted because of their age; their facts stand in for them."""
 
     @classmethod
-    def read(cls, connection: duckdb.DuckDBPyConnection, flag_key: str, named_settings: Iterable[str] = ()) -> Self:
-        """Read a flag's traffic, with the settings that its flag files name."""
-        settings = sorted({*named_settings, STEP_MODELS, HELPER_MODELS})
-        [(events_since,)] = connection.execute(_EVENTS_SINCE, [flag_key]).fetchall()
-        query = render(
-            "population/traffic.sql", flag_key=flag_key, slot=SLOT, events_since=events_since, settings=settings
-        )
-        rows = connection.sql(query).to_arrow_table()
+    def of(cls, rows: pa.Table, settings: Sequence[str], events_since: int) -> Self:
+        """Convert the merged rows of a `TrafficQuery`."""
         model, *others = (DictionaryColumn.encode(rows[dimension]) for dimension in ROUTE_COLUMNS)
         route = model.zip_with(*others)
         variation = DictionaryColumn.encode(rows["variation"])
@@ -135,3 +143,25 @@ class TrafficCounts:
     @property
     def _slot_starts(self) -> Integers:
         return np.flatnonzero(np.diff(self.slot, prepend=-1))
+
+
+@dataclass(frozen=True, slots=True)
+class TrafficQuery:
+    """Counts a flag's calls in each part of a snapshot, and merges the counts."""
+
+    flag_key: str
+    settings: Sequence[str]
+    events_since: int
+
+    @classmethod
+    def of(cls, connection: duckdb.DuckDBPyConnection, flag_key: str, named_settings: Iterable[str]) -> Self:
+        """Return the query of a flag, whose flag files name these route settings."""
+        [(events_since,)] = connection.execute(_EVENTS_SINCE, [flag_key]).fetchall()
+        return cls(flag_key, sorted({*named_settings, STEP_MODELS, HELPER_MODELS}), events_since)
+
+    def read_part(self, connection: duckdb.DuckDBPyConnection) -> pa.Table:
+        return connection.sql(render("population/traffic.sql", slot=SLOT, **asdict(self))).to_arrow_table()
+
+    def merge(self, connection: duckdb.DuckDBPyConnection, parts: Iterable[pa.Table]) -> TrafficCounts:
+        rows = connection.from_arrow(pa.concat_tables(parts)).query("traffic_of_parts", _MERGED).to_arrow_table()
+        return TrafficCounts.of(rows, self.settings, self.events_since)

@@ -17,14 +17,9 @@ WITH calls AS (
     FROM source.facts
     WHERE flag_key = {{ flag_key | literal }} AND window_start < make_timestamptz({{ events_since }})
     {% endif %}
-),
-slots AS (
-    SELECT
-        time // {{ slot }} AS slot, * EXCLUDE (has_segments, time, calls),
-        sum(calls)::BIGINT AS calls, min(time) AS first, max(time) AS last, bool_or(has_segments) AS has_segments
-    FROM calls
-    GROUP BY ALL
 )
-SELECT *, hash(variation, model_route, prompt_version, retrieval_profile, settings) AS report
-FROM slots
-ORDER BY ALL
+SELECT
+    time // {{ slot }} AS slot, * EXCLUDE (has_segments, time, calls),
+    sum(calls)::BIGINT AS calls, min(time) AS first, max(time) AS last, bool_or(has_segments) AS has_segments
+FROM calls
+GROUP BY ALL

@@ -1,6 +1,6 @@
 """The values of a metric for the units of a group, with the counts that reveal missing data."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -51,8 +51,6 @@ class GroupValues:
     reports: ReportingCounts | None = None
     """Each unit's counts of events and answered requests; None unless the metric may have an event per request."""
     failures: RequestFailures | None = None
-    identified: tuple[int, int] = (0, 0)
-    """For a metric per customer: the number of assigned units that name a customer, and of all assigned units."""
     parts: Sequence["GroupValues"] = ()
     """The numerator and the denominator of a ratio."""
 
@@ -60,6 +58,10 @@ class GroupValues:
     def means(self) -> Floats:
         """Each unit's value. For a per-call metric, this is the mean of the unit's calls."""
         return self.total / np.maximum(self.size, 1) if self.is_per_call and self.size is not None else self.total
+
+
+ReadValues = Callable[[UnitGroup], GroupValues]
+"""Returns a metric for the units of a block. Tasks call it, so it must be picklable, which a lambda is not."""
 
 
 def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: bool = False) -> GroupValues:
@@ -89,18 +91,12 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
     return replace(values, total=np.where(is_read | is_unreadable, total, metric.missing))
 
 
-def reports_each_step(group: UnitGroup, metric: Metric) -> bool:
-    """Return whether a metric's events come about once per step, rather than once per request."""
-    events = group.metric_column(metric.name, "_events")
-    if events is None:
-        return False
-    requests = int(group.answers(metric.window).sum())
-    steps = int(group.answers(metric.window, per_step=True).sum())
-    return steps > requests and int(events.sum()) > (steps + requests) / 2
-
-
-def ratio_of(numerator: GroupValues, denominator: GroupValues) -> GroupValues:
+def read_ratio(group: UnitGroup, numerator: ReadValues, denominator: ReadValues) -> GroupValues:
     """Return the ratio of two metrics. A unit has a value only if it has both metrics."""
+    return _divide(numerator(group), denominator(group))
+
+
+def _divide(numerator: GroupValues, denominator: GroupValues) -> GroupValues:
     total = np.where(np.isnan(denominator.total), np.nan, numerator.total)
     return GroupValues(
         is_due=numerator.is_due & denominator.is_due,

@@ -4,9 +4,10 @@ The readout's own code computes the rows, so the view and the readout give the s
 """
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from typing import Final
 
 import duckdb
@@ -16,14 +17,17 @@ import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
 from contracts.flags import Contract, Metric
-from contracts.quantiles import WeightedDistribution
-from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.cohort import UnitWeights
+from unit_metrics.population.entries import EntryTable, UnitGroup
 from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.values import GroupValues
+from unit_metrics.population.measurement import measure
+from unit_metrics.population.population import PHASE_SCOPE, ExperimentPopulation
+from unit_metrics.population.values import GroupValues, ReadValues
 from unit_metrics.query.flag_views import metric_columns, view_name
 from unit_metrics.query.lazy import LazyTable
-from unit_metrics.query.session import configure_for_entries
+from unit_metrics.tasks.distribution import WeightedDistribution
+from unit_metrics.tasks.engine import LocalEngine
+from unit_metrics.tasks.reader import LakePart, SnapshotReader
 
 _FIELDS: Final = pa.schema(
     [
@@ -44,18 +48,87 @@ def comparison_columns(versions: Sequence[Contract]) -> dict[str, str]:
     return metric_columns(names, taken={*_FIELDS.names, CALLS})
 
 
-def create_comparison_views(
-    connection: duckdb.DuckDBPyConnection,
-    flags: Mapping[str, Sequence[Contract]],
-    reconnect: Callable[[], duckdb.DuckDBPyConnection],
-) -> None:
-    """Create the view of each flag, given its versions. `reconnect` opens the same snapshot of the lake again."""
+def comparison_schema(versions: Sequence[Contract]) -> pa.Schema:
+    """Return the columns of the view, given all versions of the flag file."""
+    columns = comparison_columns(versions)
+    fields = [*_FIELDS, *(pa.field(column, pa.float64()) for column in columns.values())]
+    lists = {columns[metric.name]: pa.list_(pa.float64()) for metric in _metrics(versions) if metric.per_call}
+    return pa.schema([*fields, pa.field(CALLS, pa.struct(lists))] if lists else fields)
+
+
+def create_comparison_views(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
+    """Create the view of each flag. A query of a view reads the connection's snapshot again, in tasks."""
     numbers = duckdb.list_type("DOUBLE")
     connection.create_function("weighted_quantile", _quantile_of_lists, [numbers, numbers, "DOUBLE"], "DOUBLE")
-    for flag_key, versions in flags.items():
-        schema = _schema(versions)
-        rows = LazyTable(schema, partial(_read_rows, reconnect, versions, schema))
+    for flag_key, versions in lake.snapshot.versions_by_flag.items():
+        rows = LazyTable(comparison_schema(versions), partial(_read_rows, lake, versions))
         connection.from_arrow(rows).create_view(view_name("comparison", flag_key))
+
+
+def read_comparison_rows(reader: SnapshotReader, history: ExperimentHistory) -> Iterator[pa.RecordBatch]:
+    """Yield the view's rows of one experiment; none if the flag file has no experiment, or no control."""
+    if history.contract.experiment_key and (control := history.contract.control):
+        phase = history.phase_at(time.time_ns() // 1_000)
+        yield from comparison_rows(ExperimentPopulation(reader, history, phase, control, with_ids=True))
+
+
+def comparison_rows(population: ExperimentPopulation) -> Iterator[pa.RecordBatch]:
+    """Yield the view's rows for a population that was made `with_ids`, a block at a time."""
+    contract = population.history.contract
+    versions = population.history.contracts
+    columns = comparison_columns(versions)
+    units = dict.fromkeys([None, *(metric.unit for metric in contract.all_metrics)])
+
+    for candidate, unit in product(population.candidates, units):
+        cohort = population.cohort(candidate, PHASE_SCOPE, unit)
+        values = {
+            columns[metric.name]: measure(cohort, metric, so_far=population.is_provisional).values
+            for metric in _metrics([contract])
+            if metric.unit == unit
+        }
+        texts = {
+            "experiment_key": contract.experiment_key,
+            "state": population.phase,
+            "candidate": candidate,
+            "unit": unit,
+        }
+        period_starts = [period.since for period in cohort.periods]
+        builder = _RowBuilder(comparison_schema(versions), cohort.names, texts, period_starts, cohort.weights, values)
+        for batches in cohort.units.control.entries.map_blocks(builder.rows_of_block):
+            yield from batches
+
+
+@dataclass(frozen=True)
+class _RowBuilder:
+    """Converts the entries of a cohort to rows of the view."""
+
+    schema: pa.Schema
+    variations: Sequence[str]
+    texts: Mapping[str, str | None]
+    """The columns that are the same in all rows."""
+    period_starts: Sequence[int]
+    weights: UnitWeights
+    values: Mapping[str, ReadValues]
+    """The metrics, by column."""
+
+    def rows_of_block(self, block: EntryTable) -> list[pa.RecordBatch]:
+        return [self._rows_of(block.group(variation, PHASE_SCOPE)) for variation in self.variations]
+
+    def _rows_of(self, group: UnitGroup) -> pa.RecordBatch:
+        texts = {**self.texts, "variation": group.variation}
+        rows = {name: pa.repeat(pa.scalar(text, pa.string()), len(group)) for name, text in texts.items()}
+        rows["unit_id"] = group["unit_id"]
+        rows["entered_at"] = pa.array(group.entered_at, TIMESTAMP)
+        rows["period"] = pa.array(np.searchsorted(self.period_starts, group.entered_at, "right"))
+        rows["weight"] = pa.array(self.weights.of_units(group))
+
+        metrics = {column: read_values(group) for column, read_values in self.values.items()}
+        rows |= {column: _numbers(values) for column, values in metrics.items()}
+        if CALLS in self.schema.names:
+            lists = {column: _lists(values) for column, values in metrics.items() if values.is_per_call}
+            fields = [*self.schema.field(CALLS).type]
+            rows[CALLS] = pa.StructArray.from_arrays(_align_to_fields(lists, fields, len(group)), fields=fields)
+        return pa.RecordBatch.from_arrays(_align_to_fields(rows, [*self.schema], len(group)), schema=self.schema)
 
 
 def _quantile_of_lists(values: list[float | None], weights: list[float], quantile: float) -> float:
@@ -63,70 +136,19 @@ def _quantile_of_lists(values: list[float | None], weights: list[float], quantil
     if not known:
         return float("nan")
     columns = np.array(known)
-    return float(WeightedDistribution(columns[:, 0], columns[:, 1]).quantiles(np.array(quantile)))
+    return float(WeightedDistribution.of(columns[:, 0], columns[:, 1]).quantiles(np.array(quantile)))
 
 
 def _metrics(versions: Sequence[Contract]) -> list[Metric]:
     return [metric for contract in versions for metric in contract.all_metrics if isinstance(metric, Metric)]
 
 
-def _schema(versions: Sequence[Contract]) -> pa.Schema:
-    columns = comparison_columns(versions)
-    fields = [*_FIELDS, *(pa.field(column, pa.float64()) for column in columns.values())]
-    lists = {columns[metric.name]: pa.list_(pa.float64()) for metric in _metrics(versions) if metric.per_call}
-    return pa.schema([*fields, pa.field(CALLS, pa.struct(lists))] if lists else fields)
-
-
-def _read_rows(
-    reconnect: Callable[[], duckdb.DuckDBPyConnection], versions: Sequence[Contract], schema: pa.Schema
-) -> Iterator[pa.RecordBatch]:
-    columns = comparison_columns(versions)
-    with closing(reconnect()) as connection:
-        configure_for_entries(connection)
+def _read_rows(lake: LakePart, versions: Sequence[Contract]) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of all experiments of a flag."""
+    with SnapshotReader.open(lake, LocalEngine) as reader:
         for key in dict.fromkeys(version.experiment_key for version in versions if version.experiment_key):
-            history = ExperimentHistory.read(connection, versions[0].flag_key, key)
-            if history.contract.control is None:
-                continue
-            population = ExperimentPopulation(
-                connection, history, history.phase_at(time.time_ns() // 1_000), history.contract.control, with_ids=True
-            )
-            units = dict.fromkeys([None, *(metric.unit for metric in history.contract.all_metrics)])
-            for candidate in population.candidates:
-                for unit in units:
-                    yield from _rows_of(population.cohort(candidate, unit=unit), population, columns, schema)
-
-
-def _rows_of(
-    cohort: Cohort, population: ExperimentPopulation, columns: Mapping[str, str], schema: pa.Schema
-) -> Iterator[pa.RecordBatch]:
-    contract = population.history.contract
-    unit = cohort.groups.control.entries.query.unit
-    measured = {
-        columns[metric.name]: cohort.measure(metric, so_far=population.is_provisional).values
-        for metric in _metrics([contract])
-        if metric.unit == unit
-    }
-    for side, group in enumerate(cohort.groups):
-        constants = {
-            "experiment_key": contract.experiment_key,
-            "state": population.phase,
-            "candidate": cohort.names.candidate,
-            "unit": unit,
-            "variation": cohort.names[side],
-        }
-        rows = {name: pa.repeat(pa.scalar(text, pa.string()), len(group)) for name, text in constants.items()}
-        rows["unit_id"] = group["unit_id"]
-        rows["entered_at"] = pa.array(group.entered_at, TIMESTAMP)
-        rows["period"] = pa.array(
-            np.searchsorted([period.since for period in cohort.periods], group.entered_at, "right")
-        )
-        rows["weight"] = pa.array(cohort.weights[side])
-        rows |= {column: _numbers(both[side]) for column, both in measured.items()}
-        if CALLS in schema.names:
-            lists = {column: _lists(both[side]) for column, both in measured.items() if both[side].is_per_call}
-            fields = [*schema.field(CALLS).type]
-            rows[CALLS] = pa.StructArray.from_arrays(_align_to_fields(lists, fields, len(group)), fields=fields)
-        yield pa.RecordBatch.from_arrays(_align_to_fields(rows, [*schema], len(group)), schema=schema)
+            history = ExperimentHistory.read(reader, versions[0].flag_key, key)
+            yield from read_comparison_rows(reader, history)
 
 
 def _numbers(values: GroupValues) -> pa.Array:

@@ -1,7 +1,6 @@
 """The settings of DuckDB connections."""
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Final
 from uuid import uuid4
 
@@ -59,15 +58,7 @@ def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
         connection.execute("CREATE OR REPLACE MACRO source.may_lack_keys() AS false")
 
 
-@contextmanager
-def with_threads(connection: duckdb.DuckDBPyConnection, rule: Callable[[int], int]) -> Iterator[int]:
-    """Set the number of threads to `rule(current)` for a block, and yield the previous number.
-
-    The thread that sends a query counts as one of them.
-    """
+def share_threads(connection: duckdb.DuckDBPyConnection, connections: int) -> None:
+    """Give a connection its share of the cores, if this many connections work at the same time."""
     [(threads,)] = connection.sql("SELECT current_setting('threads')").fetchall()
-    connection.execute(f"SET threads = {max(rule(threads), 1)}")
-    try:
-        yield threads
-    finally:
-        connection.execute(f"SET threads = {threads}")
+    connection.execute(f"SET threads = {max(threads // connections, 1)}")

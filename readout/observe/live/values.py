@@ -1,7 +1,9 @@
 """Reads the provisional value of each metric, and when its source was last seen."""
 
-from collections.abc import Mapping
-from typing import Final
+from dataclasses import astuple
+from datetime import datetime
+from functools import partial
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -10,108 +12,118 @@ from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime
 from readout.format import finite_or_none, to_second
 from readout.live_result import ProvisionalMetric, ProvisionalValue, SourceStatus
-from readout.observe.samples import sample_of
+from readout.observe.samples import estimate
+from readout.observe.sums import ALL_ROWS, SampleSums, sum_sample
 from readout.observed import metrics_by_role
-from sinks.formats.arrays import Integers
-from unit_metrics.population.cohort import time_until_due
 from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.measurement import time_until_due
 from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.values import GroupValues, ratio_of, values_of
-from unit_metrics.query.metrics import EventName
+from unit_metrics.population.values import GroupValues, ReadValues, read_ratio, values_of
+from unit_metrics.tasks.summaries import Extent, merge_all
 from unit_metrics.unit_values.aggregating import are_shares, may_be_share
 
 _MAX_NAMES: Final = 20
 
-_EVENTS: Final = """
-    WITH events AS (
-        SELECT kind, coalesce(guardrail, event) AS name, event_time, "values" AS entries
-        FROM source.records
-        WHERE flag_key = $flag_key AND kind <> 'exposure'
-        UNION ALL
-        SELECT kind, coalesce(guardrail, event), event_time, map_entries("values") FROM unit_events
-    )
+_FIELDS: Final = """
+    SELECT unnest("values").key FROM source.records
+    WHERE flag_key = $flag_key AND kind = $kind AND coalesce(guardrail, event) = $name
+    UNION
+    SELECT unnest(map_keys("values")) FROM unit_events WHERE kind = $kind AND coalesce(guardrail, event) = $name
 """
-_LAST_SEEN: Final = "SELECT kind, name, epoch_us(max(event_time)) FROM events GROUP BY ALL ORDER BY 3 DESC, 2"
-_FIELDS: Final = "SELECT DISTINCT unnest(entries).key FROM events WHERE kind = $kind AND name = $name ORDER BY 1"
+
+
+class _ProvisionalSums(NamedTuple):
+    """A metric for all units of a variation."""
+
+    sample: SampleSums
+    unit_values: Extent | None
+    pending_entries: Extent | None
+    """The entry times of the units that have a value, but whose value does not count yet."""
 
 
 def read_provisional_metrics(population: ExperimentPopulation) -> list[ProvisionalMetric]:
     """Return every metric over all units of the compared phase, unweighted, whether or not their windows have ended."""
-    contract = population.history.contract
-    rows = population.connection.execute(_EVENTS + _LAST_SEEN, {"flag_key": contract.flag_key}).fetchall()
-    last_seen = {(kind, name): time for kind, name, time in rows if name != HEARTBEAT_EVENT}
-    return [_read_metric(population, metric, last_seen) for metric in metrics_by_role(contract)]
+    return [_read_metric(population, metric) for metric in metrics_by_role(population.history.contract)]
 
 
-def provisional_values(population: ExperimentPopulation, group: UnitGroup, metric: Metric | RatioMetric) -> GroupValues:
-    """Return a metric for all units of a group whose rows are still in the lake."""
+def provisional_values(population: ExperimentPopulation, metric: Metric | RatioMetric) -> ReadValues:
+    """Return a metric for all units whose rows are still in the lake."""
     if isinstance(metric, RatioMetric):
-        return ratio_of(*(provisional_values(population, group, part) for part in metric.parts))
-    is_retained = group.entered_at >= population.horizon.known_since(metric, population.history)
-    return values_of(group, metric, is_retained)
+        numerator, denominator = (provisional_values(population, part) for part in metric.parts)
+        return partial(read_ratio, numerator=numerator, denominator=denominator)
+    return partial(_values_since, metric=metric, since=population.horizon.known_since(metric, population.history))
 
 
-def has_share_values(population: ExperimentPopulation, metric: Metric | RatioMetric) -> bool:
-    """Return whether a metric is a mean whose values so far make it a share."""
-    if not may_be_share(metric):
-        return False
-    groups = population.groups(metric.unit).values()
-    return are_shares(np.concatenate([provisional_values(population, group, metric).means for group in groups]))
+def _read_metric(population: ExperimentPopulation, metric: Metric | RatioMetric) -> ProvisionalMetric:
+    time_until_counted = max(time_until_due(part, so_far=population.is_provisional) for part in metric.parts)
+    last_due_entry = min(map(population.horizon.complete_until, metric.parts)) - time_until_counted
+    values = provisional_values(population, metric)
+    sums = {
+        name: units.summarise(_sum_provisional, values, metric.quantile, last_due_entry)
+        for name, units in population.units_by_variation(metric.unit).items()
+    }
 
-
-def _read_metric(
-    population: ExperimentPopulation, metric: Metric | RatioMetric, last_seen: Mapping[EventName, int]
-) -> ProvisionalMetric:
-    variations = {}
-    due_times: list[int] = []
-    has_rows = False
-    for name, group in population.groups(metric.unit).items():
-        values = provisional_values(population, group, metric)
-        sample = sample_of(values, np.ones(len(group)), metric.quantile)
-        has_rows |= sample.units_with_rows > 0
-        if sample.summary:
-            variations[name] = ProvisionalValue(finite_or_none(sample.summary.value), sample.summary.count)
-        pending = _pending_due_times(population, group.entered_at[~np.isnan(values.total)], metric)
-        due_times += [*pending[:1].tolist(), *pending[-1:].tolist()]
-
-    due_at = [to_second(to_datetime(time)) for time in due_times]
+    variations = {
+        name: ProvisionalValue(finite_or_none(value), sample.values.effective_count)
+        for name, (sample, _, _) in sums.items()
+        if sample.values and (value := estimate(sample, metric.quantile)) is not None
+    }
+    unit_values = merge_all(side.unit_values for side in sums.values())
+    pending = merge_all(side.pending_entries for side in sums.values())
+    has_rows = any(side.sample.units_with_rows for side in sums.values())
     return ProvisionalMetric(
         name=metric.name,
         kind=metric.kind,
-        is_share=has_share_values(population, metric),
+        is_share=may_be_share(metric) and unit_values is not None and are_shares(np.array(astuple(unit_values))),
         quantile=metric.quantile,
         measured_in=metric.measured_in,
         variations=variations,
-        counts_from=min(due_at, default=None),
-        all_count_at=max(due_at, default=None),
-        sources=[_read_source(population, part, last_seen, has_rows=has_rows) for part in metric.parts],
+        counts_from=_to_moment(pending.low + time_until_counted) if pending else None,
+        all_count_at=_to_moment(pending.high + time_until_counted) if pending else None,
+        sources=[_read_source(population, part, has_rows=has_rows) for part in metric.parts],
     )
 
 
-def _pending_due_times(
-    population: ExperimentPopulation, entered_at: Integers, metric: Metric | RatioMetric
-) -> Integers:
-    """Return when the values of units with these entry times will count, leaving out the values that already count."""
-    wait = max(time_until_due(part, so_far=population.is_provisional) for part in metric.parts)
-    due_times = entered_at + wait
-    return due_times[due_times > min(map(population.horizon.complete_until, metric.parts))]
-
-
-def _read_source(
-    population: ExperimentPopulation, metric: Metric, last_seen: Mapping[EventName, int], *, has_rows: bool
-) -> SourceStatus:
+def _read_source(population: ExperimentPopulation, metric: Metric, *, has_rows: bool) -> SourceStatus:
+    """Return when a metric's source was last seen. If its event or field never was, list those that were."""
     if metric.table:
         newest = population.horizon.by_table[metric.name]
-        return SourceStatus(metric.table.path, metric.field, to_second(to_datetime(newest)) if newest else None)
+        return SourceStatus(metric.table.path, metric.field, _to_moment(newest) if newest else None)
 
-    if (metric.reads, metric.event) not in last_seen:
-        names = [name for kind, name in last_seen if kind == metric.reads]
-        return SourceStatus(metric.event, metric.field, None, other_events=names[:_MAX_NAMES])
+    events = population.history.survey.events
+    last_seen = {
+        name: counts.times.high
+        for (kind, name), counts in events.items()
+        if kind == metric.reads and name != HEARTBEAT_EVENT
+    }
+    if metric.event not in last_seen:
+        newest_first = sorted(last_seen, key=lambda name: (-last_seen[name], name))
+        return SourceStatus(metric.event, metric.field, None, other_events=newest_first[:_MAX_NAMES])
 
-    seen_at = to_second(to_datetime(last_seen[metric.reads, metric.event]))
+    seen_at = _to_moment(last_seen[metric.event])
     if metric.field and not has_rows:
         parameters = {"flag_key": population.history.contract.flag_key, "kind": metric.reads, "name": metric.event}
-        fields = [name for (name,) in population.connection.execute(_EVENTS + _FIELDS, parameters).fetchall()]
+        fields = sorted({name for (name,) in population.reader.query(_FIELDS, parameters)})
         if metric.field not in fields:
             return SourceStatus(metric.event, metric.field, seen_at, other_fields=fields[:_MAX_NAMES])
     return SourceStatus(metric.event, metric.field, seen_at)
+
+
+def _to_moment(time: float) -> datetime:
+    return to_second(to_datetime(int(time)))
+
+
+def _values_since(group: UnitGroup, metric: Metric, since: int) -> GroupValues:
+    return values_of(group, metric, is_due=group.entered_at >= since)
+
+
+def _sum_provisional(
+    group: UnitGroup, read_values: ReadValues, quantile: float | None, last_due_entry: int
+) -> _ProvisionalSums:
+    values = read_values(group)
+    has_value = ~np.isnan(values.total)
+    return _ProvisionalSums(
+        sample=sum_sample(values, np.ones(len(group)), ALL_ROWS, with_distribution=quantile is not None),
+        unit_values=Extent.of(values.means[has_value]),
+        pending_entries=Extent.of(group.entered_at[has_value & (group.entered_at > last_due_entry)]),
+    )

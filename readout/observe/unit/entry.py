@@ -1,25 +1,26 @@
 """Determines how one unit counts in the readout, using the same code that selects the readout's units."""
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cache, cached_property
+from functools import cached_property, partial
 from typing import NamedTuple, Self
 
-import duckdb
 import numpy as np
 
 from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.unit_result import LeftOut
 from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.entries import EntryTable, UnitGroup
 from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.population.measurement import measure
 from unit_metrics.population.population import PHASE_SCOPE, RELEASE_SCOPE, ExperimentPopulation
-from unit_metrics.population.progress import Progress
 from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.population.unit_sets import EntrySet, entry_span
 from unit_metrics.population.values import values_of
+from unit_metrics.tasks.reader import SnapshotReader
 
 
 class UnitValue(NamedTuple):
@@ -43,31 +44,20 @@ class UnitEntry:
     """None if the unit has no entry."""
 
     @classmethod
-    def read(
-        cls,
-        connection: duckdb.DuckDBPyConnection,
-        history: ExperimentHistory,
-        unit_id: str,
-        attribute: str | None,
-        progress: Progress,
-    ) -> Self:
+    def read(cls, reader: SnapshotReader, history: ExperimentHistory, unit_id: str, attribute: str | None) -> Self:
         contract = history.contract
         control = contract.control or next(iter(contract.variations))
         phase = history.phase_at(time.time_ns() // 1_000)
-        population = ExperimentPopulation(connection, history, phase, control, progress=progress)
-        entered = (name for name, group in population.groups(attribute, unit_id).items() if len(group))
+        population = ExperimentPopulation(reader, history, phase, control)
+        entered = (name for name, units in population.units_by_variation(attribute, unit_id).items() if len(units))
         return cls(population, unit_id, attribute, next(entered, None))
 
     @cached_property
     def is_compared(self) -> bool:
         """Whether the unit has weight in any comparison. It has none if it entered after a rollback, for example."""
         for cohort in self._cohorts(self.attribute):
-            side = cohort.names.index(self.variation)
-            since = self.population.candidates[cohort.names.candidate]
-            unit_group = self.population.entries(since, self.attribute, self.unit_id).group(
-                cohort.names[side], PHASE_SCOPE
-            )
-            if cohort.weights[side][np.searchsorted(cohort.groups[side].entered_at, unit_group.entered_at)].any():
+            own_entries = self._entries_since(self.population.candidates[cohort.names.candidate])
+            if cohort.count_compared(own_entries.units(self.variation or "", PHASE_SCOPE).minutes):
                 return True
         return not self.population.candidates
 
@@ -88,30 +78,26 @@ class UnitEntry:
         return bool(self._group[mark][0])
 
     def value(self, metric: Metric) -> UnitValue:
+        """Return the unit's value of a metric. It has none until its window has ended, or if it is left out."""
         population = self.population
         group = self._group
-        known_until = np.min(population.horizon.known_until(metric, group["partition"]))
+        known_until = population.horizon.known_until(metric).take(group["partition"][0], mode="clip")
         has_ended = bool(group.entered_at[0] + metric.window.minimum <= known_until)
 
-        # A customer's value belongs to the unit with which the customer entered.
-        rows = np.array([0])
-        if metric.unit != self.attribute:
-            group = population.groups(metric.unit)[self.variation or ""]
-            rows = np.flatnonzero(np.array(group["assigned_id"]) == self.unit_id)
+        values_by_entry = self._values_by_entry_time(metric)
+        entered_at = min(values_by_entry, default=None)
         if (
-            not len(rows)
+            entered_at is None
             or not has_ended
-            or group.entered_at[rows[0]] < population.horizon.known_since(metric, population.history)
+            or entered_at < population.horizon.known_since(metric, population.history)
         ):
             return UnitValue(None, has_ended)
 
-        reasons = [
-            self._why_left_out(cohort, metric, group.entered_at[rows[0]]) for cohort in self._cohorts(metric.unit)
-        ]
+        reasons = [self._why_left_out(cohort, metric, entered_at) for cohort in self._cohorts(metric.unit)]
         if reasons and all(reasons):
             return UnitValue(None, has_ended, reasons[0])
-        value = values_of(group, metric, np.ones(len(group), bool)).means[rows[0]]
-        return UnitValue(None if np.isnan(value) else float(value), has_ended)
+        value = values_by_entry[entered_at]
+        return UnitValue(None if np.isnan(value) else value, has_ended)
 
     def is_from_outage(self, time: datetime) -> bool:
         """Return whether a record of the unit is from an outage, or follows a call during an outage."""
@@ -124,23 +110,30 @@ class UnitEntry:
     @property
     def first_exposure(self) -> datetime | None:
         """When the unit entered the release, in whichever state; None if it did not."""
-        since = min(self.population.candidates.values(), default=0)
-        entries = self.population.entries(since, self.attribute, self.unit_id)
-        times = [time for name in entries.variations for time in entries.group(name, RELEASE_SCOPE).entered_at]
-        return to_datetime(int(min(times))) if times else None
+        entries = self._entries_since(min(self.population.candidates.values(), default=0))
+        span = entry_span(entries.units(name, RELEASE_SCOPE) for name in entries.layout.variations)
+        return to_datetime(span.since) if span else None
 
-    @cached_property
-    def _cohorts(self) -> Callable[[str | None], list[Cohort]]:
-        """A function that returns the cohorts of this unit's variation, given a metric's `unit`.
+    def _entries_since(self, since: int) -> EntrySet:
+        """Return this unit's entries in the comparisons that began at `since`."""
+        return self.population.entries(since, self.attribute, self.unit_id)
 
-        It is cached, so that each cohort's weights and traffic stops are computed once.
-        """
+    def _cohorts(self, unit: str | None) -> list[Cohort]:
+        """Return the cohorts that this unit's variation is part of, for a metric's kind of unit."""
         population = self.population
         candidates = [name for name in population.candidates if self.variation in {population.control, name}]
-        return cache(lambda unit: [population.cohort(name, PHASE_SCOPE, unit) for name in candidates])
+        return [population.cohort(name, PHASE_SCOPE, unit) for name in candidates]
+
+    def _values_by_entry_time(self, metric: Metric) -> dict[int, float]:
+        """Return the unit's own value, or for a metric per customer the values of customers that entered with it."""
+        if metric.unit == self.attribute:
+            return _read_values(self._group, metric, assigned_id=None)
+        customers = self.population.units_by_variation(metric.unit)[self.variation or ""]
+        return customers.summarise(_read_values, metric, self.unit_id)
 
     def _why_left_out(self, cohort: Cohort, metric: Metric, entered_at: int) -> LeftOut | None:
-        measured = cohort.measure(metric, so_far=self.population.is_provisional)
+        """Return why a cohort leaves out the values of units with this entry time; None if it counts them."""
+        measured = measure(cohort, metric, so_far=self.population.is_provisional)
         if _is_during(entered_at, measured.interrupted):
             return "interrupted"
         return "uncovered" if _is_during(entered_at, measured.uncovered) else None
@@ -154,7 +147,17 @@ class UnitEntry:
 
     @cached_property
     def _group(self) -> UnitGroup:
-        return self.population.groups(self.attribute, self.unit_id)[self.variation or ""]
+        """A group with only this unit."""
+        units = self.population.units_by_variation(self.attribute, self.unit_id)[self.variation or ""]
+        [group] = units.entries.map_blocks(partial(EntryTable.group, variation=units.variation, scope=PHASE_SCOPE))
+        return group
+
+
+def _read_values(group: UnitGroup, metric: Metric, assigned_id: str | None) -> dict[int, float]:
+    """Return a metric by entry time: of all units, or of the customers that entered with this assigned unit."""
+    values = values_of(group, metric, np.ones(len(group), bool)).means
+    rows = slice(None) if assigned_id is None else np.array(group["assigned_id"]) == assigned_id
+    return dict(zip(group.entered_at[rows].tolist(), values[rows].tolist(), strict=True))
 
 
 def _is_during(time: int, spans: Iterable[TimeSpan]) -> bool:

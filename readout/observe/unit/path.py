@@ -18,9 +18,9 @@ from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
 from unit_metrics.population.history import flag_keys
-from unit_metrics.population.progress import Progress, no_progress
 from unit_metrics.query.duplicates import UNIT_EVENT_KEY
-from unit_metrics.views import query_unit, read_with_retries
+from unit_metrics.tasks.progress import Progress, no_progress
+from unit_metrics.views import query_unit, read_in_tasks, read_with_retries
 
 _HERE: Final = Path(__file__).parent
 _RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
@@ -76,11 +76,11 @@ def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress
             continue
 
         windows = [window for window in id_rows.windows if window["flag_key"] == flag_key]
-        read = partial(as_assigned_unit, UnitRows(unit, flag_key, rows, windows), progress)
-        with read_with_retries(lake, read, flag=flag_key, flag_views=False) as result:
-            was_assigned = result.windows or result.counts_as
-            if was_assigned or flag_key not in flags_as_other_unit:
-                results.append(result)
+        read = partial(as_assigned_unit, UnitRows(unit, flag_key, rows, windows))
+        result = read_in_tasks(lake, flag_key, read, progress=progress)
+        was_assigned = result.windows or result.counts_as
+        if was_assigned or flag_key not in flags_as_other_unit:
+            results.append(result)
 
     if not results:
         raise UnknownUnit(explain_unknown_unit(lake, unit))
@@ -102,9 +102,7 @@ def _read_as_other_units(lake: str | Path, unit: str, id_rows: _RowsOfId, progre
     results: list[UnitUnderFlag] = []
     for flag_key in id_rows.flags_with_other_units:
         unit_rows = UnitRows(unit, flag_key, id_rows.records.get(flag_key, without_flag))
-        read = partial(as_other_units, unit_rows, progress)
-        with read_with_retries(lake, read, flag=flag_key, flag_views=False) as flag_results:
-            results += flag_results
+        results += read_in_tasks(lake, flag_key, partial(as_other_units, unit_rows), progress=progress)
     return results
 
 

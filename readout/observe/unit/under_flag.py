@@ -4,7 +4,6 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, NamedTuple
 
-import duckdb
 import msgspec
 
 from contracts.aggregates import aggregate_traits
@@ -15,8 +14,7 @@ from readout.observe.unit.explanations import CAVEATS, NOT_COMPARED, OUTAGE, as_
 from readout.observed import metrics_by_role
 from readout.unit_result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.progress import Progress
-from unit_metrics.query.session import configure_for_entries
+from unit_metrics.tasks.reader import SnapshotReader
 
 Row = Mapping[str, Any]
 
@@ -30,15 +28,14 @@ class UnitRows(NamedTuple):
     windows: Sequence[Row] = ()
 
 
-def as_assigned_unit(unit_rows: UnitRows, progress: Progress, connection: duckdb.DuckDBPyConnection) -> UnitUnderFlag:
+def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader) -> UnitUnderFlag:
     """Return how an ID counts as the unit that the flag assigns: for which variation, with which values, or why not."""
     unit, flag_key, rows, _ = unit_rows
     records = msgspec.convert(rows, list[RecordOfUnit])
-    configure_for_entries(connection)
-    history = ExperimentHistory.read(connection, flag_key)
+    history = ExperimentHistory.read(reader, flag_key)
     windows = _to_windows(unit_rows.windows, history)
 
-    entry = UnitEntry.read(connection, history, unit, None, progress)
+    entry = UnitEntry.read(reader, history, unit, None)
     if entry.variation is None or not entry.is_compared:
         why = NOT_COMPARED if entry.variation else explain_not_counted(windows, records, entry.reason_against)
         return UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=windows, records=records)
@@ -67,19 +64,16 @@ def as_assigned_unit(unit_rows: UnitRows, progress: Progress, connection: duckdb
     )
 
 
-def as_other_units(
-    unit_rows: UnitRows, progress: Progress, connection: duckdb.DuckDBPyConnection
-) -> list[UnitUnderFlag]:
+def as_other_units(unit_rows: UnitRows, reader: SnapshotReader) -> list[UnitUnderFlag]:
     """Return how an ID counts as a metric's own unit, such as a customer; nothing if no exposure has that ID."""
     unit, flag_key, rows, _ = unit_rows
-    configure_for_entries(connection)
-    history = ExperimentHistory.read(connection, flag_key)
+    history = ExperimentHistory.read(reader, flag_key)
     metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric) and metric.unit]
     records = msgspec.convert(rows, list[RecordOfUnit])
 
     results = []
     for attribute in dict.fromkeys(metric.unit for metric in metrics):
-        entry = UnitEntry.read(connection, history, unit, attribute, progress)
+        entry = UnitEntry.read(reader, history, unit, attribute)
         if entry.variation is not None and entry.is_compared:
             counted_rows = [row for row in rows if row["fate"] == "by_unit" and not entry.is_from_outage(row["time"])]
             result = UnitUnderFlag(

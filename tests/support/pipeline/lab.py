@@ -109,6 +109,8 @@ class Lab:
     memory: int = DEFAULT_CLOSE_MEMORY
     decode_bytes: int = 0
     now: int = NOON
+    partition: int = 0
+    partitions: int = 1
     _ids: Iterator[int] = field(default_factory=lambda: itertools.count(1))
 
     def clock(self) -> int:
@@ -126,9 +128,8 @@ class Lab:
         for each in self.contracts:
             ContractStore(storage).save(each)
         settings = SETTINGS.model_copy(update={"allowed_lateness": self.lateness, "memory_limit": self.memory})
-        writer = LocalWorker(
-            storage, settings, self.clock, self.new_id, self.sent.append, new_partition(), self.decode_bytes
-        )
+        first = new_partition(self.partition, self.partitions)
+        writer = LocalWorker(storage, settings, self.clock, self.new_id, self.sent.append, first, self.decode_bytes)
         writer.use(ContractBook(self.contracts))
         writer.checkpointer = replace(writer.checkpointer, on_step=on_step, on_close=self.published.append)
         return writer

@@ -1,6 +1,6 @@
-"""Divides the events of a flag into slices of whole units, so that memory does not grow with their number.
+"""Divides the events of a slice into chunks of whole units, so that memory does not grow with their number.
 
-Units are independent, so each slice is reduced on its own. Small slices also stay in the processor's cache.
+Units are independent, so each chunk is reduced on its own. Small chunks also stay in the processor's cache.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -16,19 +16,19 @@ import pyarrow.compute as pc
 
 from unit_metrics.unit_values.duplicates import find_duplicates
 
-CALLS_PER_SLICE: Final = 200_000
-"""Larger slices do not fit into the CPU cache, and smaller slices are no faster."""
+CALLS_PER_CHUNK: Final = 200_000
+"""Larger chunks do not fit into the CPU cache, and smaller chunks are no faster."""
 
-SliceReader = Callable[[int], pa.Table]
-"""Returns the rows of a slice, given its number. Threads may call it at the same time."""
+ChunkReader = Callable[[int], pa.Table]
+"""Returns the rows of a chunk, given its number."""
 
 
 @contextmanager
-def slice_by_unit(rows: pa.RecordBatchReader, count: int) -> Iterator[SliceReader]:
-    """Divide rows by their column `unit`, which is a hash. Uses a scratch file if there are several slices."""
+def chunk_by_unit(rows: pa.RecordBatchReader, count: int) -> Iterator[ChunkReader]:
+    """Divide rows by their column `unit`, which is a hash. Uses a scratch file if there are several chunks."""
     if count == 1:
-        only_slice = rows.read_all().combine_chunks()
-        yield lambda _: only_slice
+        only_chunk = rows.read_all().combine_chunks()
+        yield lambda _: only_chunk
         return
 
     with TemporaryFile() as scratch:

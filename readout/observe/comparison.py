@@ -1,0 +1,166 @@
+"""Reads the statistics that compare the variations of an experiment."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import product
+from typing import Final
+
+import numpy as np
+
+from contracts.flags import Contract, Metric
+from contracts.times import to_datetime, to_microseconds
+from readout.decide.assessment import assess
+from readout.format import join_names, round_significant
+from readout.live_result import ProvisionalMetric
+from readout.observe import records, timeline
+from readout.observe.analyst_query import analyst_query
+from readout.observe.arrivals import units_per_day
+from readout.observe.candidates import CandidateReader
+from readout.observe.exclusions import describe_exclusions
+from readout.observe.live.values import read_provisional_metrics
+from readout.observe.metadata import FlagMetadata
+from readout.observe.preregistration import find_chosen_later, find_planned_end
+from readout.observe.relay import with_relay_losses
+from readout.observe.segments import choose_attributes, choose_segment_names, count_attribute_values
+from readout.observed import (
+    INCIDENTS,
+    ObservedRelease,
+    metrics_by_role,
+)
+from readout.result import TraceRow
+from readout.thresholds import MIN_UNITS_FOR_ABSENCE
+from unit_metrics.population.entries import UnitGroup
+from unit_metrics.population.history import ExperimentHistory, Phase
+from unit_metrics.population.population import PHASE_SCOPE, ExperimentPopulation
+from unit_metrics.population.traces import worst_traces
+from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.population.unit_sets import UnitSet, entry_span
+from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.tasks.summaries import merge_all
+
+_MARKS: Final = ("answered", *INCIDENTS.values())
+
+
+def select_population(
+    reader: SnapshotReader, history: ExperimentHistory, phase: Phase, control: str, *, with_ids: bool
+) -> ExperimentPopulation:
+    """Return the units of an experiment, with the attributes and segment names by which a readout divides them."""
+    attributes, ids = choose_attributes(history)
+    segments = choose_segment_names(reader, history, attributes)
+    return ExperimentPopulation(reader, history, phase, control, attributes, ids, segments, with_ids)
+
+
+def add_comparison(
+    observed: ObservedRelease, population: ExperimentPopulation, metadata: FlagMetadata
+) -> ObservedRelease:
+    """Return a release with the statistics of its units. If no unit counts, its notes say where the records went."""
+    units = population.units_by_variation()
+    population.reader.progress("Comparing variations", None)
+    entered = entry_span(units.values())
+
+    losses, gap_notes = records.read_losses(population, entered)
+    if metadata.relay and entered:
+        losses = with_relay_losses(losses, metadata.relay, population, entered)
+    provisional = read_provisional_metrics(population)
+    observed = replace(
+        observed,
+        units={name: len(variation_units) for name, variation_units in units.items()},
+        losses=losses,
+        timeline=timeline.read_timeline(population, to_microseconds(observed.as_of)),
+        provisional=() if metadata.imported else provisional,
+    )
+    if entered is None:
+        return replace(observed, notes=[*records.explain_uncounted_records(population)])
+
+    history = population.history
+    planned_end = _planned_end(population, metadata, entered)
+    final_at = planned_end if planned_end and planned_end <= to_microseconds(observed.as_of) else None
+    enrolment = _enrolment(population, entered)
+    observed = replace(
+        observed,
+        per_day={name: units_per_day(variation_units, enrolment) for name, variation_units in units.items()},
+        first_entry=to_datetime(entered.since),
+        last_entry=to_datetime(entered.until - 1),
+        candidates={name: CandidateReader(population, name, final_at).read() for name in population.candidates},
+        marks=_count_marks_by_variation(units),
+        share_metrics=_share_metrics(history.contract, provisional),
+        chosen_later=find_chosen_later(history, entered.since),
+        planned_end=to_datetime(planned_end) if planned_end else None,
+        sql=analyst_query(history, final_at),
+        notes=[
+            *timeline.describe_restarts(population),
+            *timeline.describe_outages(history, entered),
+            *describe_exclusions(population.reader, history),
+            *gap_notes,
+            *_describe_absent_attributes(population.attributes, [*units.values()]),
+            *records.describe_stand_ins(population, entered),
+        ],
+        deleted=[*records.describe_deleted(population, entered.since)],
+    )
+    return replace(observed, traces=[*dict.fromkeys(_find_traces(population, observed))])
+
+
+def count_units(reader: SnapshotReader, history: ExperimentHistory) -> dict[str, int]:
+    """Count the units of each variation, for a flag file that defines no comparison."""
+    contract = history.contract
+    first_variation = contract.control or next(iter(contract.variations))
+    entries = ExperimentPopulation(reader, history, "ab", first_variation).entries(since=0)
+    counts = {name: len(entries.units(name, PHASE_SCOPE)) for name in [first_variation, *contract.variations]}
+    return {name: count for name, count in counts.items() if count or name == contract.control}
+
+
+def _planned_end(population: ExperimentPopulation, metadata: FlagMetadata, entered: TimeSpan) -> int | None:
+    """Return the time before which units must enter to count in the final analysis; None if there will be none."""
+    if metadata.imported and metadata.imported.single_look:
+        return entered.until
+    if population.phase != "ab":
+        return None
+    return find_planned_end(population.history, metadata.releases, entered.since)
+
+
+def _enrolment(population: ExperimentPopulation, entered: TimeSpan) -> TimeSpan:
+    """Return the span in which units could enter: from the first entry to the last call of the phase.
+
+    Calls may continue after the last new unit has entered, for example with a fixed set of accounts.
+    """
+    history = population.history
+    phase_end = history.spans_of_states([population.phase])[-1].until
+    calls_end = min(int(history.traffic.last.max()) + 1, phase_end)
+    return TimeSpan(entered.since, max(entered.until, calls_end))
+
+
+def _share_metrics(contract: Contract, provisional: Sequence[ProvisionalMetric]) -> list[str]:
+    """Return the means whose values so far make them shares, in the order of the flag file."""
+    shares = {metric.name for metric in provisional if metric.is_share}
+    return [metric.name for metric in contract.all_metrics if metric.name in shares]
+
+
+def _count_marks_by_variation(units: Mapping[str, UnitSet]) -> dict[str, dict[str, int]]:
+    """Return the number of units with an outcome and with each incident, by mark and variation."""
+    counts = {name: variation_units.summarise(_count_marks) for name, variation_units in units.items()}
+    return {mark: {name: counts[name][mark] for name in units} for mark in _MARKS}
+
+
+def _count_marks(group: UnitGroup) -> dict[str, int]:
+    return {mark: int(np.count_nonzero(group[mark])) for mark in _MARKS}
+
+
+def _describe_absent_attributes(attributes: Sequence[str], unit_sets: Sequence[UnitSet]) -> Iterator[str]:
+    """Warn of attributes that no unit has at its entry, once there are enough units to tell."""
+    if not attributes or sum(map(len, unit_sets)) < MIN_UNITS_FOR_ABSENCE:
+        return
+
+    units_by_value = merge_all(units.summarise(count_attribute_values, attributes) for units in unit_sets)
+    if absent := [name for name in attributes if units_by_value[name].keys() == {None}]:
+        names = join_names(absent)
+        yield f"No first exposure has the attribute {names}, so its segments are unchecked. Is it misspelt?"
+
+
+def _find_traces(population: ExperimentPopulation, observed: ObservedRelease) -> Iterator[TraceRow]:
+    """Yield traces only for the metrics that are worse, because each metric takes another pass over the lake."""
+    contract = population.history.contract
+    for metric, assessment in product(metrics_by_role(contract), assess(contract, observed, population.control)):
+        if assessment.verdict(metric) == "worse":
+            for trace in worst_traces(population, assessment.names.candidate, metric):
+                value = round_significant(trace.value) if isinstance(metric, Metric) else None
+                yield TraceRow(metric.name, trace.variation, trace.id, value)

@@ -1,0 +1,67 @@
+"""Selects the rollback signals that concern an experiment."""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from contracts.flag_files import (
+    ComparisonRule,
+    FailureRule,
+    FallbackRule,
+    GrossHarmRule,
+    GuardrailRule,
+    MetricRule,
+    RollbackRule,
+    SegmentRule,
+    TelemetryRule,
+)
+from contracts.times import to_datetime
+from readout.format import to_second
+from readout.observed import (
+    FAILURE_RATE,
+    FALLBACK_RATE,
+    ObservedSignal,
+)
+from signals.signal import Signal
+from signals.store import IssueReview
+from unit_metrics.population.history import ExperimentHistory
+
+
+def observe_signals(
+    history: ExperimentHistory, signals: Sequence[Signal], reviews: Mapping[str, IssueReview], now: int
+) -> Iterator[ObservedSignal]:
+    """Yield the flag's signals as they were at a time, the newest first. `signals` has the oldest first.
+
+    A signal from before the experiment is left out, unless it still holds the release.
+    """
+    for signal in reversed(signals):
+        if signal.time > min(now, history.span.until):
+            continue
+        holds = signal.is_open(now)
+        if review := reviews.get(signal.id):  # a severe issue holds until it is acknowledged, or its route is replaced
+            is_of_present_route = signal.variation is None or signal.time >= history.route_since(signal.variation)
+            holds = review.acknowledgement is None and is_of_present_route
+        if holds or signal.time >= history.span.since:
+            yield ObservedSignal(
+                id=signal.id,
+                time=to_second(to_datetime(signal.time)),
+                variation=signal.variation,
+                severity=signal.severity,
+                summary=signal.summary,
+                ended=None if signal.is_open(now) else to_second(to_datetime(signal.ended or 0)),
+                is_severe_issue=signal.kind == "severe_issue",
+                holds=holds,
+                rule=signal.rule,
+                subject=_subject(history.contract.rollback_rules.get(signal.rule)),
+            )
+
+
+def _subject(rule: RollbackRule | None) -> str | None:
+    """Return the name of the metric or rate that a rule watches."""
+    match rule:
+        case FallbackRule():
+            return FALLBACK_RATE
+        case FailureRule():
+            return FAILURE_RATE
+        case ComparisonRule() | MetricRule() | SegmentRule():
+            return rule.metric
+        case GrossHarmRule() | GuardrailRule() | TelemetryRule() | None:
+            return None

@@ -1,0 +1,38 @@
+"""Dividing events into chunks of whole units, and dropping duplicates."""
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from unit_metrics.population.chunks import chunk_by_unit, drop_duplicates
+
+
+def events(count, units):
+    rng = np.random.default_rng(count)
+    hashes = np.append(rng.integers(2**64, size=units - 1, dtype=np.uint64), np.uint64(2**64 - 1))
+    return pa.table({"unit": rng.choice(hashes, count), "number": np.arange(count), "text": ["x"] * count})
+
+
+@pytest.mark.parametrize("count", [1, 2, 7, 50])
+@pytest.mark.parametrize(("rows", "units"), [(0, 1), (1, 1), (500, 1), (500, 200)])
+def test_all_rows_of_a_unit_are_in_exactly_one_chunk(count, rows, units):
+    table = events(rows, units)
+    with chunk_by_unit(table.to_reader(max_chunksize=64), count) as read:
+        chunks = [*map(read, range(count))]
+    assert pa.concat_tables(chunks).sort_by("number") == table
+    assert sum(len(own["unit"].unique()) for own in chunks) == len(table["unit"].unique())
+
+
+@pytest.mark.parametrize("count", [0, 1, 2, 20_000])
+def test_deduplication_keeps_the_first_of_consecutive_copies(count):
+    rng = np.random.default_rng(count)
+    copies = rng.choice(rng.integers(2**64, size=count + 1, dtype=np.uint64), count)
+    rows = pa.table({"copy": copies, "time": rng.permutation(count)})
+
+    expected = []
+    last_seen = {}
+    for row in rows.sort_by("time").to_pylist():
+        if row["time"] - last_seen.get(row["copy"], -5_000) >= 5_000:
+            expected.append(row)
+        last_seen[row["copy"]] = row["time"]
+    assert drop_duplicates(rows, ["time"], 5_000).sort_by("time").to_pylist() == expected

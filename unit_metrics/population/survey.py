@@ -1,0 +1,138 @@
+"""Counts what a flag's events contain, in one task per part of the snapshot. The counts plan all later tasks."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, NamedTuple, Self
+
+import duckdb
+import pyarrow as pa
+
+from contracts.durations import DAY
+from contracts.flags import Contract, Metric
+from contracts.relay_markers import VERSION_MARKER
+from unit_metrics.population.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
+from unit_metrics.population.traffic import TrafficCounts, TrafficQuery
+from unit_metrics.query.metrics import EventName
+from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.tasks.summaries import Extent, merge, merge_all
+
+_EVENTS: Final = f"""
+    WITH events AS (
+        SELECT kind, coalesce(guardrail, event) AS name, event_time, false AS is_flagless, false AS has_version
+        FROM source.records
+        WHERE flag_key = $flag_key AND kind <> 'exposure'
+        UNION ALL
+        SELECT kind, coalesce(guardrail, event), event_time, true, "values"['{VERSION_MARKER}'] IS NOT NULL
+        FROM unit_events
+    )
+    SELECT
+        kind, name, epoch_us(event_time) // {DAY} AS day, is_flagless, has_version,
+        count(*), epoch_us(min(event_time)), epoch_us(max(event_time))
+    FROM events
+    GROUP BY ALL
+"""  # noqa: S608 - our own constants
+
+_CLOSED: Final = """
+    SELECT partition, epoch_us(max(window_end)), epoch_us(max(last_exposure_at))
+    FROM source.facts
+    WHERE flag_key = $flag_key
+    GROUP BY partition
+"""
+
+
+class EventCounts(NamedTuple):
+    """The outcomes or guardrails with one name."""
+
+    by_day: dict[int, int]
+    """The number of events on each day since 1970."""
+    times: Extent
+    flagless: int
+    """How many of the events name no flag."""
+    versioned: int
+    """How many of the flagless events are versions of a database row, which a later version may replace."""
+
+
+class ClosedWindows(NamedTuple):
+    """The facts of one partition."""
+
+    partition: int
+    last_end: int
+    last_call: int
+
+
+class _PartSurvey(NamedTuple):
+    traffic: pa.Table
+    events: dict[EventName, EventCounts]
+    closed: list[ClosedWindows]
+    attributes: AttributeSketches
+
+
+@dataclass(frozen=True)
+class FlagSurvey:
+    """The counts of a flag's exposures, events and facts."""
+
+    traffic: TrafficCounts
+    events: Mapping[EventName, EventCounts]
+    closed: Sequence[ClosedWindows]
+    attributes: Mapping[str, bool]
+    """The result of `classify_attributes`; empty if the flag file lists its attributes."""
+    part_calls: Sequence[int]
+    """The number of calls in each part of the snapshot."""
+    has_shared_rows: bool
+    """Whether a row that a metric reads may concern units in several partitions.
+
+    A relayed database row can move to another unit, and a trace in a warehouse table can have calls of several units.
+    """
+
+    @classmethod
+    def read(cls, reader: SnapshotReader, contract: Contract, named_settings: Iterable[str]) -> Self:
+        """Count a flag's rows. `named_settings` are the route settings that any version of its flag file names."""
+        traffic_query = TrafficQuery.of(reader.metadata, contract.flag_key, named_settings)
+        parts = reader.map(partial(_survey_part, traffic_query, contract.attributes is None), "Reading traffic")
+
+        events = merge_all(part.events for part in parts)
+        tables = [metric.table for metric in contract.all_metrics if isinstance(metric, Metric) and metric.table]
+        has_versions = any(counts.versioned for counts in events.values())
+        return cls(
+            traffic=traffic_query.merge(reader.metadata, [part.traffic for part in parts]),
+            events=events,
+            closed=[windows for part in parts for windows in part.closed],
+            attributes=classify_attributes(part.attributes for part in parts),
+            part_calls=[int(part.traffic["calls"].to_numpy().sum()) for part in parts],
+            has_shared_rows=has_versions or any(table.traces_of for table in tables),
+        )
+
+    def reader_for(self, reader: SnapshotReader, unit: str | None) -> SnapshotReader:
+        """Return a reader in which each part has all rows of its units.
+
+        `unit` is an attribute such as `customer_id`, or None for the assigned unit.
+        """
+        return reader.undivided if unit or self.has_shared_rows else reader
+
+    def calls_per_part(self, reader: SnapshotReader) -> Sequence[int]:
+        """Return the number of calls in each part of a reader, which may be undivided."""
+        return self.part_calls if len(reader.parts) > 1 else [sum(self.part_calls)]
+
+
+def _survey_part(
+    traffic_query: TrafficQuery,
+    with_attributes: bool,  # noqa: FBT001 - bound by `partial`
+    connection: duckdb.DuckDBPyConnection,
+) -> _PartSurvey:
+    flag_key = traffic_query.flag_key
+    return _PartSurvey(
+        traffic=traffic_query.read_part(connection),
+        events=_count_events(connection, flag_key),
+        closed=[ClosedWindows(*row) for row in connection.execute(_CLOSED, {"flag_key": flag_key}).fetchall()],
+        attributes=sketch_attributes(flag_key, connection) if with_attributes else {},
+    )
+
+
+def _count_events(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dict[EventName, EventCounts]:
+    events: dict[EventName, EventCounts] = {}
+    rows = connection.execute(_EVENTS, {"flag_key": flag_key}).fetchall()
+    for kind, name, day, is_flagless, has_version, count, first, last in rows:
+        counts = EventCounts({day: count}, Extent(first, last), count * is_flagless, count * has_version)
+        events[kind, name] = merge(events.get((kind, name)), counts)
+    return events

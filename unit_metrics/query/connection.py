@@ -1,0 +1,257 @@
+"""Opens a snapshot of the lake in DuckDB, with the views that `views.sql` and `flag_views.py` define."""
+# ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quote_identifier` or `literal` escaped
+
+import glob
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from string import Template
+from typing import Final, TypeVar
+
+import duckdb
+import pyarrow as pa
+
+from contracts.changes import epochs, versions_of_multi_epoch_flags
+from contracts.dead_letters import REASONS
+from contracts.fates import MARKS, UNJOINED_REASONS
+from contracts.flags import ROUTE_DIMENSIONS, Metric
+from contracts.times import to_datetime
+from sinks.formats import version_1
+from sinks.formats.tables import TABLES, day_of
+from sinks.snapshot import LakeSnapshot
+from sinks.sql_text import empty_select, literal, parquet_rows, select_list
+from sinks.storage import Storage, is_bucket, open_storage
+from unit_metrics.query.failures import translate_query_error
+from unit_metrics.query.flag_views import flag_views
+from unit_metrics.query.metrics import flagless_event_names_sql
+from unit_metrics.query.open_events import DECIDED_TABLES, OpenEvents, read_decided
+from unit_metrics.query.segment_rows import SegmentRows
+from unit_metrics.query.session import open_database
+from unit_metrics.query.templates import render
+from unit_metrics.query.view_tables import contract_tables, manifest_tables, range_table
+from unit_metrics.warehouse.views import add_tables
+
+_T = TypeVar("_T")
+
+
+def _count_columns(condition: str, names: Iterable[str]) -> str:
+    """Return a column for each name, with the number of rows that meet the condition; `{}` in it is the name."""
+    return ",\n    ".join(f"count(*) FILTER ({condition.format(literal(name))}) AS {name}" for name in names)
+
+
+def _template(name: str) -> Template:
+    return Template((Path(__file__).parent / name).read_text(encoding="utf-8"))
+
+
+_VIEWS: Final = _template("views.sql").substitute(
+    marked=_count_columns("list_contains(flags, {})", MARKS), open_units=render("query/open_units.sql")
+)
+
+_ACCOUNT: Final = _template("account.sql").substitute(
+    unjoined=_count_columns("fate = 'unjoined' AND reason = {}", UNJOINED_REASONS),
+    refused=_count_columns(
+        "fate = 'refused' AND reason = {}",
+        [*(reason for reason in REASONS if reason not in UNJOINED_REASONS), "rerouted"],
+    ),
+)
+
+
+def connect_to_snapshot(
+    location: str, snapshot: LakeSnapshot, checkpoints: Mapping[int, int] | None = None, *, flag_views: bool = False
+) -> duckdb.DuckDBPyConnection:
+    """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options."""
+    connection = _open_database(location, snapshot)
+    with closed_on_error(connection, location):
+        _create_views(connection, location, open_storage(location), snapshot, checkpoints, with_flag_views=flag_views)
+    return connection
+
+
+def query_snapshot_tables(
+    location: str, snapshot: LakeSnapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
+) -> _T:
+    """Return the result of `read` on a connection of its own, which has only these tables."""
+    with closing(_open_database(location, snapshot)) as connection, closed_on_error(connection, location):
+        for table in tables:
+            connection.execute(f"CREATE VIEW {table} AS {_table_query(location, table, snapshot)}")
+        return read(connection)
+
+
+@contextmanager
+def translated_errors(lake: str | Path) -> Iterator[None]:
+    """Translate DuckDB's errors in a block to our own errors."""
+    try:
+        yield
+    except duckdb.Error as error:
+        raise translate_query_error(lake, error) from None
+
+
+@contextmanager
+def closed_on_error(connection: duckdb.DuckDBPyConnection, lake: str | Path) -> Iterator[None]:
+    """Like `translated_errors`, and also close the connection if the block raises."""
+    with translated_errors(lake):
+        try:
+            yield
+        except BaseException:
+            connection.close()
+            raise
+
+
+def _open_database(location: str, snapshot: LakeSnapshot) -> duckdb.DuckDBPyConnection:
+    connection = open_database()
+    connection.execute("SET parquet_metadata_cache = true")  # table files never change
+    if is_bucket(location):
+        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
+
+        files = BucketFiles(location, snapshot.files)
+        # Queries of a single flag read nearly all files of its snapshot, so download the small files in advance.
+        if snapshot.flag is not None:
+            files.fetch_small()
+        connection.register_filesystem(files)
+    else:
+        connection.execute("SET async_threads = 0")  # reading local files ahead in other threads only adds CPU time
+    return connection
+
+
+def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
+    connection: duckdb.DuckDBPyConnection,
+    location: str,
+    storage: Storage,
+    snapshot: LakeSnapshot,
+    checkpoints: Mapping[int, int] | None,
+    *,
+    with_flag_views: bool,
+) -> None:
+    queries = {table: _table_query(location, table, snapshot) for table in TABLES}
+
+    # The files store an unreported part of a route as empty text, because their columns cannot be null.
+    route = ", ".join(f"nullif({name}, '') AS {name}" for name in ROUTE_DIMENSIONS)
+    queries["facts"] = f"SELECT * REPLACE ({route}) FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
+    views = {table: table for table in TABLES} | {"facts": "source.facts"}
+
+    connection.execute("CREATE SCHEMA source")
+    open_events = _create_segments(connection, location, storage, snapshot)
+    # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
+    # takes 20 s. So these views read no files until all other views exist.
+    for table, view in views.items():
+        connection.execute(f"CREATE VIEW {view} AS {_no_rows_of(table)}")
+    connection.execute(_VIEWS)
+    _fill_tables(connection, storage, snapshot, queries["facts"])
+    if snapshot.flag is None:  # otherwise the records of other flags would seem lost
+        _create_account(connection, storage, snapshot)
+
+    metrics = [metric for contract in snapshot.contracts for metric in contract.all_metrics]
+    add_tables(connection, location, (metric for metric in metrics if isinstance(metric, Metric) and metric.table))
+    if with_flag_views:
+        _create_flag_views(connection, snapshot, queries["unit_events"] if checkpoints is None else None)
+
+    for table, view in views.items():
+        connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
+
+    # Nearly all queries of a flag need the offsets of the events that are no longer open. Load these offsets now,
+    # because loading them during another query takes twice as long.
+    if snapshot.flag is not None and snapshot.segments:
+        open_events.preload_decided(read_decided(connection, snapshot))
+
+
+def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot, facts: str) -> None:
+    """Fill the tables that describe manifests and contracts. `facts` is the query that reads the facts."""
+    contracts = snapshot.contracts
+    numbers = epochs(contracts, _first_used(connection, facts, versions_of_multi_epoch_flags(contracts)))
+    for name, rows in (manifest_tables(storage, snapshot) | contract_tables(contracts, numbers)).items():
+        if rows:
+            schema = connection.table(name).to_arrow_table().schema
+            connection.from_arrow(pa.Table.from_pylist(rows, schema)).insert_into(name)
+
+    connection.execute(f"SET VARIABLE unaccounted = {snapshot.unaccounted}::BIGINT")
+    connection.execute(f"SET VARIABLE generation = {snapshot.generation}")
+
+
+def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot) -> None:
+    connection.execute(_ACCOUNT)
+    if snapshot.manifests:
+        for name in ("undelivered", "removed", "lost"):
+            connection.from_arrow(range_table(storage, snapshot.manifests, name)).insert_into(f"source.{name}")
+
+
+def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot, unit_events: str | None) -> None:
+    """Create the views of each flag. `unit_events` is the query that reads that table; None leaves its rows out."""
+    manifests = snapshot.manifests
+    flagless: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
+    if unit_events and any(file.table == "unit_events" for file in snapshot.files):
+        # Looking up which event names occur without a flag is worthwhile only if retention has deleted events.
+        has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
+        flagless = {*connection.sql(flagless_event_names_sql(f"({unit_events})")).fetchall()} if has_lost else None
+    for statement in flag_views(snapshot.versions_by_flag, flagless):
+        connection.execute(statement)
+
+
+def _published_by(checkpoints: Mapping[int, int] | None) -> str:
+    """Return the condition for facts that were published by these checkpoints."""
+    if checkpoints is None:
+        return "true"
+    newest = "".join(f" WHEN {partition} THEN {checkpoint}" for partition, checkpoint in checkpoints.items())
+    return f"checkpoint <= CASE partition{newest} ELSE -1 END" if newest else "false"
+
+
+def _no_rows_of(table: str) -> str:
+    return empty_select([*TABLES[table], pa.field("dt", pa.date32())])
+
+
+def _table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
+    """Return the query that reads the snapshot's rows of a table."""
+    missing = set(snapshot.missing)
+    files = [file for file in snapshot.files if file.table == table]
+    files.sort(key=lambda file: (file.name in missing, file.name))  # creating a view opens its first file
+    if not files:
+        return _no_rows_of(table)
+
+    root = glob.escape(location)
+    paths = ", ".join(literal(f"{root}/{file.staged or file.name}") for file in files)
+    day = r"regexp_extract(filename, '/dt=([\d-]+)/[^/]+$', 1)"  # DuckDB opens no files of other days
+    if staged := {f"{location}/{file.staged}": to_datetime(day_of(file)).date() for file in files if file.staged}:
+        cases = " ".join(f"WHEN {literal(path)} THEN '{date}'" for path, date in staged.items())
+        day = f"CASE filename {cases} ELSE {day} END"
+
+    schema = TABLES[table]
+    columns = select_list(schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
+    query = f"SELECT {columns}, ({day})::DATE AS dt FROM {parquet_rows(f'[{paths}]', schema)}"
+    if snapshot.flag is None or "flag_key" not in schema.names:
+        return query
+    without_flag = " OR flag_key IS NULL" if schema.field("flag_key").nullable else ""
+    return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
+
+
+def _create_segments(
+    connection: duckdb.DuckDBPyConnection, location: str, storage: Storage, snapshot: LakeSnapshot
+) -> OpenEvents:
+    """Create the views over the files of open events, which are read when they are queried."""
+    rows = SegmentRows(storage, snapshot)
+    open_events = OpenEvents(rows, partial(_read_decided, location, snapshot))
+    marked = open_events.with_is_open()
+    views = {
+        "segments": connection.from_arrow(rows.all()),
+        "open_events": connection.from_arrow(marked).filter("is_open").select("* EXCLUDE (is_open)"),
+    }
+
+    connection.execute("USE source")
+    for name, view in views.items():
+        (view if snapshot.flag is None else view.filter(f"flag_key = {literal(snapshot.flag)}")).create_view(name)
+    connection.execute("USE memory.main")
+    return open_events
+
+
+def _read_decided(location: str, snapshot: LakeSnapshot) -> pa.Table:
+    return query_snapshot_tables(location, snapshot, DECIDED_TABLES, partial(read_decided, snapshot=snapshot))
+
+
+def _first_used(connection: duckdb.DuckDBPyConnection, facts: str, versions: Sequence[str]) -> dict[str, int]:
+    """Return when the first window of each of these versions began, in µs; versions without facts are left out."""
+    if not versions:
+        return {}  # each flag has one epoch: no need to read files
+    used = connection.execute(
+        f"SELECT contract_version, epoch_us(min(window_start)) FROM ({facts}) "
+        "WHERE contract_version IN ? GROUP BY contract_version",
+        [list(versions)],
+    )
+    return dict(used.fetchall())

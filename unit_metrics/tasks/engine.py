@@ -1,0 +1,65 @@
+"""Where tasks run: the interface of an engine, and the default engine, which uses threads of this process."""
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack
+from typing import Any, Final, Protocol, Self, TypeVar
+
+_MAX_THREADS: Final = 4  # each running task takes about 250 MB
+
+
+class Closable(Protocol):
+    """A result that holds a resource, such as a temporary file."""
+
+    def close(self) -> None: ...
+
+
+_Result = TypeVar("_Result")
+
+
+class Engine(Protocol):
+    """Runs a function on several inputs at the same time. The function, its inputs and its results must be picklable.
+
+    An engine may run a task twice, as when a machine fails. Both methods raise the error of the first task that fails.
+    """
+
+    def run(self, function: Callable[[Any], _Result], inputs: Sequence[object]) -> Iterator[_Result]:
+        """Yield the result for each input, in the order of the inputs."""
+
+    def keep(self, function: Callable[[Any], Closable], inputs: Sequence[object]) -> Iterator[object]:
+        """Like `run`, but leave each result where it was computed, until the engine is closed.
+
+        Yields a handle for each finished task. Pass a handle to `run` as an input, and the function gets the result.
+        """
+
+
+OpenEngine = Callable[[], AbstractContextManager[Engine]]
+"""Opens an engine for one read of the lake."""
+
+
+class LocalEngine:
+    """Runs tasks in threads, which work in parallel because DuckDB and NumPy release the GIL."""
+
+    def __init__(self) -> None:
+        self._pool = ThreadPoolExecutor(min(_usable_cores(), _MAX_THREADS), thread_name_prefix="readout")
+        self._kept = ExitStack()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._pool.shutdown(wait=False, cancel_futures=True)  # after Ctrl-C, nobody needs the running tasks
+        self._kept.close()
+
+    def run(self, function: Callable[[Any], _Result], inputs: Sequence[object]) -> Iterator[_Result]:
+        return map(function, inputs) if len(inputs) == 1 else self._pool.map(function, inputs)
+
+    def keep(self, function: Callable[[Any], Closable], inputs: Sequence[object]) -> Iterator[object]:
+        for result in self.run(function, inputs):
+            self._kept.callback(result.close)
+            yield result
+
+
+def _usable_cores() -> int:
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1

@@ -1,0 +1,144 @@
+"""Divides a snapshot of one flag into parts, and runs a function or a query on each part."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, Final, Self, TypeVar
+
+import duckdb
+
+from contracts.flags import Metric
+from sinks.snapshot import LakeSnapshot, group_partitions
+from unit_metrics.query.connection import closed_on_error, connect_to_snapshot, translated_errors
+from unit_metrics.query.session import configure_for_entries, share_threads
+from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
+from unit_metrics.tasks.progress import Progress, no_progress, report_each
+from unit_metrics.warehouse.views import add_tables
+
+_Result = TypeVar("_Result")
+
+ROWS_PER_PART: Final = 1_500_000
+"""Partitions are combined until they have this many rows, because opening a part takes as long as 100,000 rows."""
+
+_HAS_EARLIER_GENERATION: Final = """
+    SELECT 1 FROM events WHERE generation < $generation
+    UNION ALL SELECT 1 FROM unjoined WHERE generation < $generation
+    UNION ALL SELECT 1 FROM unit_events WHERE generation < $generation
+    LIMIT 1
+"""
+
+
+@dataclass(frozen=True)
+class LakePart:
+    """The files of some partitions in a snapshot. It names no credentials: each machine uses its own."""
+
+    location: str
+    snapshot: LakeSnapshot
+    checkpoints: Mapping[int, int] | None = None
+    """Facts that were published after these checkpoints are left out."""
+    new_metrics: Sequence[Metric] = ()
+    """The metrics of a flag file that the lake does not have yet. They may name further tables."""
+    connection: duckdb.DuckDBPyConnection | None = field(default=None, compare=False)
+    """An open connection to this part, which tasks in this process use instead of opening another."""
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"connection": None}
+
+    def open(self) -> duckdb.DuckDBPyConnection:
+        """Return a new connection with the lake's views. Close it after use."""
+        connection = connect_to_snapshot(self.location, self.snapshot, self.checkpoints)
+        with closed_on_error(connection, self.location):
+            add_tables(connection, self.location, [metric for metric in self.new_metrics if metric.table])
+        return connection
+
+
+PartTask = tuple[LakePart, Callable[[duckdb.DuckDBPyConnection], _Result]]
+"""A part, and the function to call with a connection to it."""
+
+
+@dataclass(frozen=True)
+class SnapshotReader:
+    """Reads one flag's snapshot in parts.
+
+    Kafka partitions records by unit ID, so a part has all events of its assigned units. If a result depends on rows of
+    several units, as for a customer with many users, read it from `undivided`.
+    """
+
+    engine: Engine
+    whole: LakePart
+    parts: Sequence[LakePart]
+    metadata: duckdb.DuckDBPyConnection
+    """A connection for the tables about manifests and flag files. It may lack the open events."""
+    progress: Progress = no_progress
+
+    @classmethod
+    @contextmanager
+    def open(cls, whole: LakePart, open_engine: OpenEngine, progress: Progress = no_progress) -> Iterator[Self]:
+        """Yield a reader of a snapshot. Raises the errors of `translate_query_error`, also for the block."""
+        snapshot = whole.snapshot
+        is_small = snapshot.rows < ROWS_PER_PART
+        opened = whole if is_small else replace(whole, snapshot=replace(snapshot, segments=()))
+
+        with open_engine() as engine, closing(opened.open()) as metadata, translated_errors(whole.location):
+            if is_small:  # all reads are single tasks, which can take turns on one connection
+                configure_for_entries(metadata)
+                whole = replace(whole, connection=metadata)
+                parts = [whole]
+            elif _units_may_have_moved(metadata, snapshot):
+                parts = [whole]
+            else:
+                parts = [replace(whole, snapshot=part) for part in group_partitions(snapshot, ROWS_PER_PART)]
+            yield cls(engine, whole, parts, metadata, progress)
+
+    @property
+    def undivided(self) -> Self:
+        """A reader of the same snapshot in a single part."""
+        return replace(self, parts=[self.whole])
+
+    def query(self, sql: str, parameters: Mapping[str, object] | None = None) -> list[tuple[Any, ...]]:
+        """Run a query on each part, and return the rows of all parts."""
+        return [row for rows in self.map(partial(_fetch_rows, sql, parameters)) for row in rows]
+
+    def map(self, function: Callable[[duckdb.DuckDBPyConnection], _Result], step: str = "") -> list[_Result]:
+        """Return the result of a function on a connection to each part. `step` is the name to show as progress."""
+        tasks = [(part, function) for part in self.parts]
+        return self._finish(self.engine.run(partial(_run_task, len(tasks)), tasks), step, len(tasks))
+
+    def keep(self, tasks: Sequence[PartTask[Closable]], step: str) -> list[object]:
+        """Run tasks, and return handles of their results; see `Engine.keep`."""
+        return self._finish(self.engine.keep(partial(_run_task, len(tasks)), tasks), step, len(tasks))
+
+    def _finish(self, results: Iterable[_Result], step: str, count: int) -> list[_Result]:
+        return [*report_each(results, count, self.progress, step)] if step else [*results]
+
+
+def _run_task(task_count: int, task: PartTask[_Result]) -> _Result:
+    """Call a task's function with a connection to its part. The `task_count` tasks share the machine's cores."""
+    part, function = task
+    with translated_errors(part.location):
+        if part.connection is not None and task_count == 1:
+            return function(part.connection)
+        with closing(part.open()) as connection:
+            share_threads(connection, task_count)
+            configure_for_entries(connection)
+            return function(connection)
+
+
+def _fetch_rows(
+    sql: str, parameters: Mapping[str, object] | None, connection: duckdb.DuckDBPyConnection
+) -> list[tuple[Any, ...]]:
+    rows: list[tuple[Any, ...]] = connection.execute(sql, parameters).fetchall()
+    return rows
+
+
+def _units_may_have_moved(connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot) -> bool:
+    """Return whether the snapshot has rows from before a change of the topics, when units had other partitions."""
+    if snapshot.generation == 1:
+        return False
+    inherited = [manifest.inherited for manifest in snapshot.manifests if manifest.inherited]
+    if any(
+        flag in inheritance.horizons for inheritance in inherited for flag in snapshot.versions_by_flag
+    ):  # old facts
+        return True
+    return bool(connection.execute(_HAS_EARLIER_GENERATION, {"generation": snapshot.generation}).fetchall())
