@@ -37,8 +37,8 @@ newest: venv ## install as a user would, without locks or a compiler, on the new
 	$(BIN)/uv pip install --quiet --system-certs --python build/newest --only-binary :all: "$$(echo build/newest/*.whl)[demo]"
 	build/newest/bin/evidence demo --events 2000 --home build/newest/demo
 
-guarantees: venv ## run the tests that docs/guarantees.md names
-	CI=true CHAOS_MINUTES=1 $(BIN)/pytest $(IN_PARALLEL) $$(sed -nE 's/.*\[`(\w+)`\]\(\.\.\/(.+)\).*/\2::\1/p' docs/guarantees.md)
+guarantees: venv ## run the tests that tests/README.md names
+	CI=true CHAOS_MINUTES=1 $(BIN)/pytest $(IN_PARALLEL) $$(sed -nE 's/.*\[`(\w+)`\]\((.+)\).*/tests\/\2::\1/p' tests/README.md)
 
 chaos: venv ## kill, hang and starve workers and brokers for CHAOS_MINUTES (60), by CHAOS_SEED; see tests/chaos/README.md
 	CHAOS_MINUTES=$(or $(CHAOS_MINUTES),60) $(BIN)/pytest tests/chaos

@@ -69,7 +69,7 @@ def check(
     as_of: AsOf = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Check flag files and source files. Exits 1 for errors; docs/flag-files.md explains each rule."""
+    """Check flag files and source files. Exits 1 for errors; docs/flag-fields.md explains each rule."""
     files, sources = _files_at(paths) if paths else _configured_files(load())
     findings, contracts = check_files(files, _parse_date(as_of))
     if sources:

@@ -1,4 +1,4 @@
-"""The rules of `evidence contracts check` for one flag file. `docs/flag-files.md` explains each rule."""
+"""The rules of `evidence contracts check` for one flag file. `docs/flag-fields.md` explains each rule."""
 
 import re
 from collections.abc import Iterator, Mapping

@@ -195,7 +195,7 @@ class MetricDefinition(_Block):
     )
     table: TablePath | None = Field(
         None,
-        description="In place of `event`: your own table, in Parquet or CSV files, such as "
+        description="In place of `event`: your own table, in Parquet, CSV, JSON Lines or Delta, such as "
         "`s3://warehouse/refunds/*.parquet`. A relative path starts at the lake's directory.",
     )
     columns: TableColumns | None = Field(None, description="The columns of the table. Required with `table`.")

@@ -2,7 +2,7 @@
 const { Kafka, Partitioners } = require("kafkajs");
 
 const producer = new Kafka({ brokers: ["localhost:9092"] }).producer({
-  createPartitioner: Partitioners.JavaCompatiblePartitioner,
+  createPartitioner: Partitioners.DefaultPartitioner,
 });
 
 async function publish(topic, event) {

@@ -34,10 +34,10 @@ def test_the_data_flow_diagram_names_existing_modules():
 
 
 def test_every_guarantee_names_existing_tests():
-    named = re.findall(r"\[`(\w+)`\]\(\.\./(.+)\)", (ROOT / "docs/guarantees.md").read_text())
+    named = re.findall(r"\[`(\w+)`\]\((.+)\)", (ROOT / "tests/README.md").read_text())
     assert len(named) > 20
     for name, file in named:
-        assert re.search(rf"^(def |class )?{name}\b", (ROOT / file).read_text(), re.MULTILINE), name
+        assert re.search(rf"^(def |class )?{name}\b", (ROOT / "tests" / file).read_text(), re.MULTILINE), name
 
 
 def test_tests_share_code_only_through_the_support_package():

@@ -54,7 +54,7 @@ def test_the_demo_prints_what_the_readme_shows(demo: tuple[Terminal, str]) -> No
 @pytest.mark.slow
 def test_the_readout_and_the_plan_match_the_manual(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    rehearse(terminal, exchanges("", docs("readout")))
+    rehearse(terminal, [*exchanges("", docs("readout")), *exchanges("How long a test takes", docs("planning"))])
 
 
 @pytest.mark.slow

@@ -29,6 +29,9 @@ PAGES: Final = (
     "client/README.md",
     "client-ts/README.md",
     "CONTRIBUTING.md",
+    "benchmarks/README.md",
+    "tests/README.md",
+    "tests/chaos/README.md",
     *(f"docs/{page.name}" for page in sorted((ROOT / "docs").glob("*.md"))),
 )
 
@@ -91,7 +94,7 @@ def test_the_client_example_publishes_valid_events(tmp_path: Path, settings_for:
 
 @pytest.mark.slow
 def test_commands_for_flag_files_print_what_is_shown(tmp_path: Path) -> None:
-    page = docs("flag-files")
+    page = docs("editing-flag-files")
     rehearse(Terminal(tmp_path), [each for chapter in ("Check", "Change") for each in exchanges(chapter, page)])
 
 
@@ -137,9 +140,11 @@ def test_the_index_names_every_page() -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """Return the anchors of the page's headings."""
-    headings = [line.lower() for line in re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)]
-    return {re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings}
+    """Return the anchors of the page's headings, and those that it sets itself."""
+    text = page.read_text()
+    headings = [line.lower() for line in re.findall(r"^#+ (.+)$", text, re.MULTILINE)]
+    explicit = re.findall(r'<a id="([\w-]+)">', text)
+    return {*explicit, *(re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings)}
 
 
 def test_files_named_in_the_readme_exist() -> None:

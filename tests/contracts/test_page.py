@@ -17,7 +17,7 @@ from contracts.flags import load_contract
 from tests.support.pages import docs
 from tests.support.pipeline.records import EXAMPLE
 
-PAGE: Final = docs("flag-files", "flag-fields")
+PAGE: Final = docs("flag-fields")
 
 BLOCKS: Final[dict[str, type[BaseModel]]] = {
     "flag": flag_files.Flag,
@@ -100,7 +100,7 @@ def test_every_rule_is_on_the_page() -> None:
 
 
 def test_the_documented_example_metrics_are_valid() -> None:
-    chapter = docs("flag-files").partition("## Metrics")[2].partition("## Exclusions")[0]
+    chapter = docs("defining-metrics")
     metrics = [yaml.safe_load(text) for text in re.findall(r"`(\{.+?\})`", chapter)]
     names = ("solved", "reopened", "slowest", "latency", "liked", "request_cost", "cost", "refunds", "by_customer")
     names += ("escalated", "returned", "cost_of_solved")

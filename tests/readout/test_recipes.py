@@ -138,9 +138,9 @@ def test_heavy_users_do_not_delay_the_cost_verdict_in_a_test_on_users(tmp_path):
 
 
 def test_the_documented_metrics_read_the_events_that_the_client_publishes(tmp_path):
-    table = re.findall(r"\| (.*) \| `(\{event.*\})`", (ROOT / "docs" / "flag-files.md").read_text())
+    table = re.findall(r"\| (.*) \| `(\{event.*\})`", (ROOT / "docs" / "defining-metrics.md").read_text())
     of_requests = [text for title, text in table if re.search("answer|cost|return", title)]
-    metrics = {f"m{number}": read_yaml(text, "flag-files.md").content for number, text in enumerate(of_requests)}
+    metrics = {f"m{number}": read_yaml(text, "defining-metrics.md").content for number, text in enumerate(of_requests)}
     play = Play(tmp_path, metrics=metrics, primaryMetric="m0", guardrailMetrics=[])
     service = Service(play, "A test on users")
     assignments = [*service.assignments(20)]

@@ -60,7 +60,7 @@ def test_an_unreadable_table_does_not_affect_other_metrics(tmp_path):
 def test_the_documented_example_table_is_read_from_a_bucket(tmp_path, s3, bucket_lake):
     """A customer is a plan here, of which there are two. Only `**` crosses a `/` in a pattern."""
     bucket, _, _ = bucket_lake.rpartition("/")
-    (example,) = (block for block in blocks("Metrics", "yaml", docs("flag-files")) if "s3://warehouse" in block.text)
+    (example,) = (block for block in blocks("", "yaml", docs("defining-metrics")) if "s3://warehouse" in block.text)
     text = example.text.replace("s3://warehouse", bucket).replace("customer_id", "plan")
     refunds = json.dumps(yaml.safe_load(text)["metrics"]["refunds"])
     lake = written(tmp_path / "lake", experiment(100), flag(refunds=refunds))

@@ -17,7 +17,7 @@ def as_number(text):
 
 
 def test_every_threshold_is_documented():
-    rows = re.findall(r"^\| `([A-Z_]+)` \| (.+?) \|", (ROOT / "docs" / "readout.md").read_text(), re.MULTILINE)
+    rows = re.findall(r"^\| `([A-Z_]+)` \| (.+?) \|", (ROOT / "docs" / "readout-details.md").read_text(), re.MULTILINE)
     assert {name: value for name, value in vars(thresholds).items() if name.isupper()} == {
         name: as_number(text) for name, text in rows
     }

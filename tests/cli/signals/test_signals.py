@@ -19,8 +19,7 @@ from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.storage import LocalStorage
-from tests.support import ROOT
-from tests.support.pages import Terminal, exchanges, rehearse
+from tests.support.pages import Terminal, docs, exchanges, rehearse
 from tests.support.readout import lakes as experiments
 from tests.support.signals.example import SIGNAL
 from tests.support.signals.incidents import BEGIN, CONTRACT, DETECTORS, HARM, MINUTE, Json, history, replayed, written
@@ -28,7 +27,7 @@ from tests.support.web_server import overview
 from unit_metrics.views import connect
 
 DAY: Final = 1_440 * MINUTE
-PAGE: Final = (ROOT / "docs" / "signals.md").read_text()
+PAGE: Final = docs("operating", "planning")
 
 
 @pytest.mark.slow

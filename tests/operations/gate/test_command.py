@@ -44,7 +44,7 @@ def gate(tmp_path, monkeypatch, capsys):
 
 @pytest.mark.slow
 def test_the_release_guide_runs(tmp_path):
-    rehearse(Terminal(tmp_path), exchanges("The offline gate", docs("releasing")))
+    rehearse(Terminal(tmp_path), exchanges("", docs("offline-gate")))
 
 
 def test_all_formats_give_the_same_result(gate, tmp_path):

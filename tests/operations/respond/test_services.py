@@ -21,7 +21,7 @@ AFTER = "2999-01-01T00:00:00Z"
 @pytest.mark.parametrize("name", SERVICE_NAMES)
 def test_each_service_has_a_double_of_its_api_and_a_row_in_the_manual(name):
     assert name in {*DOUBLES, "flagd", "webhook"}  # these two have no vendor's API
-    manual = Path(__file__).parents[3] / "docs" / "rolling-back.md"
+    manual = Path(__file__).parents[3] / "docs" / "flag-services.md"
     assert f"\n| `{name}` |" in manual.read_text(encoding="utf-8")
 
 

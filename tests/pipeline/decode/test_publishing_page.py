@@ -44,13 +44,13 @@ def test_the_records_in_envelopes_are_valid(sample: str) -> None:
 
 
 def test_every_field_is_in_a_table() -> None:
-    listed = set(
-        re.findall(r"`(\w+)`", "\n".join(re.findall(r"^\| (`.*?) \| (?:required|optional)", PAGE, re.MULTILINE)))
-    )
+    names = re.findall(r"^\| (`.*?) \| (?:required|recommended|optional)", PAGE, re.MULTILINE)
+    listed = set(re.findall(r"`(\w+)`", "\n".join(names)))
     assert listed == {str(info.alias) for model in MODELS.values() for info in model.model_fields.values()}
 
 
 def test_required_fields_are_marked() -> None:
-    required = re.findall(r"^\| (`.*?) \| required \|", PAGE, re.MULTILINE)
+    """The schema also requires a recommended field, but workers accept an event without it."""
+    required = re.findall(r"^\| (`.*?) \| (?:required|recommended) \|", PAGE, re.MULTILINE)
     fields = [info for model in MODELS.values() for info in model.model_fields.values() if info.is_required()]
     assert set(re.findall(r"`(\w+)`", "\n".join(required))) == {str(info.alias) for info in fields}

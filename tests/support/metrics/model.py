@@ -41,7 +41,7 @@ class Reader(NamedTuple):
 
 
 def read_table():
-    page = (ROOT / "docs" / "signals.md").read_text()
+    page = (ROOT / "docs" / "detection.md").read_text()
     lines = page.partition("## What counts")[2].partition("\n## ")[0].splitlines()
     rows = [line.strip("| ").split(" | ") for line in lines if line.startswith("| ")]
     return [
