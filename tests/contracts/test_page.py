@@ -50,7 +50,7 @@ def section(block: str) -> str:
     """Return the heading, the first sentence and the table that the page should have for a block."""
     model = BLOCKS[block]
     return "\n".join(
-        [f"### {block}", "", str(model.__doc__), "", *table(model, tuple(block.split(":", maxsplit=1)[0].split(".")))]
+        [f"## {block}", "", str(model.__doc__), "", *table(model, tuple(block.split(":", maxsplit=1)[0].split(".")))]
     )
 
 
