@@ -6,8 +6,10 @@ services write the same value as `5` or `"5"`, and as `true`, `1` or `"yes"`. Em
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import date
 from decimal import Decimal
 from typing import Annotated, Any, Final, Self
+from uuid import UUID
 
 from pydantic import AfterValidator, WithJsonSchema
 
@@ -70,6 +72,11 @@ class Condition:
         return [number for number in map(_read_number, self.texts) if number is not None]
 
     @property
+    def passing_texts(self) -> tuple[str, ...]:
+        """Texts that certainly meet the condition. Looking one up is faster than `matches`."""
+        return () if self.is_negated else self.texts
+
+    @property
     def needs_field(self) -> bool:
         """Whether the condition uses neither `null` nor `not`, and so assumes that events have the field."""
         return not (self.has_null or self.is_negated)
@@ -79,13 +86,14 @@ class Condition:
 
         An object or a list is not null, but equals no listed value.
         """
-        if isinstance(value, Decimal):
-            value = _read_number(str(value))
-
         if value is None or value == "":
             is_listed = self.has_null
         elif isinstance(value, str):
             is_listed = value in self.texts or (bool(self.numbers) and _read_number(value) in self.numbers)
+        elif isinstance(value, Decimal):
+            return self.matches(_read_number(str(value)))
+        elif isinstance(value, UUID | date):
+            return self.matches(value.isoformat() if isinstance(value, date) else str(value))
         else:
             is_listed = value in self.numbers or value in self.quoted_numbers
         return is_listed != self.is_negated

@@ -7,9 +7,7 @@ Error messages and counts name fields and paths, but never include a value.
 import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import date
 from typing import Any, Final, NamedTuple
-from uuid import UUID
 
 from contracts.columns import Kind
 from contracts.conditions import Condition
@@ -42,6 +40,10 @@ from contracts.wire_forms import as_number
 
 _MAX_ID_LENGTH: Final = 256
 _MAX_NAME_LENGTH: Final = 100  # in a dead letter
+
+_Selector = Callable[[Fields], Sequence[tuple[str, Fields]]]
+"""Returns the wanted elements of a record, each with its suffix for the record's ID. Without lists, the only element is
+the record itself."""
 
 
 class MappedEvent(NamedTuple):
@@ -111,7 +113,7 @@ class SourceMapping:
     def __init__(self, entries: Iterable[EventEntry]) -> None:
         self.absent = Counter[tuple[MappedField, Absence]]()
         """How often each field was left out, and why. The caller may clear it."""
-        self.entries = [CompiledEntry(number, entry, self.absent) for number, entry in enumerate(entries)]
+        self.entries = [_compile_entry(number, entry, self.absent) for number, entry in enumerate(entries)]
 
     @property
     def possible_events(self) -> tuple[LostEvent, ...]:
@@ -130,23 +132,20 @@ class SourceMapping:
         lost: tuple[LostEvent, ...] = ()
         repeats: dict[object, int] = {}
         for entry in self.entries:
-            for index, element in enumerate(entry.elements(record)):
-                is_match = entry.matches(element)
-                if not is_match and not entry.is_change(element):
-                    continue
-                event, fault = entry.build(element, f"{record_id}*{index}" if index else record_id, is_match=is_match)
+            for id_suffix, element in entry.select(record):
+                event, fault = entry.build(element, record_id + id_suffix)
                 if fault:
                     problem = problem or fault
                     lost += (event.as_lost(),)
                     continue
 
-                if "timestamp" not in event.fields:
-                    event.fields["timestamp"] = to_datetime(record_time)
-                if entry.has_changes:
-                    event.fields.update({VERSION_MARKER: record_time, SEQUENCE_MARKER: sequence})
-                    event.fields.update(entry.table_markers(element, topic))
+                fields = event.fields
+                if "timestamp" not in fields:
+                    fields["timestamp"] = to_datetime(record_time)
+                if isinstance(entry, CompiledChanges):
+                    fields.update(entry.markers(element, record_time, sequence, topic))
                 else:
-                    event.fields["eventId"] = _make_event_id(event, repeats)
+                    fields["eventId"] = _make_event_id(event, repeats)
                 events.append(event)
         return MappedRecord(events, problem, lost)
 
@@ -154,13 +153,11 @@ class SourceMapping:
         """Return the deletions for a tombstone (a record without a value): the rows whose ID is in its key."""
         events = []
         for entry in self.entries:
-            if entry.is_change(tombstone):
-                event, fault = entry.build(tombstone, "", is_match=False)
+            if isinstance(entry, CompiledChanges) and entry.is_of_table(tombstone):
+                event, fault = entry.build_deletion(tombstone)
                 if not fault:
-                    event.fields.update(
-                        {"timestamp": to_datetime(record_time), VERSION_MARKER: record_time, SEQUENCE_MARKER: sequence}
-                    )
-                    event.fields.update(entry.table_markers(tombstone, topic))
+                    event.fields["timestamp"] = to_datetime(record_time)
+                    event.fields.update(entry.markers(tombstone, record_time, sequence, topic))
                     events.append(event)
         return events
 
@@ -169,84 +166,58 @@ class CompiledEntry:
     """One item of a source file's `events` list, compiled to functions that build the event from a record."""
 
     def __init__(self, number: int, entry: EventEntry, absent: Counter[tuple[MappedField, Absence]]) -> None:
-        changes = entry.changes or Changes.model_validate({})
+        self.number = number
         self.kind = entry.kind
-        self.has_changes = entry.changes is not None
         self.elements = make_expander(entry.lists)
         """Expands a record into one record per list element, for paths with `*` such as `items.*.price`."""
-        self._number = number
+        self.matches = _predicate(entry.where)
+        self.select = _selector(entry.lists, self.matches)
         self._absent = absent
-        self._required = REQUIRED_FIELDS[entry.kind] + (("eventId",) if self.has_changes else ())
-        self._is_wanted = _predicate(entry.where)
-        self._is_of_table = _predicate(changes.of)
-        self._is_deleted = _predicate(changes.deleted_when) if changes.deleted_when else lambda _: False
+        self._required = REQUIRED_FIELDS[entry.kind] + (("eventId",) if entry.changes is not None else ())
         self._constants = {
             name: as_text(value) if name in IDENTIFIER_FIELDS else value for name, value in entry.set.items()
         }
-        self._fields = [_compile(number, name, origin) for name, origin in entry.fields.items()]
-        self._nested = [name for name in {**entry.set, **entry.fields} if name.startswith(MAP_PREFIXES[entry.kind])]
-
-        self._table = TableIdentity(entry) if self.has_changes and not changes.shared_ids else None
-        self._conditions = [
-            (_predicate({path: wanted}), PlaceholderCheck([path])) for path, wanted in entry.where.items()
-        ]
-        self._placeholders = [check for _, check in self._conditions]
-        self._placeholders += [PlaceholderCheck(paths_of(origin)) for origin in entry.fields.values()]
+        self._fields = [_compile_field(number, name, origin) for name, origin in entry.fields.items()]
+        nested = [name for name in {**entry.set, **entry.fields} if name.startswith(MAP_PREFIXES[entry.kind])]
+        self._nested = [(name, *name.split(".", 1)) for name in nested]
 
         fixed = {name: value for name, value in self._constants.items() if name not in entry.fields}
         self.possible_event = MappedEvent(entry.kind, fixed).as_lost()
 
-    def matches(self, record: Fields) -> bool:
-        if not self.has_changes:
-            return self._is_wanted(record)
-        if self._is_deleted(record) or not self._is_of_table(record):
-            return False
-        # Change data capture may omit an unchanged column. Treat a condition on such a column as met, because a row
-        # that fails a condition counts as deleted.
-        return all(holds(record) or check.is_omitted(record) for holds, check in self._conditions)
-
-    def table_markers(self, record: Fields, topic: str) -> dict[str, int]:
-        return self._table.markers(record, topic) if self._table else {}
-
-    def is_change(self, record: Fields) -> bool:
-        return self.has_changes and self._is_of_table(record)
-
-    def build(self, record: Fields, record_id: str, *, is_match: bool) -> tuple[MappedEvent, str | None]:
-        """Build the event of a record.
-
-        Also return a problem if the event is incomplete. In change data capture, a row that is deleted or fails the
-        `where` filter (`is_match` is false) gives a deletion event.
-        """
+    def build(self, record: Fields, record_id: str) -> tuple[MappedEvent, str | None]:
+        """Build the event of a selected record. Also return a problem if the event is incomplete."""
         fields, absences, fault = self._read(record)
-        if not is_match:
-            if "timestamp" in fields and to_microseconds(fields["timestamp"]) < MIN_TIME:
-                del fields["timestamp"]  # the change record of a deleted row has 1970 as a placeholder time
-            identity: Fields = {
-                name: fields[name] for name in ("event", "eventId", "unitId", "timestamp") if name in fields
-            }
-            deletion = MappedEvent(self.kind, {"unitId": DELETED_MARKER, **identity, DELETED_MARKER: True})
-            return deletion, self._explain_missing_field(["eventId"], fields, absences)
+        unreadable = []
+        for field, why in absences:
+            self._absent[field, why] += 1
+            if why != "no_value":
+                unreadable.append((field, why))
 
-        for absence in absences:
-            self._absent[absence] += 1
         required = self._required
         if ("flagKey" in fields or "experimentKey" in fields) != ("variation" in fields):
             required += ("variation", "flagKey")
-        fault = self._explain_placeholder(record) or fault or self._explain_missing_field(required, fields, absences)
+        fault = fault or self._explain_missing_field(required, fields, absences)
 
         given_id = fields.setdefault("eventId", record_id)
-        for name in self._nested:
+        for name, parent, key in self._nested:
             if name in fields:
-                parent, _, key = name.partition(".")
                 fields.setdefault(parent, {})[key] = as_text(fields.pop(name))
-        unreadable = [(field, why) for field, why in absences if why != "no_value"]
         return MappedEvent(self.kind, fields, given_id, unreadable), fault
+
+    def build_deletion(self, record: Fields) -> tuple[MappedEvent, str | None]:
+        """Build the event that deletes the record's earlier event. Also return a problem if it has no ID."""
+        fields, absences, _ = self._read(record)
+        if "timestamp" in fields and to_microseconds(fields["timestamp"]) < MIN_TIME:
+            del fields["timestamp"]  # the change record of a deleted row has 1970 as a placeholder time
+        identity = {name: fields[name] for name in ("event", "eventId", "unitId", "timestamp") if name in fields}
+        deletion = MappedEvent(self.kind, {"unitId": DELETED_MARKER, **identity, DELETED_MARKER: True})
+        return deletion, self._explain_missing_field(["eventId"], fields, absences)
 
     def _read(self, record: Fields) -> tuple[dict[str, Any], list[tuple[MappedField, Absence]], str | None]:
         fields: dict[str, Any] = self._constants.copy()
         absences: list[tuple[MappedField, Absence]] = []
         fault = None
-        for find, convert, field in self._fields:
+        for name, find, convert, field in self._fields:
             value = find(record)
             try:
                 if value is None:
@@ -254,17 +225,10 @@ class CompiledEntry:
                 elif type(value := convert(value)) is AbsentValue:
                     absences.append((field, value.why))
                 else:
-                    fields[field.name] = value
+                    fields[name] = value
             except IncompleteRecord as incomplete:
                 fault = str(incomplete)
         return fields, absences, fault
-
-    def _explain_placeholder(self, record: Fields) -> str | None:
-        for check in self._placeholders if self.has_changes else ():
-            if check.is_omitted(record):
-                problem = f"events.{self._number}: Debezium left out the unchanged column of {check.paths}"
-                return f"{problem}; set the table's REPLICA IDENTITY to FULL"
-        return None
 
     def _explain_missing_field(
         self, required: Iterable[str], fields: Fields, absences: Sequence[tuple[MappedField, Absence]]
@@ -272,8 +236,54 @@ class CompiledEntry:
         for name in required:
             if name not in fields:
                 causes = [f": {field.paths} {ABSENCES[why]}" for field, why in absences if field.name == name]
-                return f"events.{self._number} has no {name}{''.join(causes)}"
+                return f"events.{self.number} has no {name}{''.join(causes)}"
         return None
+
+
+class CompiledChanges:
+    """An entry with `changes`, for change data capture. Each change of a row replaces the row's earlier event.
+
+    A row that is deleted, or that fails the `where` filter, gives a deletion event.
+    """
+
+    def __init__(self, plain: CompiledEntry, entry: EventEntry, changes: Changes) -> None:
+        self.elements = plain.elements
+        self.possible_event = plain.possible_event
+        self.build_deletion = plain.build_deletion
+        self.is_of_table = _predicate(changes.of)
+        self.select = _selector(entry.lists, self.is_of_table)
+        self._plain = plain
+        self._is_deleted = _predicate(changes.deleted_when) if changes.deleted_when else lambda _: False
+        self._table = None if changes.shared_ids else TableIdentity(entry)
+        self._conditions = [
+            (_predicate({path: wanted}), PlaceholderCheck([path])) for path, wanted in entry.where.items()
+        ]
+        self._placeholders = [check for _, check in self._conditions]
+        self._placeholders += [PlaceholderCheck(paths_of(origin)) for origin in entry.fields.values()]
+
+    def matches(self, record: Fields) -> bool:
+        if self._is_deleted(record) or not self.is_of_table(record):
+            return False
+        # Change data capture may omit an unchanged column. Treat a condition on such a column as met, because a row
+        # that fails a condition counts as deleted.
+        return all(holds(record) or check.is_omitted(record) for holds, check in self._conditions)
+
+    def build(self, record: Fields, record_id: str) -> tuple[MappedEvent, str | None]:
+        """Build the event or the deletion of a changed row. Also return a problem if it is incomplete."""
+        if not self.matches(record):
+            return self.build_deletion(record)
+
+        event, fault = self._plain.build(record, record_id)
+        for check in self._placeholders:
+            if check.is_omitted(record):
+                problem = f"events.{self._plain.number}: Debezium left out the unchanged column of {check.paths}"
+                return event, f"{problem}; set the table's REPLICA IDENTITY to FULL"
+        return event, fault
+
+    def markers(self, record: Fields, record_time: int, sequence: int, topic: str) -> dict[str, int]:
+        """Return the fields that order the changes of a row, and that tell its table from others."""
+        table_markers = self._table.markers(record, topic) if self._table else {}
+        return {VERSION_MARKER: record_time, SEQUENCE_MARKER: sequence, **table_markers}
 
 
 def mark_unreadable(event: MappedEvent) -> str | None:
@@ -285,10 +295,11 @@ def mark_unreadable(event: MappedEvent) -> str | None:
     if event.kind != "outcome":
         return None
     fields = event.fields
-    names = [name for name in fields if name not in EVENT_FIELDS["outcome"] and type(as_number(fields[name])) is str]
+    standard_fields = EVENT_FIELDS["outcome"]
+    names = [name for name in fields if name not in standard_fields and type(as_number(fields[name])) is str]
     fault = None
     for mapped, why in event.unreadable:
-        if mapped.name in EVENT_FIELDS["outcome"] or mapped.name.startswith(ATTRIBUTE_PREFIX):
+        if mapped.name in standard_fields or mapped.name.startswith(ATTRIBUTE_PREFIX):
             continue
         if why == "wrong_type":
             fault = mapped.describe(why)
@@ -307,16 +318,16 @@ def _make_event_id(event: MappedEvent, repeats: dict[object, int]) -> str:
 
     The join identifies a flag's outcomes and guardrails by their ID alone, so their ID includes the event's name.
     """
-    event_id = event.given_id
+    kind, fields, event_id, _ = event
     flag = event.flag
-    name = None if event.kind == "exposure" else event.name
+    name = None if kind == "exposure" else event.name
     if flag and name:
         event_id += f"#{name}"
 
-    key = (event.kind, flag, name, event.fields["unitId"], event_id)
-    repeats[key] = repeats.get(key, 0) + 1
-    if repeats[key] > 1:
-        event_id += f"#{repeats[key]}"
+    key = (kind, flag, name, fields["unitId"], event_id)
+    repeats[key] = count = repeats.get(key, 0) + 1
+    if count > 1:
+        event_id += f"#{count}"
     if len(event_id) > _MAX_ID_LENGTH:
         return hashlib.sha256(event_id.encode(errors="replace")).hexdigest()
     return event_id
@@ -327,18 +338,36 @@ def _printable_name(name: object) -> str | None:
 
 
 def _predicate(where: Mapping[str, object]) -> Callable[[Fields], bool]:
-    conditions = [(make_finder([path]), Condition.of(path, wanted)) for path, wanted in where.items()]
+    conditions = [Condition.of(path, wanted) for path, wanted in where.items()]
+    checks = [(make_finder([condition.field]), condition.passing_texts, condition.matches) for condition in conditions]
 
     def holds(record: Fields) -> bool:
-        for find, condition in conditions:
+        for find, passing_texts, matches in checks:
             value = find(record)
-            if not condition.matches(as_text(value) if isinstance(value, (UUID, date)) else value):
+            if value not in passing_texts and not matches(value):
                 return False
         return True
 
     return holds
 
 
-def _compile(number: int, name: str, origin: FieldOrigin) -> tuple[Finder, Converter, MappedField]:
+def _selector(lists: Sequence[str], is_wanted: Callable[[Fields], bool]) -> _Selector:
+    if not lists:
+        return lambda record: (("", record),) if is_wanted(record) else ()
+
+    expand = make_expander(lists)
+    return lambda record: [
+        (f"*{index}" if index else "", element) for index, element in enumerate(expand(record)) if is_wanted(element)
+    ]
+
+
+def _compile_entry(
+    number: int, entry: EventEntry, absent: Counter[tuple[MappedField, Absence]]
+) -> CompiledEntry | CompiledChanges:
+    plain = CompiledEntry(number, entry, absent)
+    return plain if entry.changes is None else CompiledChanges(plain, entry, entry.changes)
+
+
+def _compile_field(number: int, name: str, origin: FieldOrigin) -> tuple[str, Finder, Converter, MappedField]:
     paths = paths_of(origin)
-    return make_finder(paths), make_converter(name, origin), MappedField(number, name, " or ".join(paths))
+    return name, make_finder(paths), make_converter(name, origin), MappedField(number, name, " or ".join(paths))

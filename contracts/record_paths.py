@@ -40,15 +40,14 @@ _TYPES: Final = (
 
 def make_finder(paths: Sequence[str]) -> Finder:
     """Return a function that returns the first value at these paths in a record, or None."""
-    finders = [*map(_path_finder, paths)]
-    if len(finders) == 1:
-        return finders[0]
+    if len(paths) == 1:
+        return _path_finder(paths[0])
 
-    unset_finders = [_path_finder(path + UNSET_SUFFIX) for path in paths]
+    finders = [(_path_finder(path), _path_finder(path + UNSET_SUFFIX)) for path in paths]
 
     def find_first(record: Fields) -> Any:  # noqa: ANN401 - whatever a record holds
         default = None
-        for find, is_unset in zip(finders, unset_finders, strict=True):
+        for find, is_unset in finders:
             value = find(record)
             if value is None:
                 continue

@@ -101,7 +101,7 @@ class RelayPublisher:
                 corrections.note_complete(record_id(message))
 
         for event in mapped.events:
-            if fault := self.publish(event, record_id(message)):
+            if fault := self.publish(event, record_id(message) if event.kind == "outcome" else None):
                 problem = fault
                 lost.append(event.as_lost())
             else:
@@ -116,16 +116,20 @@ class RelayPublisher:
             tally.skipped += 1
         return mapped
 
-    def publish(self, event: MappedEvent, source: str) -> str | None:
-        """Queue an event, or return why that is not possible. `source` is the ID of its source record."""
+    def publish(self, event: MappedEvent, source: str | None) -> str | None:
+        """Queue an event, or return why that is not possible.
+
+        `source` is the ID of an outcome's source record. A retry finds the outcomes that it must delete by this ID.
+        """
+        kind, fields, _, _ = event
         try:
-            value = encode_event(event.fields)
+            value = encode_event(fields)
         except ValueError:
             return "a mapped text is not valid Unicode"
         if len(value) > self._max_event_bytes:
             return f"an event has more than {self._max_event_bytes:,} bytes; map fewer fields"
-        headers = {SOURCE_HEADER: source} if event.kind == "outcome" else None
-        self._produce(self._topics[event.kind], value, event.fields["unitId"], headers)
+        headers = {SOURCE_HEADER: source} if source else None
+        self._produce(self._topics[kind], value, fields["unitId"], headers)
         return None
 
     def refuse(self, letter: RelayLetter) -> None:

@@ -44,18 +44,20 @@ class RelaySource:
 
         An unreadable record gives a result with a problem. Only RegistryUnavailable is raised.
         """
-        _, timestamp_ms = message.timestamp()
-        position = (timestamp_ms * 1000, message.offset(), message.topic())
+        record_time = message.timestamp()[1] * 1000
+        offset = message.offset()
+        topic = message.topic()
         try:
             if message.value() is None:
-                return MappedRecord(self.mapping.deletions(self._with_envelope({}, message), *position), None)
+                tombstone = self._with_envelope({}, message)
+                return MappedRecord(self.mapping.deletions(tombstone, record_time, offset, topic), None)
             records = self.records(message)
             if len(records) == 1:
-                return self.mapping.apply(records[0], record_id(message), *position)
+                return self.mapping.apply(records[0], record_id(message), record_time, offset, topic)
 
             mapped = _NOTHING
             for index, record in enumerate(records):
-                part = self.mapping.apply(record, f"{record_id(message)}.{index}", *position)
+                part = self.mapping.apply(record, f"{record_id(message)}.{index}", record_time, offset, topic)
                 mapped = MappedRecord(
                     mapped.events + part.events, mapped.problem or part.problem, mapped.lost + part.lost
                 )
