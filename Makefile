@@ -73,7 +73,7 @@ broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
 
 lock: venv ## regenerate the locks from pyproject.toml
 	$(COMPILE) --upgrade --all-extras pyproject.toml client/pyproject.toml --output-file requirements-dev.txt
-	$(COMPILE) --constraint requirements-dev.txt --extra cloud --extra delta --extra msk --extra notify --extra readout --extra registry pyproject.toml --output-file requirements.txt
+	$(COMPILE) --constraint requirements-dev.txt --extra cloud --extra dask --extra delta --extra msk --extra notify --extra readout --extra registry pyproject.toml --output-file requirements.txt
 	printf 'hatchling\nuv\n' | $(COMPILE) --constraint requirements-dev.txt - --output-file requirements-build.txt
 
 release: venv ## record the public interface and a lake, which later versions must keep supporting

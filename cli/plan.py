@@ -74,12 +74,13 @@ def _load_flag(flag: str) -> "tuple[Contract, PlanningInputs]":
     """Return the flag's contract, from its file or else from the lake, and the test's statistics so far."""
     from readout.decide.plan import PlanningInputs, planning_inputs  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415 - loads DuckDB
+    from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     settings = load()
     files = load_contracts(settings.flags) if settings.flags.exists() else ()
     contract = next((contract for contract in files if contract.flag_key == flag), None)
     try:
-        observed = observe(settings.lake, flag, datetime.now(UTC))
+        observed = observe(settings.lake, flag, datetime.now(UTC), open_engine=engine_for(settings.dask_scheduler))
     except (LakeError, UnknownFlag) as error:
         if not isinstance(error, UnknownFlag) and not isinstance(error.__cause__, FileNotFoundError):
             raise

@@ -61,13 +61,17 @@ def _read_lake(flag: str, experiment: str | None) -> "ObservedRelease":
     from operations.local_flag import local_flag_file  # noqa: PLC0415
     from pipeline.runtime.allocator import retain_freed_memory  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415
+    from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     retain_freed_memory()
     settings = load()
     local = local_flag_file(settings.flags, settings.lake, flag)
+    engine = engine_for(settings.dask_scheduler)
     with delayed_progress() as progress:
         now = datetime.now(UTC)
-        observed = observe(settings.lake, flag, now, experiment=experiment, newer=local.newer, progress=progress)
+        observed = observe(
+            settings.lake, flag, now, experiment=experiment, newer=local.newer, open_engine=engine, progress=progress
+        )
     return replace(observed, notes=[local.note, *observed.notes]) if local.note else observed
 
 

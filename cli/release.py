@@ -31,6 +31,7 @@ from readout.release_result import ReleaseProgress
 from readout.result import BaseReadout
 from readout.show import release_words as words
 from sinks.storage import open_storage
+from unit_metrics.tasks.choice import engine_for
 
 release_app = typer.Typer(
     name="release",
@@ -173,10 +174,12 @@ def _desk(flag: str) -> ReleaseDesk:
 
 def _read(desk: ReleaseDesk) -> tuple[PlannedFlag, BaseReadout, ReleaseProgress]:
     """Return the release, and its readout under the flag file that workers use."""
+    settings = load()
+    engine = engine_for(settings.dask_scheduler)
     while True:
         planned = desk.read()
         with delayed_progress() as progress:
-            readout = compute(observe(load().lake, desk.flag_key, _now(), progress=progress))
+            readout = compute(observe(settings.lake, desk.flag_key, _now(), open_engine=engine, progress=progress))
         release = readout.release
         if release and release.version == planned.file.version and planned.history.has_same_outcomes(release.steps):
             return planned, readout, release

@@ -35,10 +35,11 @@ def unit(
 ) -> None:
     """Show all records of a unit, how each was processed, and whether the unit counts in the readout."""
     from readout.observe.unit.path import read_unit_path  # noqa: PLC0415 - loads DuckDB
+    from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     settings = load()
     with delayed_progress() as progress:
-        path = read_unit_path(settings.lake, decode_argument(unit_id), progress)
+        path = read_unit_path(settings.lake, decode_argument(unit_id), progress, engine_for(settings.dask_scheduler))
     if as_json:
         print_result(msgspec.json.encode(path).decode())
         return

@@ -7,6 +7,14 @@ from contracts.text import shorten
 class EvidenceError(Exception):
     """The root of all errors that this software reports."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickle the message and the fields. By default, unpickling passes the message to a subclass's `__init__`."""
+        return _restore_error, (type(self), self.args), vars(self)
+
+
+def _restore_error(error_type: type[EvidenceError], args: tuple[object, ...]) -> EvidenceError:
+    return error_type.__new__(error_type, *args)
+
 
 class ContractError(EvidenceError):
     """A flag file or a source file is invalid.
@@ -75,12 +83,16 @@ class TemporaryFilesFailed(StorageUnavailable):
         super().__init__(f"cannot write temporary files: {why}; free disk space, or set TMPDIR to a larger disk")
 
 
+class ClusterUnavailable(StorageUnavailable):
+    """The Dask cluster that reads the lake cannot be reached, or has no workers. This counts as a storage outage."""
+
+
 class RegistryUnavailable(EvidenceError):
     """The schema registry cannot be reached, or refuses this user."""
 
 
 class OutOfMemory(EvidenceError):
-    """A unit has more events than fit into memory."""
+    """A unit or a task has more events than fit into memory."""
 
 
 class KafkaError(EvidenceError):

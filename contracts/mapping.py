@@ -209,7 +209,9 @@ class CompiledEntry:
         fields, absences, _ = self._read(record)
         if "timestamp" in fields and to_microseconds(fields["timestamp"]) < MIN_TIME:
             del fields["timestamp"]  # the change record of a deleted row has 1970 as a placeholder time
-        identity = {name: fields[name] for name in ("event", "eventId", "unitId", "timestamp") if name in fields}
+        identity: Fields = {
+            name: fields[name] for name in ("event", "eventId", "unitId", "timestamp") if name in fields
+        }
         deletion = MappedEvent(self.kind, {"unitId": DELETED_MARKER, **identity, DELETED_MARKER: True})
         return deletion, self._explain_missing_field(["eventId"], fields, absences)
 

@@ -20,8 +20,8 @@ from pipeline.runtime.settings import PREFIX, describe_settings
 from tests.support.installation import pins
 
 LOCKS = {
-    "requirements.txt": (),
-    "requirements-dev.txt": ("build", "demo", "dev"),
+    "requirements.txt": ("dask",),
+    "requirements-dev.txt": ("build", "dask", "demo", "dev"),
     "requirements-build.txt": None,
 }
 

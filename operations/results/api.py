@@ -14,6 +14,7 @@ from rich.console import Console
 
 from contracts.errors import EvidenceError
 from operations.results.tables import flag_keys, metrics_table
+from pipeline.runtime.settings import load_dask_scheduler
 from readout import result
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
@@ -25,6 +26,8 @@ from sinks.storage import is_bucket, location_of, open_storage
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.view import comparison_schema, read_comparison_rows
 from unit_metrics.query.read_only import check_read_only, lock_settings
+from unit_metrics.tasks.choice import engine_for
+from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import read_in_tasks, read_with_retries
 
@@ -76,8 +79,9 @@ class Lake:
     All methods raise `EvidenceError`, such as for an unknown flag.
     """
 
-    def __init__(self, location: str) -> None:
+    def __init__(self, location: str, open_engine: OpenEngine = LocalEngine) -> None:
         self._location = location
+        self._open_engine = open_engine
 
     @property
     def flags(self) -> list[str]:
@@ -86,7 +90,9 @@ class Lake:
 
     def readout(self, flag: str, *, experiment: str | None = None) -> Readout:
         """Return the readout of a flag's newest experiment, or of the experiment with the given key."""
-        return Readout(readout(observe(self._location, flag, datetime.now(UTC), experiment=experiment)))
+        now = datetime.now(UTC)
+        observed = observe(self._location, flag, now, experiment=experiment, open_engine=self._open_engine)
+        return Readout(readout(observed))
 
     def units(self, flag: str, *, experiment: str | None = None) -> pa.Table:
         """Return the units that the flag's readout compares, with their weights and a column for each metric."""
@@ -95,7 +101,7 @@ class Lake:
             history = ExperimentHistory.read(reader, flag, experiment)
             return pa.Table.from_batches(read_comparison_rows(reader, history), comparison_schema(history.contracts))
 
-        return read_in_tasks(self._location, flag, read)
+        return read_in_tasks(self._location, flag, read, open_engine=self._open_engine)
 
     def sql(self, query: str, parameters: Sequence[object] | Mapping[str, object] = ()) -> pa.Table:
         """Run one DuckDB query on the lake's views. `parameters` are the values of its `?` or `$name`."""
@@ -113,9 +119,13 @@ class Lake:
         return f"Lake({self._location!r})"
 
 
-def open_lake(path: str | os.PathLike[str]) -> Lake:
-    """Open the lake in a directory or a bucket, such as `s3://evidence/lake`. Raises EvidenceError if it is missing."""
+def open_lake(path: str | os.PathLike[str], *, dask_scheduler: str | None = None) -> Lake:
+    """Open the lake in a directory or a bucket, such as `s3://evidence/lake`. Raises EvidenceError if it is missing.
+
+    With the address of a `dask_scheduler`, `readout` and `units` run on that cluster. The default is the setting
+    EVIDENCE_DASK_SCHEDULER; pass empty text to use this machine although it is set.
+    """
     place = os.fspath(path)
     location = location_of(place if is_bucket(place) else Path(place).expanduser())
     read_lake_id(open_storage(location))
-    return Lake(location)
+    return Lake(location, engine_for(load_dask_scheduler(dask_scheduler)))

@@ -36,7 +36,7 @@ PREFIX: Final = "EVIDENCE_"
 _UNITS: Final = {"": 1, "B": 1, "KB": 10**3, "MB": 10**6, "GB": 10**9, "KIB": 2**10, "MIB": 2**20, "GIB": 2**30}
 _SIZE: Final = re.compile(r"(\d+)\s*([KMG]i?B|B)?", re.IGNORECASE | re.ASCII)
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,245}", re.ASCII)  # Kafka's 249 less ".dlq"
-_BROKER: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(\d{1,5})", re.ASCII)
+_HOST_AND_PORT: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(\d{1,5})", re.ASCII)
 _MAX_PORT: Final = 65_535
 
 MAX_SESSION: Final = 90_000_000
@@ -70,10 +70,18 @@ def _validate_session(value: int) -> int:
 def _parse_brokers(value: str) -> str:
     brokers = [part.strip() for part in value.split(",")]
     for broker in brokers:
-        match = _BROKER.fullmatch(broker)
+        match = _HOST_AND_PORT.fullmatch(broker)
         if match is None or not 0 < int(match[2]) <= _MAX_PORT:
             raise ValueError("not a list of brokers; write host:port, or host:port,host:port")
     return ",".join(brokers)
+
+
+def _validate_scheduler(value: str) -> str:
+    scheme, _, place = value.rpartition("://")
+    match = _HOST_AND_PORT.fullmatch(place)
+    if scheme not in {"", "tcp", "tls"} or match is None or not 0 < int(match[2]) <= _MAX_PORT:
+        raise ValueError("not the address of a Dask scheduler; write tcp://host:port or tls://host:port")
+    return value
 
 
 def _validate_trace_url(value: str) -> str:
@@ -160,6 +168,9 @@ class Settings(BaseModel):
         "true", "Copy misplaced records to their right partition; if false, they become dead letters"
     )
 
+    dask_scheduler: Annotated[str, AfterValidator(_validate_scheduler)] | None = _setting(
+        None, "Address of a Dask scheduler, such as `tcp://dask:8786`; if set, its workers compute the readouts"
+    )
     trace_url: Annotated[str, AfterValidator(_validate_trace_url)] | None = _setting(
         None, "URL template for links to traces, such as `https://traces.example.com/trace/{traceId}`"
     )
@@ -343,7 +354,16 @@ def load(**overrides: object) -> Settings:
     arguments: dict[str, object] = {
         name.removeprefix(PREFIX).lower(): value for name, value in variables.items() if value
     }
-    arguments |= {name: value for name, value in overrides.items() if value is not None}
+    return _validate(arguments | {name: value for name, value in overrides.items() if value is not None})
+
+
+def load_dask_scheduler(address: str | None = None) -> str | None:
+    """Return `address`, or else EVIDENCE_DASK_SCHEDULER; ignore all other variables. Raises SettingsError."""
+    address = os.environ.get(f"{PREFIX}DASK_SCHEDULER") if address is None else address
+    return _validate({"dask_scheduler": address or None}).dask_scheduler
+
+
+def _validate(arguments: dict[str, object]) -> Settings:
     try:
         return Settings.model_validate(arguments)
     except ValidationError as error:

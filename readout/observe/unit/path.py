@@ -19,6 +19,7 @@ from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
 from unit_metrics.population.history import flag_keys
 from unit_metrics.query.duplicates import UNIT_EVENT_KEY
+from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.views import query_unit, read_in_tasks, read_with_retries
 
@@ -53,14 +54,16 @@ class _RowsOfId(NamedTuple):
     """The flags that have a metric per customer, or per another unit that an attribute names."""
 
 
-def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress) -> PathOfUnit:
+def read_unit_path(
+    lake: str | Path, unit: str, progress: Progress = no_progress, open_engine: OpenEngine = LocalEngine
+) -> PathOfUnit:
     """Return all that the lake knows of an ID, by flag: first as a customer or similar, then as an assigned unit.
 
     Raises UnknownUnit, and the errors of `connect`.
     """
     progress("Finding records", None)
     id_rows = query_unit(lake, partial(_find_unit, unit), unit)
-    results = _read_as_other_units(lake, unit, id_rows, progress)
+    results = _read_as_other_units(lake, unit, id_rows, progress, open_engine)
     flags_as_other_unit = {result.flag_key for result in results}
 
     records_by_flag = dict(id_rows.records)
@@ -77,7 +80,7 @@ def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress
 
         windows = [window for window in id_rows.windows if window["flag_key"] == flag_key]
         read = partial(as_assigned_unit, UnitRows(unit, flag_key, rows, windows))
-        result = read_in_tasks(lake, flag_key, read, progress=progress)
+        result = read_in_tasks(lake, flag_key, read, open_engine=open_engine, progress=progress)
         was_assigned = result.windows or result.counts_as
         if was_assigned or flag_key not in flags_as_other_unit:
             results.append(result)
@@ -87,7 +90,9 @@ def read_unit_path(lake: str | Path, unit: str, progress: Progress = no_progress
     return PathOfUnit(unit_id=unit, flags=results)
 
 
-def _read_as_other_units(lake: str | Path, unit: str, id_rows: _RowsOfId, progress: Progress) -> list[UnitUnderFlag]:
+def _read_as_other_units(
+    lake: str | Path, unit: str, id_rows: _RowsOfId, progress: Progress, open_engine: OpenEngine
+) -> list[UnitUnderFlag]:
     """Return how an ID counts under each flag as a metric's own unit, such as a customer.
 
     That takes a pass over each flag's events. So it is done only if the ID may be a customer's: it has events that name
@@ -102,7 +107,8 @@ def _read_as_other_units(lake: str | Path, unit: str, id_rows: _RowsOfId, progre
     results: list[UnitUnderFlag] = []
     for flag_key in id_rows.flags_with_other_units:
         unit_rows = UnitRows(unit, flag_key, id_rows.records.get(flag_key, without_flag))
-        results += read_in_tasks(lake, flag_key, partial(as_other_units, unit_rows), progress=progress)
+        read = partial(as_other_units, unit_rows)
+        results += read_in_tasks(lake, flag_key, read, open_engine=open_engine, progress=progress)
     return results
 
 

@@ -1,0 +1,106 @@
+"""The engine that runs tasks on the workers of a Dask scheduler."""
+
+import operator
+import pickle
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from typing import Any, Self, TypeVar
+from uuid import uuid4
+
+from dask.task_spec import Task, TaskRef
+from distributed import Future, KilledWorker
+
+from contracts.errors import OutOfMemory, SettingsError
+from unit_metrics.tasks.dask.connection import SchedulerConnection, WorkerLost
+from unit_metrics.tasks.dask.event_loop import EventLoopThread
+from unit_metrics.tasks.dask.on_worker import VERSION, install_fix, pickle_result, run_task
+from unit_metrics.tasks.engine import Closable
+
+_Result = TypeVar("_Result")
+
+
+class DaskEngine:
+    """Runs the tasks of one read, through a connection of its own.
+
+    A task whose input was kept is pinned to the worker that has this input. Otherwise an idle worker would take the
+    task, and copy hundreds of megabytes for milliseconds of work. If that worker is lost, Dask recomputes the input.
+
+    Workers drop kept results when the connection ends. They do not call `close`, so a result must also free its
+    resources when it is garbage collected.
+    """
+
+    def __init__(self, address: str) -> None:
+        """Connect to a scheduler. Raises ClusterUnavailable or SettingsError."""
+        self._kept: list[Future] = []
+        with ExitStack() as resources:
+            self._loop = resources.enter_context(closing(EventLoopThread()))
+            self._scheduler = self._loop.run(SchedulerConnection.open(address))
+            resources.callback(lambda: self._loop.run(self._scheduler.close()))
+            self._resources = resources.pop_all()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._resources.close()
+
+    def run(self, function: Callable[[Any], _Result], inputs: Sequence[object]) -> Iterator[_Result]:
+        finished = 0
+        with _translated_errors():
+            try:
+                for result in self._run_on(self._find_holders(inputs), function, inputs):
+                    finished += 1
+                    yield result
+            except WorkerLost:
+                remaining = inputs[finished:]
+                yield from self._run_on([None] * len(remaining), function, remaining)
+
+    def keep(self, function: Callable[[Any], Closable], inputs: Sequence[object]) -> Iterator[object]:
+        futures = self._loop.run(self._scheduler.submit(_make_tasks(function, inputs), [None] * len(inputs)))
+        self._kept += futures
+        with _translated_errors():
+            for future in futures:
+                self._loop.run(self._scheduler.finish(future))
+                yield future
+
+    def _find_holders(self, inputs: Sequence[object]) -> list[str | None]:
+        """Return for each input the address of the worker that keeps it, or None."""
+        kept = [task_input for task_input in inputs if isinstance(task_input, Future)]
+        holders = self._loop.run(self._scheduler.find_holders(kept)) if kept else {}
+        return [holders.get(task_input.key) if isinstance(task_input, Future) else None for task_input in inputs]
+
+    def _run_on(
+        self, workers: Sequence[str | None], function: Callable[[Any], _Result], inputs: Sequence[object]
+    ) -> Iterator[_Result]:
+        """Like `run`, with each task on its worker, or on any worker if that is None. Raises WorkerLost."""
+        futures = self._loop.run(self._scheduler.submit(_make_tasks(partial(pickle_result, function), inputs), workers))
+        pinned_to = {*filter(None, workers)}
+        while futures:
+            results = self._loop.run(self._scheduler.fetch_first(futures, pinned_to))
+            del futures[: len(results)]
+            yield from map(pickle.loads, results)
+
+
+def _make_tasks(function: Callable[[Any], object], inputs: Sequence[object]) -> list[Task]:
+    """Return a task for each input, in which Dask sees only bytes and functions of the standard library.
+
+    So the scheduler does not need this package. A worker without it fails the task, not its connection.
+    """
+    load_runner = Task(None, pickle.loads, pickle.dumps(partial(run_task, VERSION, pickle.dumps(function))))
+    name = f"evidence-{uuid4().hex}"
+    arguments = (TaskRef(item.key) if isinstance(item, Future) else pickle.dumps(item) for item in inputs)
+    return [Task((name, number), operator.call, load_runner, argument) for number, argument in enumerate(arguments)]
+
+
+@contextmanager
+def _translated_errors() -> Iterator[None]:
+    try:
+        yield
+    except KilledWorker as error:
+        raise OutOfMemory(
+            f"the same task has killed {error.allowed_failures + 1} Dask workers, the last at "
+            f"{error.last_worker.address}; check their logs, and give each worker 2 GB of memory per thread"
+        ) from None
+    except ImportError as error:
+        raise SettingsError(f"a Dask worker cannot import {error.name}; {install_fix(VERSION)}") from None

@@ -1,0 +1,30 @@
+"""Runs coroutines for synchronous code, also in a notebook, whose own event loop is already running."""
+
+import asyncio
+from collections.abc import Coroutine
+from threading import Thread
+from typing import Any, TypeVar
+
+_Result = TypeVar("_Result")
+
+
+class EventLoopThread:
+    """An event loop in a thread of its own. Close it after use, which cancels its remaining coroutines."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.new_event_loop()
+        self._is_closed = asyncio.Event()
+        self._thread = Thread(target=self._serve, name="event loop", daemon=True)
+        self._thread.start()
+
+    def run(self, coroutine: Coroutine[Any, Any, _Result]) -> _Result:
+        """Return the result of a coroutine, or raise its error."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
+
+    def close(self) -> None:
+        self._loop.call_soon_threadsafe(self._is_closed.set)
+        self._thread.join()
+
+    def _serve(self) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            runner.run(self._is_closed.wait())
