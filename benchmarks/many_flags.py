@@ -189,7 +189,7 @@ def watch_server(run: Run) -> dict[str, float]:
     run.start("evidence_pipeline", "serve", "--port", str(port))
     until(lambda: listens(port), 60, "the server")
     pages = [f"http://127.0.0.1:{port}/{path}" for path in ("", SMALL, "api/overview", f"api/readouts/{SMALL}")]
-    for page in pages:
+    for page in reversed(pages):  # only the JSON waits for its readout
         get(page)
     deadline = time.monotonic() + WATCH_S
 

@@ -21,7 +21,7 @@ from operations.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
 from operations.respond.next_steps import NextStepWatcher, StepChange
 from operations.respond.notifications import Notifier
 from operations.respond.presence import PresenceRecorder
-from operations.respond.readout_process import ReadoutProcess
+from operations.respond.readouts import ResponderReadouts
 from operations.respond.responder import STATUS_TITLES, IncidentUpdate, Responder, ResponsePolicy
 from operations.respond.rollback import FlagService
 from operations.respond.services import SERVICE_NAMES, ServiceName, flag_service
@@ -109,8 +109,8 @@ def respond(  # noqa: PLR0913 - the options of the command
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
     clock = Clock().now
-    process = ReadoutProcess(is_urgent=release_interval is not None)
-    steps = NextStepWatcher(settings, process.compute, notifier, pages_url, show) if readouts else None
+    isolated_readouts = ResponderReadouts(settings, is_urgent=release_interval is not None)
+    steps = NextStepWatcher(settings, isolated_readouts.compute, notifier, pages_url, show) if readouts else None
     access = AccessChecks(flags, lambda: responder.book, notifier, pages_url) if flags else None
 
     # Steps get a client of their own, so that they use up nothing that a rollback would wait for.
@@ -118,7 +118,7 @@ def respond(  # noqa: PLR0913 - the options of the command
     splits = step_service if isinstance(step_service, SplitService) else None
     storage = open_storage(settings.lake)
     release_readouts = ReleaseReadouts(
-        settings, KafkaReader(settings), process.compute, ThreadPoolExecutor(1), release_interval
+        settings, KafkaReader(settings), isolated_readouts.compute, ThreadPoolExecutor(1), release_interval
     )
     conductor = ReleaseConductor(storage, responder.tracker, release_readouts, splits, notifier, pages_url, show)
 
@@ -127,12 +127,12 @@ def respond(  # noqa: PLR0913 - the options of the command
         if background is not None:
             threading.Thread(target=background.run, args=(clock, stop), daemon=True).start()
 
-    health = ResponderHealth(responder, notifier, access, steps, clock, started_at=clock())
+    health = ResponderHealth(responder, notifier, access, steps, clock, started_at=clock(), releases=release_readouts)
     try:
         with ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live).serving(settings, PORT):
             responder.run(clock, stop)
     finally:
-        process.stop()
+        isolated_readouts.stop()
 
 
 def _flag_service(name: ServiceName | None, url: str, project: str, environment: str) -> FlagService | None:

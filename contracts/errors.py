@@ -95,6 +95,10 @@ class OutOfMemory(EvidenceError):
     """A unit or a task has more events than fit into memory."""
 
 
+class ReadoutAborted(EvidenceError):
+    """The process of a readout has died, or was killed because it needed too much memory, disk or time."""
+
+
 class KafkaError(EvidenceError):
     """The Kafka cluster refuses a request, or cannot be reached."""
 

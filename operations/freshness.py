@@ -23,6 +23,8 @@ from sinks.storage import open_storage
 MAX_DATA_GROWTH: Final = 0.1
 """The growth in records that makes a readout outdated. 10% more data narrows a confidence interval by 5%."""
 
+MAX_AGE: Final = HOUR
+
 
 @dataclass(frozen=True, slots=True)
 class ReadoutInputs:
@@ -30,7 +32,7 @@ class ReadoutInputs:
 
     at: int
     state: Hashable
-    """Changes with the flag's file, signals, rollbacks, steps or gate results, or the lake's deletions or gaps."""
+    """Changes with the flag's file, dates, signals, rollbacks, steps or gates, or the lake's deletions or gaps."""
     records: Mapping[Hashable, int]
     """Approximate record counts; see `_count_records`."""
 
@@ -39,7 +41,7 @@ class ReadoutInputs:
 
         It must if the state has changed, an hour has passed, or any record count has grown by more than 10%.
         """
-        if used is None or self.state != used.state or self.at - used.at >= HOUR:
+        if used is None or self.state != used.state or self.at - used.at >= MAX_AGE:
             return True
         return any(
             count > used.records.get(category, 0) * (1 + MAX_DATA_GROWTH) for category, count in self.records.items()
@@ -66,7 +68,7 @@ class ReadoutInputsReader:
         deleted_at = max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
         gap_count = sum(len(manifest.gaps) for manifest in manifests)
         records = _count_records(manifests)
-        signals = self._read_signals()
+        signals = self._read_signals(now)
         gate_results = self._storage.list(GATES_DIRECTORY)
         self._steps.refresh()
 
@@ -78,6 +80,7 @@ class ReadoutInputsReader:
             state = (
                 contract.version,
                 contract.state_at(now),
+                contract.decision_time is not None and contract.decision_time <= now,
                 frozenset(signals[flag]),
                 gate_count,
                 step_count,
@@ -87,7 +90,7 @@ class ReadoutInputsReader:
             inputs[flag] = ReadoutInputs(now, state, records[flag] + records[None])
         return inputs
 
-    def _read_signals(self) -> defaultdict[str, list[Hashable]]:
+    def _read_signals(self, now: int) -> defaultdict[str, list[Hashable]]:
         """Return, by flag, a tuple for each signal that changes when it ends, is acknowledged or is rolled back."""
         acknowledgements = {key: review.acknowledgement for key, review in self._signals.reviews().items()}
         by_flag = defaultdict[str, list[Hashable]](list)
@@ -95,7 +98,13 @@ class ReadoutInputsReader:
         rollbacks = self._rollbacks.read() if signals else {}
         for signal in signals:
             by_flag[signal.flag_key].append(
-                (signal.id, signal.ended, acknowledgements.get(signal.id), rollbacks.get(signal.id))
+                (
+                    signal.id,
+                    signal.ended,
+                    signal.is_open(now),
+                    acknowledgements.get(signal.id),
+                    rollbacks.get(signal.id),
+                )
             )
         return by_flag
 

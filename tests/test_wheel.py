@@ -180,6 +180,7 @@ def test_the_server_has_its_pages_and_the_manual(evidence, lake, tmp_path):
     with subprocess.Popen(command, cwd=tmp_path, env=variables, stdout=subprocess.PIPE, text=True) as server:
         try:
             address = re.search(r"http://[\d.:]+", server.stdout.readline())[0]
+            urlopen(f"{address}/api/readouts/answers").close()  # noqa: S310 - waits for the readout
             for path, text in {"/": "answers", "/answers": "resolved", "/docs/alerts": "<h1"}.items():
                 with urlopen(address + path) as page:  # noqa: S310 - our own server
                     assert text in page.read().decode()

@@ -29,6 +29,8 @@ spec:
           env:
             - name: EVIDENCE_WEB_HOST
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # Aborts a readout before a full volume evicts the pod. The cache of the bucket takes up to 4Gi more.
+            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 3GiB}
           ports:
             - {name: web, containerPort: 6064}
           startupProbe:
@@ -44,7 +46,7 @@ spec:
             capabilities: {drop: [ALL]}
           resources:
             requests: {cpu: 200m, memory: 512Mi, ephemeral-storage: 8Gi}
-            limits: {memory: 3Gi}  # for readouts; 512Mi with --no-readouts
+            limits: {memory: 3Gi} # a readout that needs more is aborted, and rollbacks go on; 512Mi without readouts
           volumeMounts:
             - {name: flags, mountPath: /flags}
             - {name: scratch, mountPath: /tmp}

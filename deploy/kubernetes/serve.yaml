@@ -28,6 +28,8 @@ spec:
             - name: EVIDENCE_SERVE_PASSWORD # the pod does not start without this secret
               valueFrom: {secretKeyRef: {name: evidence-serve, key: password}}
             - {name: EVIDENCE_LOG_FORMAT, value: json}
+            # Aborts a readout before a full volume evicts the pod: two readouts, and up to 4Gi of cache.
+            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 3GiB}
           ports:
             - {name: http, containerPort: 8080}
           livenessProbe:
@@ -41,14 +43,14 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          resources: # two readouts can run at a time, and the readout of a very large flag takes up to 2 GB
-            requests: {cpu: 500m, memory: 2Gi, ephemeral-storage: 8Gi}
+          resources: # two readouts can run at a time; if memory runs out, the larger is aborted
+            requests: {cpu: 500m, memory: 2Gi, ephemeral-storage: 11Gi}
             limits: {memory: 5Gi}
           volumeMounts:
             - {name: scratch, mountPath: /tmp}
       volumes:
         - name: scratch
-          emptyDir: {sizeLimit: 8Gi}
+          emptyDir: {sizeLimit: 11Gi}
 ---
 apiVersion: v1
 kind: Service

@@ -12,7 +12,8 @@ from contracts.times import to_datetime, to_microseconds
 from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from operations.release.decision import ReleaseReadout, ReleaseSituation, evidence_needed_through
 from operations.release.lake_progress import LakeProgress
-from operations.respond.next_steps import MAX_CPU_SHARE, ComputedReadout
+from operations.respond.next_steps import MAX_CPU_SHARE
+from operations.respond.readouts import ComputedReadout
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
 from readout.release_result import ReleaseProgress
@@ -52,12 +53,14 @@ class ReleaseReadouts:
         self._request: _Request | None = None
         self._inputs: dict[str, ReadoutInputs] = {}
         self._due_at: dict[str, int] = {}
-        self._failed: set[str] = set()
+        self.failing: frozenset[str] = frozenset()
+        """The flags whose last readout has failed. They have no entry in `newest`, so they take no step."""
         self.newest: dict[str, ReleaseReadout] = {}
 
     def update(self, flags: list[PlannedFlag], now: int) -> None:
         """Collect a finished readout, and begin the one that is needed most. Never waits for a readout."""
         self._collect(len(flags), now)
+        self.failing &= {flag.file.flag_key for flag in flags}
         if self._request is None:
             # Releases with a pending step come first, and then the release that has been due for longest.
             flags = sorted(flags, key=lambda flag: (not flag.history.pending, self._due_at.get(flag.file.flag_key, 0)))
@@ -78,10 +81,11 @@ class ReleaseReadouts:
         default_interval = max(MINUTE, round(flag_count * cpu / MAX_CPU_SHARE))
         self._due_at[key] = now + (self._interval or default_interval)
         if readout is None or readout["release"] is None:
-            self._failed.add(key)
+            self.failing |= {key}
+            self.newest.pop(key, None)
             return
 
-        self._failed.discard(key)
+        self.failing -= {key}
         progress = msgspec.convert(readout["release"], ReleaseProgress)
         read_through = to_datetime(request.read_through) if request.read_through else None
         self.newest[key] = ReleaseReadout(progress, readout["next_step"], read_through)
@@ -98,7 +102,7 @@ class ReleaseReadouts:
         readout = self.newest.get(key)
         progress = ReleaseSituation(flag, to_datetime(now), readout).progress
         is_due = now >= self._due_at.get(key, 0)
-        if key in self._failed and not is_due:
+        if key in self.failing and not is_due:
             return None
 
         # An approved stage needs one readout from a lake that has everything up to the approval.

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from contracts.durations import MINUTE
+from operations.release.readouts import ReleaseReadouts
 from operations.respond.access import AccessChecks
 from operations.respond.next_steps import NextStepWatcher
 from operations.respond.notifications import Notifier
@@ -45,6 +46,7 @@ class ResponderHealth:
     next_steps: NextStepWatcher | None
     clock: Callable[[], int]
     started_at: int
+    releases: ReleaseReadouts | None = None
 
     def samples(self) -> Iterator[PrometheusSample]:
         """Yield the name, label values and current value of each metric in `RESPONDER_METRICS`."""
@@ -56,8 +58,7 @@ class ResponderHealth:
         if self.access is not None:
             for flag, has_passed in self.access.results.copy().items():
                 yield "evidence_responder_flag_access", [flag], has_passed
-        if self.next_steps is not None:
-            yield "evidence_responder_failing_readouts", [], self.next_steps.failing
+        yield "evidence_responder_failing_readouts", [], self._count_failing_readouts()
 
     def why_not_live(self) -> list[str]:
         """Return why the liveness probe should fail. A Kafka outage does not count, since a restart would not help."""
@@ -65,6 +66,12 @@ class ResponderHealth:
         if silence > _STUCK_AFTER:
             return [f"the responder has been stuck for {silence // 1_000_000} s; restart it"]
         return []
+
+    def _count_failing_readouts(self) -> int:
+        """Return how many flags lack a readout for their notifications or their release; at least 1 without a lake."""
+        flags = {flag for part in (self.next_steps, self.releases) if part for flag in part.failing}
+        is_broken = self.next_steps is not None and not self.next_steps.is_working
+        return max(len(flags), int(is_broken))
 
     def _elapsed_since(self, time: int) -> int:
         """Return the µs since a time, or since the responder started if that was later."""

@@ -17,6 +17,7 @@ from contracts.errors import EvidenceError, StorageUnavailable
 from contracts.formatting import amount
 from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from operations.respond.notifications import Notification, Notifier
+from operations.respond.readouts import ComputedReadout
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.settings import Settings
 from readout.release_result import ReleaseProgress
@@ -45,14 +46,6 @@ _VERDICTS: Final = {
     "unfit": "is not comparable",
 }
 _DIRECTORY: Final = "responses/next-steps"
-
-
-class ComputedReadout(NamedTuple):
-    """A readout, and its CPU time."""
-
-    readout: Mapping[str, Any] | None
-    """The readout as JSON; None if the computation failed."""
-    cpu: int
 
 
 class StepChange(NamedTuple):
@@ -98,8 +91,10 @@ class NextStepWatcher:
         """The inputs of each flag's last readout."""
         self._announced: dict[str, _AnnouncedSteps] = {}
         self._saving = threading.Lock()  # each notification has a thread
-        self.failing = 0
-        """How many readouts have failed in the last round."""
+        self.failing: frozenset[str] = frozenset()
+        """The flags whose readout has failed in the last round."""
+        self.is_working = True
+        """Whether the last round has ended without an error, such as an unreadable lake."""
 
     def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
         """Follow the readouts until stopped."""
@@ -107,10 +102,11 @@ class NextStepWatcher:
         while not stop.wait(pause / 1e6):
             try:
                 pause = self.step(clock)
+                self.is_working = True
             except Exception as error:
                 is_unforeseen = not isinstance(error, EvidenceError | OSError)
                 log.warning("readouts are checked again in a minute: %s", error, exc_info=is_unforeseen)
-                self.failing = max(self.failing, 1)
+                self.is_working = False
                 pause = MINUTE
 
     def step(self, clock: Callable[[], int]) -> int:
@@ -124,7 +120,7 @@ class NextStepWatcher:
             if computed.readout is not None:
                 self._announce_if_changed(flag_key, computed.readout, clock())
                 self._inputs[flag_key] = inputs
-        self.failing = sum(self._inputs.get(flag_key) is not inputs for flag_key, inputs in due.items())
+        self.failing = frozenset(key for key, inputs in due.items() if self._inputs.get(key) is not inputs)
         interval = max(MINUTE, round(cpu / MAX_CPU_SHARE))  # 30 s of CPU time give a round every 5 minutes
         return max(began + interval - clock(), 0)
 

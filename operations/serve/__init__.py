@@ -1,4 +1,5 @@
 """The server of `evidence serve`. `readout.show.web` renders its pages.
 
-Start with `routes.py` for the requests, and `site.py` for the cached content.
+Start with `routes.py` for the requests, `site.py` for the cached content, and `readouts.py` for when readouts are
+computed.
 """

@@ -7,11 +7,15 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Executor
 from datetime import UTC, datetime
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
-from contracts.errors import EvidenceError, FilesReplaced, StorageUnavailable
+from contracts.errors import EvidenceError, FilesReplaced, OutOfMemory, ReadoutAborted, StorageUnavailable
+from readout.show.web.site import PageAge
 
 log = logging.getLogger(__name__)
+
+_NOTICEABLE_S: Final = 2.0
+"""A page mentions a refresh that has been running for this long."""
 
 _T = TypeVar("_T")
 
@@ -20,17 +24,37 @@ class CachedResult(Generic[_T]):
     """The last result of a computation. At most one refresh runs at a time. Use it in one event loop."""
 
     def __init__(self, compute: Callable[[], _T]) -> None:
+        """`compute` may return the current `value` itself, to say that nothing has changed."""
         self._compute = compute
         self._running: asyncio.Task[None] | None = None
         self._attempted_at = -math.inf  # monotonic seconds
+        self.requested_at = datetime.now(UTC)
+        """When the last refresh was requested. It may have waited for a thread."""
+        self._unchanged_at: datetime | None = None
+        self.attempted = asyncio.Event()
+        """Set when the first attempt has ended."""
         self.value: _T | None = None
-        """The value is kept during a storage outage. Any other error clears it, since it may be wrong by now."""
+        """The value is kept after a storage outage or an abort. Other errors clear it, since it may be wrong by now."""
         self.error: EvidenceError | None = None
         """Why the last attempt has failed."""
         self.computed_at = datetime.now(UTC)
         """When the computation of the value began."""
-        self.duration_s = 0.0
-        """How long the computation of the value took."""
+        self.attempt_s = 0.0
+        """How long the last attempt took, which may have found nothing to compute."""
+
+    @property
+    def is_refreshing(self) -> bool:
+        return self._running is not None and not self._running.done()
+
+    @property
+    def refreshing_s(self) -> float:
+        """Seconds since the running refresh was requested; 0 if none is running."""
+        return (datetime.now(UTC) - self.requested_at).total_seconds() if self.is_refreshing else 0
+
+    @property
+    def age(self) -> PageAge:
+        refreshing_since = self.requested_at if self.refreshing_s >= _NOTICEABLE_S else None
+        return PageAge(self.computed_at, None if self.error else self._unchanged_at, refreshing_since, self.error)
 
     @property
     def staleness(self) -> float:
@@ -40,6 +64,7 @@ class CachedResult(Generic[_T]):
     def refresh(self, executor: Executor) -> asyncio.Future[None]:
         """Start the computation unless it is running. Cancelling the returned future does not stop the computation."""
         if self._running is None or self._running.done():
+            self.requested_at = datetime.now(UTC)
             self._running = asyncio.ensure_future(self._run(executor))
         return asyncio.shield(self._running)
 
@@ -49,16 +74,19 @@ class CachedResult(Generic[_T]):
             refreshed = self.refresh(executor)
             if self.value is None:
                 await refreshed
+        return self.result()
+
+    def result(self) -> _T:
+        """Return the value, or raise the error that prevented computing it."""
         if self.value is None:
             raise (self.error or EvidenceError("there is no result yet")).with_traceback(None)
         return self.value
 
     async def _run(self, executor: Executor) -> None:
-        """Compute the value in the executor, and store it or the error. A storage outage keeps the previous value."""
-        began = datetime.now(UTC)
+        """Compute the value in the executor, and store it or the error."""
         try:
-            self.value = await asyncio.get_running_loop().run_in_executor(executor, self._compute)
-        except (StorageUnavailable, FilesReplaced) as error:
+            began, value = await asyncio.get_running_loop().run_in_executor(executor, self._attempt)
+        except (StorageUnavailable, FilesReplaced, OutOfMemory, ReadoutAborted) as error:
             self.error = error
         except EvidenceError as error:
             self.value = None
@@ -69,6 +97,19 @@ class CachedResult(Generic[_T]):
             self.error = EvidenceError("an internal error occurred; see the server's log")
         else:
             self.error = None
-            self.computed_at = began
-            self.duration_s = (datetime.now(UTC) - began).total_seconds()
+            if value is self.value:
+                self._unchanged_at = began
+            else:
+                self.value = value
+                self._unchanged_at = None
+                self.computed_at = began
         self._attempted_at = time.monotonic()
+        self.attempted.set()
+
+    def _attempt(self) -> tuple[datetime, _T]:
+        """Call `compute`, and note how long it runs. Return when it began, and its result."""
+        began = datetime.now(UTC)
+        try:
+            return began, self._compute()
+        finally:
+            self.attempt_s = (datetime.now(UTC) - began).total_seconds()

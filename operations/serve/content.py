@@ -1,5 +1,6 @@
-"""Reads the content of the pages from the lake. Every function blocks, so the server calls them in threads."""
+"""Reads the content of the pages from the lake. Every function blocks, so it runs in a thread or a child process."""
 
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from contracts.flags import Contract
 from operations.freshness import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.observe.dead_letters import count_dead_letters, count_relay_letters
 from readout.observe.lake import observe
@@ -26,6 +28,7 @@ from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage
+from unit_metrics.tasks.choice import engine_for
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,19 +90,24 @@ class RenderedReadout:
     json: bytes
     row: FlagRow
     variations: Sequence[str] = ()
+    duration_s: float = 0
+    """How long it took, without the time to start or wait for a process."""
 
 
-def render_readout(lake: str, flag_key: str, experiment: str | None, trace_url: str | None) -> RenderedReadout:
+def render_readout(settings: Settings, flag_key: str, experiment: str | None) -> RenderedReadout:
     """Compute the readout of a flag's current or named experiment, as a page, as JSON and as an overview row."""
-    result = readout(observe(lake, flag_key, datetime.now(UTC), experiment=experiment))
-    row = summarize(result, count_dead_letters(lake, flag_key))
-    html = page(result, home="./", trace_url=trace_url)
-    return RenderedReadout(html, msgspec.json.encode(result), row, variations=[*result.units])
+    began = time.monotonic()
+    engine = engine_for(settings.dask_scheduler)
+    result = readout(observe(settings.lake, flag_key, datetime.now(UTC), experiment=experiment, open_engine=engine))
+    row = summarize(result, count_dead_letters(settings.lake, flag_key))
+    html = page(result, home="./", trace_url=settings.trace_url)
+    return RenderedReadout(html, msgspec.json.encode(result), row, [*result.units], time.monotonic() - began)
 
 
-def render_unit(lake: str, unit_id: str, trace_url: str | None) -> str:
+def render_unit(settings: Settings, unit_id: str) -> str:
     """Return the page of a unit. Raises UnknownUnit if the lake has no record of it."""
-    return unit_page(read_unit_path(lake, unit_id), trace_url)
+    path = read_unit_path(settings.lake, unit_id, open_engine=engine_for(settings.dask_scheduler))
+    return unit_page(path, settings.trace_url)
 
 
 def render_dead_letters(lake: str, flag_key: str | None) -> str:

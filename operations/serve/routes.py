@@ -14,7 +14,8 @@ from aiohttp.typedefs import Handler
 
 from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
 from operations.serve.cache import CachedResult
-from operations.serve.content import RenderedReadout, render_dead_letters, render_unit
+from operations.serve.content import render_dead_letters, render_unit
+from operations.serve.readouts import CachedReadout
 from operations.serve.site import FRESH_S, SiteContent
 from pipeline.runtime.clock import Clock
 from readout.observe.dead_letters import count_refused_by_flag
@@ -22,11 +23,11 @@ from readout.show.web.manual import manual_page, manual_pages
 from readout.show.web.overview import FlagRow, by_urgency, overview_page
 from readout.show.web.right_now import replace_right_now, right_now_section
 from readout.show.web.signals import signal_page, signals_page
-from readout.show.web.site import path_segment, render, with_age, with_refresh
+from readout.show.web.site import PageAge, path_segment, render, with_age, with_refresh
 from signals.explanation import explain_signal
 
-_FIRST_OVERVIEW_S: Final = 10.0
-"""How long the first overview waits for readouts, before it shows the unfinished readouts as pending."""
+_FIRST_READOUT_S: Final = 3.0
+"""How long a page waits for a readout's first result, before it shows the readout as pending."""
 
 _CHART_S: Final = 3.0
 """How long a signal's page waits for its chart. The page's advice is more urgent, and needs no query."""
@@ -67,12 +68,10 @@ class SiteRoutes:
     async def _overview(self, request: web.Request) -> web.Response:
         """Serve the list of all flags, or the page of one unit if the query has `?unit=ID`."""
         if unit_id := request.query.get("unit", "").strip():
-            return _html_response(
-                await self._site.look_up(partial(render_unit, self._site.lake, unit_id, self._site.trace_url))
-            )
+            return _html_response(await self._site.look_up(partial(render_unit, self._site.settings, unit_id)))
         rows = await self._overview_rows()
         page = overview_page(rows, datetime.now(UTC), await self._letters_without_flag())
-        return self._live_html(page, self._site.catalog)
+        return self._live_html(page, self._site.catalog.age)
 
     async def _overview_json(self, _: web.Request) -> web.Response:
         """Serve the overview as JSON: a row for each flag, and the number of dead letters without a known flag."""
@@ -84,7 +83,7 @@ class SiteRoutes:
 
     async def _letters_without_flag(self) -> int | None:
         """Return how many dead letters name no known flag; None while that is not known."""
-        counting = self._site.detail("refused", partial(count_refused_by_flag, self._site.lake))
+        counting = self._site.detail("refused", partial(count_refused_by_flag, self._site.settings.lake))
         try:
             counts, _ = await asyncio.wait_for(counting, _CHART_S)
         except (TimeoutError, EvidenceError):
@@ -94,9 +93,9 @@ class SiteRoutes:
 
     async def _overview_rows(self) -> list[FlagRow]:
         """Return the overview's row for each flag, the most urgent first."""
-        entries = await self._site.all_readouts(_FIRST_OVERVIEW_S)
+        entries = await self._site.all_readouts(_FIRST_READOUT_S)
         catalog = await self._site.current_catalog()
-        rows = [_overview_row(flag_key, entry) for flag_key, entry in entries.items()]
+        rows = [_overview_row(entry) for entry in entries]
         return by_urgency(rows, catalog.urgent_signals(Clock().now()))
 
     async def _readout(self, request: web.Request) -> web.Response:
@@ -109,15 +108,27 @@ class SiteRoutes:
             flag_key = flag_key.strip("/")
             await self._site.check_known(flag_key)
             raise web.HTTPFound(f"{root}{path_segment(flag_key)}?{request.rel_url.raw_query_string}".rstrip("?"))
-        rendered, entry = await self._site.readout(flag_key, request.query.get("experiment") or None)
+        experiment = request.query.get("experiment") or None
+        entry = await self._site.readout(flag_key, experiment, _FIRST_READOUT_S)
+        activity = await self._site.recent_activity(flag_key)
+        now = datetime.now(UTC)
+        if entry.is_pending:
+            section = right_now_section(activity, now, ()) if activity and not experiment else ""
+            values = {"flag_key": flag_key, "began": entry.requested_at, "now": now, "right_now": section}
+            page = with_refresh(render("pending.html", root, **values), min(self._site.live_s, _FIRST_READOUT_S))
+            return _html_response(page, HTTPStatus.ACCEPTED)
+
+        rendered = entry.result()
         page = rendered.html
-        if activity := await self._site.recent_activity(flag_key):
-            page = replace_right_now(page, right_now_section(activity, datetime.now(UTC), rendered.variations))
-        return self._live_html(page, entry)
+        if activity:
+            page = replace_right_now(page, right_now_section(activity, now, rendered.variations))
+        is_live = page != rendered.html and (now - entry.computed_at).total_seconds() > self._site.fresh_s
+        has_old_state = entry.has_old_state((await self._site.current_catalog()).inputs.get(flag_key))
+        return self._live_html(page, entry.age._replace(has_live_section=is_live, has_old_state=has_old_state))
 
     async def _readout_json(self, request: web.Request) -> web.Response:
-        rendered, entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
-        return _json_response(rendered.json, entry)
+        entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
+        return _json_response(entry.result().json, entry)
 
     async def _signals(self, _: web.Request) -> web.Response:
         """Serve the list of all signals, with the urgent signals first."""
@@ -144,7 +155,7 @@ class SiteRoutes:
             Clock().now(),
             rollback=catalog.rollbacks.get(signal.id),
         )
-        explain = partial(explain_signal, self._site.lake, signal)
+        explain = partial(explain_signal, self._site.settings.lake, signal)
         try:
             details, entry = await asyncio.wait_for(self._site.detail(("signal", signal.id), explain), _CHART_S)
         except TimeoutError:
@@ -153,14 +164,14 @@ class SiteRoutes:
             return response
         except EvidenceError as error:
             return _cached_html(render_page(f"There is no chart: {error}."), self._site.catalog)
-        return self._live_html(render_page(details, self._site.trace_url), entry)
+        return self._live_html(render_page(details, self._site.settings.trace_url), entry.age)
 
     async def _dead_letters(self, request: web.Request) -> web.Response:
         """Serve the page of dead letters, of one flag or of all flags."""
         flag_key = request.match_info.get("flag")
         if flag_key is not None:
             await self._site.check_known(flag_key)
-        compute = partial(render_dead_letters, self._site.lake, flag_key)
+        compute = partial(render_dead_letters, self._site.settings.lake, flag_key)
         return _cached_html(*await self._site.detail(("dead letters", flag_key), compute))
 
     async def _manual(self, request: web.Request) -> web.Response:
@@ -183,16 +194,16 @@ class SiteRoutes:
         except EvidenceError as error:
             return self._error_response(request, HTTPStatus.SERVICE_UNAVAILABLE, str(error))
 
-    def _live_html(self, page: str, entry: CachedResult[Any]) -> web.Response:
+    def _live_html(self, page: str, age: PageAge) -> web.Response:
         """Return a cached page with its age. It keeps refreshing itself while it is open."""
-        page = with_age(page, entry.computed_at, datetime.now(UTC), entry.error)
+        page = with_age(page, age, datetime.now(UTC))
         return _html_response(with_refresh(page, self._site.live_s))
 
     def _error_response(self, request: web.Request, status: HTTPStatus, text: str) -> web.Response:
         """Return an error as JSON for API paths, and otherwise as a page."""
         if request.path.startswith(f"{self._prefix}/api/"):
             return web.json_response({"error": text}, status=status)
-        title = "Not found" if status == HTTPStatus.NOT_FOUND else "The lake cannot be read"
+        title = "Not found" if status == HTTPStatus.NOT_FOUND else "This page cannot be computed"
         return _html_response(render("message.html", root=self._link_to_root(request), title=title, text=text), status)
 
     def _link_to_root(self, request: web.Request) -> str:
@@ -206,14 +217,14 @@ async def health(_: web.Request) -> web.Response:
     return web.json_response({"live": True})
 
 
-def _overview_row(flag_key: str, entry: CachedResult[RenderedReadout]) -> FlagRow:
+def _overview_row(entry: CachedReadout) -> FlagRow:
     """Return a flag's row of the overview from its cached readout, or a placeholder if there is none."""
     error = str(entry.error) if entry.error else None
     if entry.value is not None:
         return replace(entry.value.row, error=error)
     if error:
-        return FlagRow(flag_key, "unreadable", "Cannot be read", error=error)
-    return FlagRow(flag_key, "pending", "Computing…")
+        return FlagRow(entry.flag_key, "unreadable", "Cannot be read", error=error)
+    return FlagRow(entry.flag_key, "pending", "Computing…")
 
 
 def _html_response(page: str, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
@@ -222,7 +233,7 @@ def _html_response(page: str, status: HTTPStatus = HTTPStatus.OK) -> web.Respons
 
 def _cached_html(page: str, entry: CachedResult[Any]) -> web.Response:
     """Return a cached page with its age. An outdated page reloads itself until its refresh has ended."""
-    response = _html_response(with_age(page, entry.computed_at, datetime.now(UTC), entry.error))
+    response = _html_response(with_age(page, entry.age, datetime.now(UTC)))
     if entry.staleness > _OUTDATED_S:
         response.headers["Refresh"] = _PENDING_RELOAD
     return response

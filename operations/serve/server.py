@@ -63,7 +63,7 @@ async def serving(
     if not _PREFIX.fullmatch(prefix):
         raise SettingsError(f"--prefix {prefix} is not a plain path; write it like /evidence")
 
-    site = SiteContent(settings.lake, settings.trace_url, fresh_s)
+    site = SiteContent(settings, fresh_s)
     app = web.Application(middlewares=[_log_request, _authentication(settings)])
     app.on_response_prepare.append(_add_headers)
     SiteRoutes(site, prefix).add_to(app)
@@ -136,7 +136,7 @@ async def _log_request(request: web.Request, handler: Handler) -> web.StreamResp
     finally:
         resource = request.match_info.route.resource
         path = resource.canonical if resource else "-"
-        if status == HTTPStatus.OK:
+        if status in {HTTPStatus.OK, HTTPStatus.ACCEPTED}:
             path = request.rel_url.raw_path
         if "unit" in request.query:
             path += "?unit=***"

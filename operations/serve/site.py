@@ -5,28 +5,23 @@ import math
 from collections.abc import AsyncIterator, Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from contracts.errors import StorageUnavailable, UnknownFlag
 from operations.serve.cache import CachedResult
-from operations.serve.content import CatalogReader, RenderedReadout, SiteCatalog, render_readout
+from operations.serve.content import CatalogReader, SiteCatalog
+from operations.serve.readouts import CachedReadout, ReadoutCache
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
 from readout.live_result import RecentActivity
 from readout.observe.live.activity import ActivityReader
 from sinks.storage import open_storage
-
-if TYPE_CHECKING:
-    from operations.freshness import ReadoutInputs
 
 FRESH_S: Final = 60.0
 """By default, a page is computed at most this often, for any number of viewers."""
 
 CATALOG_S: Final = 10.0
 """The interval between checks for new flags and signals, and between refreshes of the last hour's requests."""
-
-_SLOW_READOUT_S: Final = 5.0
-"""Readouts that take longer than this are refreshed less often. If one takes 20 s, the interval is 4 times as long."""
 
 _DETAIL_TTL_S: Final = 600.0
 """How long a page that is computed on request stays in the cache."""
@@ -40,33 +35,29 @@ _T = TypeVar("_T")
 class SiteContent:
     """The content of a lake's pages. Each kind of work has its own thread, so that no kind waits for another."""
 
-    def __init__(self, lake: str, trace_url: str | None = None, fresh_s: float | None = None) -> None:
+    def __init__(self, settings: Settings, fresh_s: float | None = None) -> None:
         self.fresh_s = fresh_s or FRESH_S
         self.live_s = min(CATALOG_S, fresh_s or CATALOG_S)
-        self.lake = lake
-        self._storage = open_storage(lake)
-        self.trace_url = trace_url
-        self.catalog = CachedResult(CatalogReader(lake).read)
-        self._readouts: dict[tuple[str, str | None], CachedResult[RenderedReadout]] = {}
-        self._inputs: dict[str, ReadoutInputs | None] = {}
-        """The inputs of each flag's cached readout."""
+        self.settings = settings
+        self._storage = open_storage(settings.lake)
+        self.catalog = CachedResult(CatalogReader(settings.lake).read)
+        self._readouts = ReadoutCache(settings, self.catalog, self.fresh_s)
         self._details: dict[Hashable, CachedResult[Any]] = {}
-        self._threads = {
-            name: ThreadPoolExecutor(1, name)
-            for name in ("catalog", "background", "viewed", "live", "details", "lookups")
-        }
+        self._threads = {name: ThreadPoolExecutor(1, name) for name in ("catalog", "details", "lookups")}
+        self._threads["live"] = ThreadPoolExecutor(2, "live")  # the last hour of a large flag takes seconds
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
-        self._is_warm = asyncio.Event()
+        self._is_warm = False
 
     @asynccontextmanager
     async def refreshing(self) -> AsyncIterator[None]:
         """Refresh the catalog and the readouts during the block."""
-        tasks = [asyncio.ensure_future(work) for work in (self._refresh_catalog(), self._refresh_readouts())]
+        tasks = [asyncio.ensure_future(work) for work in (self._refresh_catalog(), *self._readouts.background_work())]
         try:
             yield
         finally:
             for task in tasks:
                 task.cancel()
+            self._readouts.stop()
             for thread in self._threads.values():
                 thread.shutdown(wait=False, cancel_futures=True)
 
@@ -91,12 +82,10 @@ class SiteContent:
             known = ", ".join(sorted(filter(None, experiments[flag_key]))) or "none"
             raise UnknownFlag(f"{flag_key} has no such experiment; it has: {known}")
 
-    async def readout(self, flag_key: str, experiment: str | None) -> tuple[RenderedReadout, CachedResult[Any]]:
-        """Return a readout and its cache entry, or raise the error that prevented computing it."""
+    async def readout(self, flag_key: str, experiment: str | None, timeout_s: float | None = None) -> CachedReadout:
+        """Return the cache entry of a readout. Waits up to `timeout_s` for its first result. Raises UnknownFlag."""
         await self.check_known(flag_key, experiment)
-        entry = self._readout_entry(flag_key, experiment)
-        fresh_s = self.fresh_s * max(entry.duration_s / _SLOW_READOUT_S, 1)
-        return await entry.get(self._threads["viewed"], fresh_s), entry
+        return await self._readouts.view(flag_key, experiment, timeout_s)
 
     async def recent_activity(self, flag_key: str) -> RecentActivity | None:
         """Return a known flag's requests of the last hour; None if they cannot be read within a second."""
@@ -111,13 +100,14 @@ class SiteContent:
             await asyncio.wait([entry.refresh(self._threads["live"])], timeout=_RETRY_S)
         return entry.value
 
-    async def all_readouts(self, timeout_s: float) -> dict[str, CachedResult[RenderedReadout]]:
+    async def all_readouts(self, timeout_s: float) -> list[CachedReadout]:
         """Return each flag's cache entry. The first requests wait up to `timeout_s` for all readouts."""
-        catalog = await self.current_catalog()
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._is_warm.wait(), timeout_s)
-        self._is_warm.set()
-        return {flag_key: self._readout_entry(flag_key) for flag_key in catalog.experiments}
+        entries = [*map(self._readouts.entry, (await self.current_catalog()).experiments)]
+        if not self._is_warm:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(asyncio.gather(*(entry.attempted.wait() for entry in entries)), timeout_s)
+        self._is_warm = True
+        return entries
 
     async def detail(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, CachedResult[Any]]:
         """Return the content of a page that is computed on request, and its cache entry."""
@@ -134,32 +124,6 @@ class SiteContent:
         async with self._lookups:
             return await asyncio.get_running_loop().run_in_executor(self._threads["lookups"], compute)
 
-    def _readout_entry(self, flag_key: str, experiment: str | None = None) -> CachedResult[RenderedReadout]:
-        """Return the cache entry of a readout, and create it on first use."""
-        compute = partial(self._render, flag_key, experiment)
-        return self._readouts.setdefault((flag_key, experiment), CachedResult(compute))
-
-    def _render(self, flag_key: str, experiment: str | None) -> RenderedReadout:
-        """Compute a readout. For the current experiment, remember its inputs, so that `_is_due` can detect changes."""
-        if experiment is None and (catalog := self.catalog.value):
-            self._inputs[flag_key] = catalog.inputs.get(flag_key)
-        return render_readout(self.lake, flag_key, experiment, self.trace_url)
-
-    def _is_due(self, flag_key: str, catalog: SiteCatalog) -> bool:
-        """Return whether a readout needs a refresh although nobody has opened it."""
-        entry = self._readout_entry(flag_key)
-        cached_inputs = self._inputs.get(flag_key)
-        current_inputs = catalog.inputs.get(flag_key)
-        if cached_inputs and current_inputs and cached_inputs.state != current_inputs.state:
-            return True
-        is_outdated = (
-            entry.error is not None
-            or entry.value is None
-            or current_inputs is None
-            or current_inputs.outdate(cached_inputs)
-        )
-        return is_outdated and entry.staleness > self.fresh_s
-
     async def _refresh_catalog(self) -> None:
         """Refresh the catalog periodically, and drop expired pages from the cache."""
         while True:
@@ -168,17 +132,3 @@ class SiteContent:
                 if _DETAIL_TTL_S < entry.staleness < math.inf:  # a cached page may show a unit that was forgotten since
                     del self._details[key]
             await asyncio.sleep(self.live_s)
-
-    async def _refresh_readouts(self) -> None:
-        """Refresh one readout at a time, the stalest first."""
-        while True:
-            if catalog := self.catalog.value:
-                due = [
-                    self._readout_entry(flag_key) for flag_key in catalog.experiments if self._is_due(flag_key, catalog)
-                ]
-                if due:
-                    stalest = max(due, key=lambda entry: entry.staleness)
-                    await stalest.refresh(self._threads["background"])
-                    continue
-                self._is_warm.set()
-            await asyncio.sleep(0.25)

@@ -175,6 +175,10 @@ class Settings(BaseModel):
         None, "URL template for links to traces, such as `https://traces.example.com/trace/{traceId}`"
     )
 
+    readout_disk_limit: Size | None = _setting(
+        None, "Size of temporary files at which `evidence respond` and `evidence serve` abort a readout, such as `3GB`"
+    )
+
     serve_password: SecretStr | None = _setting(None, "Password that `evidence serve` asks for, with any user name")
     serve_user_header: Annotated[str, Field(pattern=r"^[A-Za-z0-9-]+$")] | None = _setting(
         None, "Header in which a login proxy names the user; `evidence serve` refuses requests without it"

@@ -69,6 +69,11 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
     def modified(self, path: str) -> datetime:
         return self._metadata(path)["last_modified"]
 
+    def version(self, path: str) -> str:
+        """Return a text that changes when the object is written again."""
+        metadata = self._metadata(path)
+        return f"{metadata['e_tag']} {metadata['last_modified']}"
+
     def open(self, path: str, mode: str = "rb", **_: object) -> "_File":
         if mode != "rb":
             raise PermissionError(f"{path}: a query does not write to the lake's bucket; name a local file")
@@ -116,8 +121,7 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
         return [blocks[start] for start in starts]
 
     def _label(self, path: str, start: int) -> str:
-        metadata = self._metadata(path)
-        return f"{metadata['e_tag']} {metadata['last_modified']} {start}"
+        return f"{self.version(path)} {start}"
 
     def _metadata(self, path: str) -> "ObjectMeta":
         if path not in self._listed:

@@ -26,7 +26,7 @@ from tests.support.commands import run
 from tests.support.readout.lakes import experiment, written
 from tests.support.released_interface import assert_fields_kept
 from tests.support.signals.example import SIGNAL
-from tests.support.web_server import served
+from tests.support.web_server import computed, served
 
 pytestmark = pytest.mark.slow
 
@@ -152,6 +152,7 @@ def test_a_missing_bucket_is_reported_as_a_missing_lake(bucket_lake: str) -> Non
 def address(lake: Path) -> Iterator[str]:
     """Serve the lake's pages."""
     with served(lake) as listening:
+        computed(f"{listening}answers")
         yield listening
 
 

@@ -14,7 +14,7 @@ from operations.release.conductor import ReleaseConductor
 from operations.release.desk import ReleaseDesk
 from operations.release.readouts import ReleaseReadouts
 from operations.release.tracker import ReleaseTracker
-from operations.respond.next_steps import ComputedReadout
+from operations.respond.readouts import ComputedReadout
 from operations.respond.responder import Responder, ResponsePolicy
 from operations.respond.splits import SplitService
 from pipeline.flags_in_use import FlagsInUse

@@ -7,6 +7,7 @@ import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
+from http import HTTPStatus
 from pathlib import Path
 from threading import Event
 from typing import NamedTuple
@@ -51,6 +52,12 @@ def get(address: str, headers: dict[str, str] | None = None) -> Answer:
         response = error
     with response:
         return Answer(response.status, response.read().decode())
+
+
+def computed(address: str, headers: dict[str, str] | None = None) -> Answer:
+    """Request a readout's page until it is no longer pending."""
+    until(lambda: get(address, headers).status != HTTPStatus.ACCEPTED, 120, "the readout")
+    return get(address, headers)
 
 
 def overview(lake: Path) -> str:

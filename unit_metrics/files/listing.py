@@ -1,6 +1,7 @@
 """Finds the data files that a path or pattern stands for, on disk or in a bucket."""
 
 import glob
+import os
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -48,6 +49,14 @@ class DataFile:
             ) from None
         except StorageUnavailable as error:
             raise UnreadableTable(str(error)) from None
+
+    def version(self) -> object:
+        """Return a value that changes when the file is written again. Raises UnreadableTable."""
+        if self.bucket:
+            return self.bucket.version(self.name)
+        with self.open() as stream:
+            status = os.fstat(stream.fileno())
+        return status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
     def is_parquet(self) -> bool:
         if self.bucket is None and not Path(self.name).is_file():  # a pipe can be read only once

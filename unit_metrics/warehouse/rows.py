@@ -13,7 +13,7 @@ from contracts.errors import UnreadableTable
 from contracts.flags import Table
 from sinks.storage import is_bucket, location_of
 from unit_metrics.files.cells import END_OF_DAY, ID, NUMBER, TIME, is_date, is_midnight
-from unit_metrics.files.listing import find_files
+from unit_metrics.files.listing import DataFile, find_files
 from unit_metrics.files.sheets import DataSheet, open_sheets
 from unit_metrics.query.conditions import cell_matches_sql
 
@@ -30,12 +30,8 @@ def read_table_rows(
 
     All files are checked before the first row, so an UnreadableTable does not leave half a table.
     """
-    path = table.path
-    if not is_bucket(path) and not path.startswith("/"):
-        path = f"{location_of(lake)}/{path}"
-
     titles = [title for title in (table.unit, table.time, value) if title is not None]
-    with open_sheets(find_files(path), [*titles, *(condition.field for condition in where)]) as sheets:
+    with open_sheets(find_table_files(table, lake), [*titles, *(condition.field for condition in where)]) as sheets:
         parts = [_interpret(sheet, table, value, where) for sheet in sheets]
         if not any(part.select("1", "LIMIT 1") for part in parts):
             needed = "a trace" if table.time is None else "a unit and a time"
@@ -50,6 +46,12 @@ def read_table_rows(
             yield from part.batches(
                 f"unit_id, {time} AS event_time, CASE WHEN isfinite(number) THEN number END AS value"
             )
+
+
+def find_table_files(table: Table, lake: str | Path) -> list[DataFile]:
+    """Return the files of a table. A relative path begins at the lake. Raises UnreadableTable."""
+    is_absolute = is_bucket(table.path) or table.path.startswith("/")
+    return find_files(table.path if is_absolute else f"{location_of(lake)}/{table.path}")
 
 
 def _interpret(sheet: DataSheet, table: Table, value: str | None, where: Sequence[Condition]) -> DataSheet:

@@ -1,5 +1,5 @@
 // Replaces the content of a live page at an interval. Unlike a reload, this keeps open sections and the scroll position.
-const intervalMs = 1000 * document.currentScript.dataset.refresh;
+let intervalMs = 1000 * document.currentScript.dataset.refresh;
 
 function isInUse() {
   const hasInput = [...document.querySelectorAll("input")].some((input) => input.value);
@@ -15,6 +15,7 @@ async function refresh() {
   for (const summary of main.querySelectorAll("summary")) {
     summary.parentElement.open = wasOpen.get(summary.textContent) ?? summary.parentElement.open;
   }
+  intervalMs = 1000 * page.querySelector("script[data-refresh]")?.dataset.refresh || intervalMs;
   document.title = page.title;
   document.querySelector("main").replaceWith(main);
 }

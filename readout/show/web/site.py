@@ -4,7 +4,7 @@ import shlex
 from datetime import datetime
 from functools import cache
 from importlib.resources import files
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
@@ -20,14 +20,29 @@ _AGE: Final = "<!-- age -->"
 REFRESH_SCRIPT: Final = files(__package__).joinpath("refresh.js").read_text("utf-8")
 
 
+class PageAge(NamedTuple):
+    """How old a cached page is, and what its refresh is doing."""
+
+    computed_at: datetime
+    unchanged_at: datetime | None = None
+    """When the last refresh has found nothing new."""
+    refreshing_since: datetime | None = None
+    error: Exception | None = None
+    """Why the last refresh has failed."""
+    has_live_section: bool = False
+    """Whether "Right now" is newer than the rest of the page."""
+    has_old_state: bool = False
+    """Whether the page predates a signal, a release step or an edit of the flag file."""
+
+
 def render(template: str, root: str, **values: object) -> str:
     """Render a template with these values; `root` is the relative link from the page to the overview."""
     return _environment().get_template(template).render(root=root, **values)
 
 
-def with_age(page: str, computed_at: datetime, now: datetime, error: Exception | None) -> str:
-    """Return a cached page with a line that says how old it is, and why its last refresh has failed."""
-    return page.replace(_AGE, render("age.html", "", computed_at=computed_at, now=now, error=error), 1)
+def with_age(page: str, age: PageAge, now: datetime) -> str:
+    """Return a cached page with a note on its age and its refresh."""
+    return page.replace(_AGE, render("age.html", "", age=age, now=now), 1)
 
 
 def with_refresh(page: str, interval_s: float) -> str:

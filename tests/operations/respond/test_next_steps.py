@@ -3,9 +3,9 @@
 import pytest
 
 from contracts.durations import HOUR, MINUTE
-from operations.respond.next_steps import ComputedReadout, NextStepWatcher
+from operations.respond.next_steps import NextStepWatcher
 from operations.respond.notifications import Notifier
-from operations.respond.readout_process import ReadoutProcess
+from operations.respond.readouts import ComputedReadout, ResponderReadouts
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
@@ -119,15 +119,13 @@ def test_a_readout_is_recomputed_after_data_growth_an_hour_or_a_flag_file_change
 def test_a_failing_readout_is_counted_until_it_succeeds(release):
     results = iter([None, release.readout])
     release.start(compute=lambda _: ComputedReadout(next(results), 0))
-    for failing in (1, 0):
+    for failing in ({"route"}, set()):
         release.goes("continue")
         assert release.steps.failing == failing
 
 
 @pytest.mark.slow
-def test_a_readout_notification_has_the_reason_and_a_link(release, monkeypatch):
-    monkeypatch.setenv("EVIDENCE_LAKE", release.settings.lake)
-    monkeypatch.setenv("EVIDENCE_FLAGS", str(release.settings.flags))
+def test_a_readout_notification_has_the_reason_and_a_link(release):
     (release.settings.flags / "route.yaml").write_text(f"{FLAG}  primaryMetric: resolved\n")
     for number in range(450):
         for variation, share in (("control", 7), ("candidate", 2)):
@@ -138,9 +136,11 @@ def test_a_readout_notification_has_the_reason_and_a_link(release, monkeypatch):
     release.lab.checkpoint(release.writer, close=True, everything=True)
 
     chat = webhook()
+    readouts = ResponderReadouts(release.settings)
     with chat.serving() as url:
-        release.start(url.replace("http", "json"), compute=ReadoutProcess().compute)
+        release.start(url.replace("http", "json"), compute=readouts.compute)
         release.steps.step(lambda: NOON + 2 * HOUR)
+        readouts.stop()
         until(lambda: chat.changes, what="the notification")
     [(_, _, sent)] = chat.changes
     assert sent["title"] == "Roll back: candidate of route"

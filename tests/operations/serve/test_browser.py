@@ -15,7 +15,7 @@ from tests.support.readout.lakes import BEGIN, joined
 from tests.support.readout.releases import MINUTE, Play
 from tests.support.signals.example import SIGNAL
 from tests.support.signals.incidents import CONTRACT, replayed, written
-from tests.support.web_server import get, login, served
+from tests.support.web_server import computed, get, login, served
 
 pytestmark = pytest.mark.slow
 
@@ -48,6 +48,7 @@ def test_the_signal_page_shows_the_action_and_links_to_units_and_the_readout(pho
     [fired] = [signal for rule in replayed(lake)["rules"] for signal in rule["fired"]]
     SignalStore(LocalStorage(lake)).add(Signal.model_validate(fired))
     with served(lake, "/evidence", serve_password="secret") as address:
+        computed(address + CONTRACT.flag_key, login("secret"))
         phone.goto(address)
         assert "default to fallback" in follow(phone, "text=Signal: fallback_guardrail")
         phone.wait_for_selector("svg .harmed")

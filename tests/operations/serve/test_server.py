@@ -8,9 +8,11 @@ from urllib.request import urlopen
 
 import pytest
 
-from contracts.errors import DamagedFile, StorageUnavailable
+from contracts.errors import DamagedFile, ReadoutAborted, StorageUnavailable
 from contracts.flags import load_contract
+from operations.isolation.processes import ReadoutProcesses
 from operations.serve.content import RenderedReadout
+from operations.serve.readouts import SLOW_READOUT_S
 from operations.serve.server import warn_if_exposed
 from pipeline.runtime.settings import Settings
 from readout.show.web.overview import FlagRow
@@ -22,7 +24,7 @@ from tests.support.pipeline.lab import Lab, exposure
 from tests.support.readout.lakes import FLAG
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
-from tests.support.web_server import get, login, served
+from tests.support.web_server import computed, get, login, served
 
 
 class Readouts:
@@ -31,21 +33,25 @@ class Readouts:
     def __init__(self) -> None:
         self.calls = []
         self.error = None
+        self.durations = {}  # by flag; if there are any, only these flags are held up
         self.may_finish = Event()
         self.may_finish.set()
 
-    def __call__(self, _lake: str, flag_key: str, experiment: str | None, _trace_url) -> RenderedReadout:
+    def __call__(self, _settings, flag_key: str, experiment: str | None) -> RenderedReadout:
         self.calls.append(flag_key)
-        self.may_finish.wait(60)
+        if flag_key in self.durations or not self.durations:
+            self.may_finish.wait(60)
         if self.error:
             raise self.error
         html = f"<!-- age -->computation {len(self.calls)}."
-        return RenderedReadout(html, json.dumps([flag_key, experiment]).encode(), FlagRow(flag_key, "ready", "Go on"))
+        row, duration_s = FlagRow(flag_key, "ready", "Go on"), self.durations.get(flag_key, 0)
+        return RenderedReadout(html, json.dumps([flag_key, experiment]).encode(), row, (), duration_s)
 
 
 @pytest.fixture(autouse=True)
 def readouts(monkeypatch: pytest.MonkeyPatch) -> Readouts:
-    monkeypatch.setattr("operations.serve.site.render_readout", double := Readouts())
+    monkeypatch.setattr("operations.serve.readouts.render_readout", double := Readouts())
+    monkeypatch.setattr(ReadoutProcesses, "run", lambda _self, _flag_key, function: function())
     return double
 
 
@@ -118,11 +124,72 @@ def test_the_old_page_is_served_during_a_refresh(lake: Path, readouts: Readouts,
     with served(lake) as address:
         assert "Updated " in get(address + "answers").text
         readouts.may_finish.clear()
+        monkeypatch.setattr("operations.fingerprint.MAX_AGE", 0)
         monkeypatch.setattr("operations.serve.cache.CachedResult.staleness", 61)
         until(lambda: get(address + "answers") and len(readouts.calls) == 2, 30, "a refresh")
         assert "computation 1." in get(address + "answers").text
         readouts.may_finish.set()
         until(lambda: "computation 1." not in get(address + "answers").text, 30, "the new page")
+
+
+def test_an_open_readout_is_computed_again_only_after_a_change(lake: Path, readouts: Readouts, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.FRESH_S", 0.01)
+    with served(lake) as address:
+        until(lambda: "No new data" in get(address + "answers").text, 30, "a refresh")
+        assert readouts.calls == ["answers"]
+        ContractStore(LocalStorage(lake)).save(load_contract(f"{FLAG}# edited", "answers.yaml"))
+        until(lambda: "computation 2." in get(address + "answers").text, 30, "the new page")
+
+
+def add_flags(lake: Path, *keys: str) -> None:
+    for key in keys:
+        ContractStore(LocalStorage(lake)).save(load_contract(FLAG.replace("answers", key), f"{key}.yaml"))
+
+
+def test_a_first_readout_that_takes_long_holds_up_no_page(lake: Path, readouts: Readouts, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.routes._FIRST_READOUT_S", 0.05)
+    add_flags(lake, "b", "c")
+    readouts.durations = {"answers": 60}
+    readouts.may_finish.clear()
+
+    def statuses():
+        return {row["flag_key"]: row["status"] for row in json.loads(get(address + "api/overview").text)["flags"]}
+
+    with served(lake) as address:
+        until(lambda: statuses() == {"answers": "pending", "b": "ready", "c": "ready"}, 30, "the small flags")
+        until(lambda: "Right now" in get(address + "answers").text, 30, "the last hour")
+        assert get(address + "answers").status == 202
+        readouts.may_finish.set()
+        assert "computation" in computed(address + "answers").text
+
+
+@pytest.mark.parametrize(("duration_s", "at_once"), [(SLOW_READOUT_S + 0.1, 1), (SLOW_READOUT_S, 2)])
+def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, monkeypatch, duration_s, at_once) -> None:
+    monkeypatch.setattr("operations.serve.site.FRESH_S", 0.01)
+    monkeypatch.setattr("operations.serve.cache._NOTICEABLE_S", 0.2)
+    add_flags(lake, "large", "small")
+    readouts.durations = {"answers": duration_s, "large": duration_s}
+    with served(lake) as address:
+        until(lambda: "Computing…" not in get(address).text, 30, "all readouts")
+        readouts.may_finish.clear()
+        readouts.calls.clear()
+        monkeypatch.setattr("operations.fingerprint.MAX_AGE", 0)
+        for key in readouts.durations:
+            until(lambda key=key: "Computing an update" in get(address + key).text, 30, "the note")
+        until(lambda: len(readouts.calls) == at_once, 30, "the computations")
+        if at_once == 1:
+            until(lambda: get(address + "small") and "small" in readouts.calls, 30, "the small flag")
+        readouts.may_finish.set()
+
+
+def test_a_page_outlives_an_aborted_refresh(lake: Path, readouts: Readouts, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.FRESH_S", 0.05)
+    with served(lake) as address:
+        get(address + "answers")
+        readouts.error = ReadoutAborted("it was killed")
+        monkeypatch.setattr("operations.fingerprint.MAX_AGE", 0)
+        until(lambda: "refresh has failed: it was killed" in get(address + "answers").text, 30, "the note")
+        assert "computation 1." in get(address + "answers").text
 
 
 def test_only_an_outdated_page_reloads_itself(lake: Path, monkeypatch) -> None:
@@ -159,6 +226,7 @@ def test_a_cached_page_is_served_during_an_outage_but_not_after_damage(
     with served(lake) as address:
         get(address + "answers")
         readouts.error = StorageUnavailable("no answer")
+        monkeypatch.setattr("operations.fingerprint.MAX_AGE", 0)
         until(lambda: "refresh has failed: no answer" in get(address + "answers").text, 30, "the note")
         readouts.error = DamagedFile("a file is missing")
         until(lambda: get(address + "api/readouts/answers") == (503, '{"error": "a file is missing"}'), 30, "the error")
@@ -168,8 +236,12 @@ def test_a_new_signal_refreshes_its_readout(lake: Path, readouts: Readouts, monk
     monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.05)
     with served(lake) as address:
         get(address)
+        readouts.may_finish.clear()
         SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"flag_key": "answers"}))
         until(lambda: len(readouts.calls) == 2, 30, "a refresh")
+        assert "predates a change" in get(address + "answers").text
+        readouts.may_finish.set()
+        until(lambda: "predates a change" not in get(address + "answers").text, 30, "the new page")
         assert json.loads(get(address + "api/overview").text)["flags"][0]["signals"][0]["id"] == SIGNAL.id
 
 

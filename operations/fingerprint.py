@@ -1,0 +1,86 @@
+"""Tells whether a readout would come out the same, from manifests and listings, without reading any event."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Self
+
+from contracts.durations import DAY
+from contracts.errors import LakeError, UnreadableTable
+from contracts.flags import Contract, Metric
+from contracts.times import to_datetime
+from operations.freshness import MAX_AGE, ReadoutInputsReader
+from readout.observe.live.protection import running_responders
+from readout.observe.metadata import FlagMetadata
+from signals.responses import read_presences
+from sinks.formats.tables import day_of
+from sinks.snapshot import LakeSnapshot, longest_window_of, take_snapshot
+from sinks.storage import open_storage
+from unit_metrics.warehouse.rows import find_table_files
+
+
+@dataclass(frozen=True, slots=True)
+class ReadoutFingerprint:
+    """Everything that a flag's readout reads. Take it before the readout, so that no change in between is missed."""
+
+    at: int
+    """When it was taken, in µs."""
+    content: object
+    """None if the lake is damaged or has just been compacted."""
+
+    @classmethod
+    def read(cls, lake: str, flag_key: str, now: int) -> Self:
+        """Return the current fingerprint of a flag. Raises UnknownFlag or StorageUnavailable."""
+        try:
+            return cls(now, _read_content(lake, flag_key, now))
+        except (LakeError, FileNotFoundError):  # the readout retries, or reports the error
+            return cls(now, None)
+
+    def matches(self, used: "ReadoutFingerprint | None") -> bool:
+        """Return whether the readout that was computed after the fingerprint `used` is still right.
+
+        None is right for more than an hour, since forecasts and waiting times follow the clock.
+        """
+        if used is None or self.content is None:
+            return False
+        return self.content == used.content and self.at - used.at < MAX_AGE
+
+
+def _read_content(lake: str, flag_key: str, now: int) -> object:
+    storage = open_storage(lake)
+    snapshot = take_snapshot(storage, flag_key)
+    contract = snapshot.contracts[-1]
+    responders = running_responders(read_presences(storage), to_datetime(now))
+    return {
+        "state": ReadoutInputsReader(lake).read([contract], now)[flag_key].state,
+        "versions": [version.version for version in snapshot.contracts],
+        "metadata": FlagMetadata.read(storage, flag_key),
+        "responders": {(responder.mode_for(flag_key), responder.sets_splits) for responder in responders},
+        "files": {file.name for file in snapshot.files},
+        "segments": {segment.name for _, segment in snapshot.segments},
+        "unaccounted": snapshot.unaccounted,
+        "watermarks": _relevant_watermarks(snapshot, flag_key),
+        "tables": [*_table_versions(lake, snapshot.contracts)],
+    }
+
+
+def _relevant_watermarks(snapshot: LakeSnapshot, flag_key: str) -> list[int]:
+    """Return each partition's watermark, but no later time than the end of the flag's last metric window.
+
+    The traffic of other flags also moves the watermarks. That completes this flag's windows, until none is left.
+    """
+    window = max(map(longest_window_of, snapshot.contracts))
+    # A table file is named after the day on which the windows of its events began.
+    closed = [day_of(file) + DAY + window for file in snapshot.files if file.table != "unit_events"]
+    still_open = [segment.flags[flag_key] for _, segment in snapshot.segments]
+    last_window_end = max(closed + still_open) + window if closed or still_open else 0
+    return [min(manifest.watermark or 0, last_window_end) for manifest in snapshot.manifests if last_window_end]
+
+
+def _table_versions(lake: str, contracts: Iterable[Contract]) -> Iterator[object]:
+    """Yield the name, size and time of each file of the metrics' warehouse tables, or why a table cannot be listed."""
+    metrics = [metric for contract in contracts for metric in contract.all_metrics if isinstance(metric, Metric)]
+    for table in dict.fromkeys(metric.table for metric in metrics if metric.table):
+        try:
+            yield [(file.name, file.version()) for file in find_table_files(table, lake)]
+        except UnreadableTable as error:
+            yield str(error)

@@ -1,0 +1,216 @@
+"""Child processes that compute readouts, and the limits at which a readout is aborted.
+
+A readout must fail before its command does. On a machine, the kernel kills the child first when memory runs out.
+Kubernetes kills the whole container instead, and evicts a pod whose volume is full. So the parent watches the child's
+memory and temporary files, and kills it before either happens.
+"""
+
+import logging
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from multiprocessing import Pipe
+from pathlib import Path
+from queue import LifoQueue
+from tempfile import mkdtemp
+from typing import Final, TypeVar
+
+from contracts.errors import EvidenceError, ReadoutAborted
+from operations.isolation.child import MODULE, Reply
+from operations.isolation.usage import CONTAINER, memory_left_in, memory_of, temporary_files_of
+from sinks.storage.file_cache import sharing_environment
+from sinks.storage.temporary import process_directory, translate_temporary_file_errors
+
+log = logging.getLogger(__name__)
+
+MEMORY_RESERVE: Final = 128_000_000
+"""A readout is aborted when its container has fewer bytes left. It allocates less than this between two checks."""
+
+MAX_IDLE_MEMORY: Final = 300_000_000
+"""A child that keeps more bytes after a readout is ended. Such a readout takes much longer than starting a child."""
+
+_CHECK_S: Final = 0.05
+_TIMEOUT_S: Final = 3_600
+_LOW_PRIORITY: Final = 10
+_STOPPING: Final = "the command is stopping"
+
+_T = TypeVar("_T")
+
+
+class ReadoutProcesses:
+    """Computes up to `count` readouts at a time, for callers in any thread. Children start on demand and are reused."""
+
+    def __init__(
+        self, count: int, disk_limit: int | None, *, has_low_priority: bool = False, container: Path = CONTAINER
+    ) -> None:
+        """`disk_limit` is in bytes per readout. On a busy machine, a low priority is ten times slower."""
+        self._count = count
+        self._disk_limit = disk_limit
+        self._niceness = _LOW_PRIORITY if has_low_priority else 0
+        self._container = container
+        self._idle = LifoQueue[_Child | None]()  # None is a place for a new child
+        for _ in range(count):
+            self._idle.put(None)
+        self._children: set[_Child] = set()
+        self._problems: dict[str, str] = {}
+        self._is_stopped = False
+        self.cpu_s = 0.0
+        """The CPU time of all calls so far, including those that failed."""
+
+    def run(self, flag_key: str, function: Callable[[], _T]) -> _T:
+        """Return the result of a picklable function, which reads a flag. Waits for a free child.
+
+        Raises the function's EvidenceError, or ReadoutAborted. An error is logged once, until the flag's next success.
+        """
+        reply = self._call(function)
+        if reply.error is None:
+            if self._problems.pop(flag_key, None):
+                log.info("the readout of %s works again", flag_key)
+            value: _T = reply.value
+            return value
+
+        problem = str(reply.error)
+        if problem != self._problems.get(flag_key) and not self._is_stopped:
+            log.warning(
+                "%s has no new readout, and will be retried: %s", flag_key, f"{problem}\n{reply.traceback}".strip()
+            )
+        self._problems[flag_key] = problem
+        raise reply.error
+
+    def stop(self) -> None:
+        """Abort the running readouts, end all children, and start no other."""
+        self._is_stopped = True
+        for child in [self._idle.get() for _ in range(self._count)]:
+            if child:
+                self._end(child)
+            self._idle.put(None)
+
+    def _call(self, function: Callable[[], object]) -> Reply:
+        """Call a function in an idle or a new child. Keep the child for the next call, unless it is dead or large."""
+        child = self._idle.get()
+        reusable = None
+        try:
+            if child and not child.is_usable():
+                self._end(child)
+                child = None
+            child = child or self._start()
+            reply = self._await_reply(child, function)
+            if not isinstance(reply.error, ReadoutAborted) and memory_of(child.id) <= MAX_IDLE_MEMORY:
+                reusable = child
+        except EvidenceError as error:
+            reply = Reply(error=error)
+        finally:
+            if child and not reusable:
+                self._end(child)
+            self._idle.put(reusable)
+        return reply
+
+    def _start(self) -> "_Child":
+        if self._is_stopped:
+            raise ReadoutAborted(_STOPPING)
+        child = _Child(self._niceness)
+        self._children.add(child)
+        return child
+
+    def _await_reply(self, child: "_Child", function: Callable[[], object]) -> Reply:
+        """Send a function to a child, and return its reply. Raises ReadoutAborted if it dies or exceeds a limit."""
+        deadline = time.monotonic() + _TIMEOUT_S
+        try:
+            child.connection.send(function)
+            while not child.connection.poll(_CHECK_S):
+                self._check_limits(child, deadline)
+            fields, cpu_s = child.connection.recv()
+        except (EOFError, OSError):
+            raise ReadoutAborted(child.describe_death()) from None
+        self.cpu_s += cpu_s - child.cpu_s
+        child.cpu_s = cpu_s
+        return Reply(*fields)
+
+    def _check_limits(self, child: "_Child", deadline: float) -> None:
+        """Raise ReadoutAborted if a child must be killed. When memory is short, only the largest child is."""
+        if self._is_stopped:
+            raise ReadoutAborted(_STOPPING)
+        if memory_left_in(self._container) < MEMORY_RESERVE:
+            largest = max(self._children.copy(), key=lambda other: memory_of(other.id))
+            if child is largest:
+                raise ReadoutAborted(
+                    "the readout needs more memory than the container has; raise the container's memory limit"
+                )
+        if self._disk_limit and temporary_files_of(child.id, child.directory) > self._disk_limit:
+            limit = f"{self._disk_limit / 1e6:,.0f} MB"
+            raise ReadoutAborted(
+                f"the readout needs over {limit} of temporary files; raise EVIDENCE_READOUT_DISK_LIMIT"
+            )
+        if time.monotonic() > deadline:
+            raise ReadoutAborted("the readout has not ended within an hour")
+
+    def _end(self, child: "_Child") -> None:
+        self.cpu_s += child.close() - child.cpu_s
+        self._children.discard(child)
+
+
+class _Child:
+    """A process that runs `child.py`, with its own temporary directory, and with the file cache of this process."""
+
+    def __init__(self, niceness: int) -> None:
+        """Start the process. Raises ReadoutAborted or TemporaryFilesFailed."""
+        with translate_temporary_file_errors():
+            self.directory = Path(mkdtemp(prefix="readout-", dir=process_directory())).resolve()
+        environment = sharing_environment() | {"TMPDIR": str(self.directory)}
+        try:
+            self.connection, other_end = Pipe()
+            with other_end:
+                self._process = subprocess.Popen(  # noqa: S603 - our own module
+                    [sys.executable, "-P", "-m", MODULE, str(other_end.fileno()), str(os.getpid())],
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    pass_fds=[other_end.fileno()],
+                    env=environment,
+                    process_group=0,  # Ctrl-C is for the parent
+                )
+        except OSError as error:
+            self.directory.rmdir()
+            raise ReadoutAborted(f"the readout's process cannot be started: {error.strerror}") from None
+
+        self.id = self._process.pid
+        self.cpu_s = 0.0
+        """Its CPU time up to its last reply."""
+        self._cpu_s_at_exit = 0.0
+        with suppress(OSError):
+            Path(f"/proc/{self.id}/oom_score_adj").write_text("1000")  # the kernel's first choice
+        with suppress(OSError):
+            os.setpriority(os.PRIO_PROCESS, self.id, max(niceness, os.nice(0)))
+
+    def is_usable(self) -> bool:
+        """Return whether an idle child is alive and still has its directory. Some systems clean TMPDIR."""
+        return not self.connection.poll() and self.directory.is_dir()
+
+    def describe_death(self) -> str:
+        """Return why the process has closed its connection."""
+        status = self._wait()
+        if status == -signal.SIGKILL:
+            return "the readout's process was killed, probably for lack of memory; give the command more memory"
+        cause = signal.strsignal(-status) if status < 0 else f"exit status {status}"
+        return f"the readout's process has crashed ({cause})"
+
+    def close(self) -> float:
+        """Kill the process, delete its files, and return its total CPU time in seconds."""
+        if self._process.returncode is None:
+            os.kill(self.id, signal.SIGKILL)
+        self._wait()
+        self.connection.close()
+        shutil.rmtree(self.directory, ignore_errors=True)
+        return self._cpu_s_at_exit
+
+    def _wait(self) -> int:
+        """Wait for the end of the process, note its CPU time, and return its exit status."""
+        if self._process.returncode is None:
+            _, status, usage = os.wait4(self.id, 0)
+            self._process.returncode = os.waitstatus_to_exitcode(status)
+            self._cpu_s_at_exit = usage.ru_utime + usage.ru_stime
+        return self._process.returncode

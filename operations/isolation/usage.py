@@ -1,0 +1,48 @@
+"""Measures the memory and the temporary files of a process, in bytes. Without Linux's `/proc`, little is measured."""
+
+import os
+import stat
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+CONTAINER: Final = Path("/sys/fs/cgroup")
+
+
+def memory_of(process_id: int) -> int:
+    """Return the memory of a process that no file backs."""
+    with suppress(OSError, KeyError):
+        status = Path(f"/proc/{process_id}/status").read_text(errors="replace")
+        fields = dict(line.split(":", 1) for line in status.splitlines())
+        return int(fields["RssAnon"].split()[0]) * 1024
+    return 0
+
+
+def memory_left_in(container: Path) -> int:
+    """Return how much more memory a container (cgroup v2) can take before the kernel kills it.
+
+    All cached files count as free, because the kernel drops them first.
+    """
+    with suppress(OSError, ValueError, KeyError):  # the limit is "max" if there is none
+        limit = int((container / "memory.max").read_text())
+        fields = dict(line.split() for line in (container / "memory.stat").read_text().splitlines())
+        cached = int(fields["active_file"]) + int(fields["inactive_file"])
+        return limit - int((container / "memory.current").read_text()) + cached
+    return sys.maxsize
+
+
+def temporary_files_of(process_id: int, directory: Path) -> int:
+    """Return the size of the files in a process's temporary directory, and of its open files that have no name."""
+    named = [Path(folder, name) for folder, _, names in os.walk(directory) for name in names]
+    opened: list[Path] = []
+    with suppress(OSError):
+        opened += Path(f"/proc/{process_id}/fd").iterdir()
+
+    sizes = {}  # by inode, since a file may be open several times
+    for path in (*named, *opened):
+        with suppress(OSError):
+            file = path.stat()
+            if stat.S_ISREG(file.st_mode) and path.resolve().is_relative_to(directory):
+                sizes[file.st_ino] = file.st_size
+    return sum(sizes.values())

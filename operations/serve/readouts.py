@@ -1,0 +1,149 @@
+"""Keeps the readouts of all flags in memory, and decides when each is computed."""
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from contracts.errors import ReadoutAborted
+from operations.fingerprint import ReadoutFingerprint
+from operations.freshness import ReadoutInputs
+from operations.isolation.processes import ReadoutProcesses
+from operations.serve.cache import CachedResult
+from operations.serve.content import RenderedReadout, SiteCatalog, render_readout
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
+
+SLOW_READOUT_S: Final = 5.0
+"""Readouts that take longer than this are refreshed less often. If one takes 20 s, the interval is 4 times as long."""
+
+_PROCESSES: Final = 2
+_IDLE_S: Final = 0.25
+
+
+class CachedReadout(CachedResult[RenderedReadout]):
+    """The readout of one experiment. A refresh computes it only if its fingerprint has changed."""
+
+    def __init__(self, lake: str, flag_key: str, render: Callable[[], RenderedReadout]) -> None:
+        super().__init__(self._render_if_changed)
+        self._lake = lake
+        self._render = render
+        self._fingerprint: ReadoutFingerprint | None = None
+        self._inputs_of_value: ReadoutInputs | None = None
+        self.flag_key = flag_key
+        self.duration_s = 0.0
+        """How long the last computation took, or ran before it was aborted."""
+        self.inputs: ReadoutInputs | None = None
+        """The flag's inputs at the last refresh."""
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether its first computation has yet to end."""
+        return self.value is None and self.error is None
+
+    def has_old_state(self, inputs: ReadoutInputs | None) -> bool:
+        """Return whether more than the flag's data has changed since the value was computed, such as its signals."""
+        return bool(inputs and self._inputs_of_value and inputs.state != self._inputs_of_value.state)
+
+    def is_stale(self, fresh_s: float) -> bool:
+        """Return whether the pause since the last refresh has passed. It is longer after a slow one, failed or not."""
+        return self.staleness > fresh_s * max(self.attempt_s / SLOW_READOUT_S, 1)
+
+    def is_due(self, inputs: ReadoutInputs | None, fresh_s: float) -> bool:
+        """Return whether the readout needs a refresh although nobody has opened it."""
+        if self.inputs and inputs and self.inputs.state != inputs.state:
+            return True
+        is_outdated = self.error is not None or self.value is None or inputs is None or inputs.outdate(self.inputs)
+        return is_outdated and self.is_stale(fresh_s)
+
+    def _render_if_changed(self) -> RenderedReadout:
+        fingerprint = ReadoutFingerprint.read(self._lake, self.flag_key, Clock().now())
+        used = self._fingerprint
+        if self.value and used and fingerprint.matches(used):
+            self.inputs = self.inputs and replace(self.inputs, at=used.at)  # its hour counts from the computation
+            self._inputs_of_value = self.inputs
+            return self.value
+        began = time.monotonic()
+        try:
+            rendered = self._render()
+        except ReadoutAborted:
+            self.duration_s = time.monotonic() - began
+            raise
+        self.duration_s = rendered.duration_s
+        self._fingerprint = fingerprint
+        self._inputs_of_value = self.inputs
+        return rendered
+
+
+class ReadoutCache:
+    """Computes readouts in two child processes. Slow flags take turns, so that one process stays free for the rest."""
+
+    def __init__(self, settings: Settings, catalog: CachedResult[SiteCatalog], fresh_s: float) -> None:
+        self._settings = settings
+        self._catalog = catalog
+        self._fresh_s = fresh_s
+        self._entries: dict[tuple[str, str | None], CachedReadout] = {}
+        self._processes = ReadoutProcesses(_PROCESSES, settings.readout_disk_limit)
+        self._quick_threads = ThreadPoolExecutor(_PROCESSES, "readouts")
+        self._slow_threads = ThreadPoolExecutor(_PROCESSES - 1, "slow readouts")
+
+    def entry(self, flag_key: str, experiment: str | None = None) -> CachedReadout:
+        """Return the cache entry of a readout, and create it on first use."""
+        if (flag_key, experiment) not in self._entries:
+            render = partial(
+                self._processes.run, flag_key, partial(render_readout, self._settings, flag_key, experiment)
+            )
+            self._entries[flag_key, experiment] = CachedReadout(self._settings.lake, flag_key, render)
+        return self._entries[flag_key, experiment]
+
+    async def view(self, flag_key: str, experiment: str | None, timeout_s: float | None) -> CachedReadout:
+        """Return the entry of an opened readout, and start a refresh if it is stale.
+
+        Without a result, wait until the refresh has ended or is `timeout_s` old.
+        """
+        entry = self.entry(flag_key, experiment)
+        if entry.is_stale(self._fresh_s):
+            refreshed = self._refresh(entry)
+            if entry.value is None:
+                await asyncio.wait([refreshed], timeout=timeout_s and max(timeout_s - entry.refreshing_s, 0))
+        return entry
+
+    def background_work(self) -> list[Coroutine[Any, Any, None]]:
+        """Return loops that refresh readouts without a viewer, one for each thread."""
+        return [
+            *(self._keep_refreshing(self._quick_threads) for _ in range(_PROCESSES)),
+            self._keep_refreshing(self._slow_threads),
+        ]
+
+    def stop(self) -> None:
+        for threads in (self._quick_threads, self._slow_threads):
+            threads.shutdown(wait=False, cancel_futures=True)
+        self._processes.stop()
+
+    def _refresh(self, entry: CachedReadout) -> asyncio.Future[None]:
+        if not entry.is_refreshing and (catalog := self._catalog.value):
+            entry.inputs = catalog.inputs.get(entry.flag_key)
+        return entry.refresh(self._threads_for(entry))
+
+    def _threads_for(self, entry: CachedReadout) -> ThreadPoolExecutor:
+        """Choose by the flag's last computation. An earlier experiment reads the same files as the current one."""
+        current = self.entry(entry.flag_key)
+        is_slow = max(entry.duration_s, current.duration_s, current.refreshing_s) > SLOW_READOUT_S
+        return self._slow_threads if is_slow else self._quick_threads
+
+    async def _keep_refreshing(self, threads: ThreadPoolExecutor) -> None:
+        """Refresh one due readout after the other, the stalest first. So a viewer never waits behind a long queue."""
+        while True:
+            if due := [entry for entry in self._due_entries() if self._threads_for(entry) is threads]:
+                await self._refresh(max(due, key=lambda entry: entry.staleness))
+            else:
+                await asyncio.sleep(_IDLE_S)
+
+    def _due_entries(self) -> Iterable[CachedReadout]:
+        if catalog := self._catalog.value:
+            for entry in map(self.entry, catalog.experiments):
+                if not entry.is_refreshing and entry.is_due(catalog.inputs.get(entry.flag_key), self._fresh_s):
+                    yield entry
