@@ -3,9 +3,10 @@
 import json
 import signal
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated
+from functools import cache, partial
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec
 import typer
@@ -19,9 +20,10 @@ from pipeline.runtime.settings import load
 from sinks.exports import record_export
 from sinks.extras import install_hint
 from sinks.storage import open_storage
+from unit_metrics.tasks.choice import engine_for
 
 if TYPE_CHECKING:
-    from operations.results.export import ExportDestination
+    from operations.results.export import ExportDestination, FlagExport
 
 export = typer.Typer(help="Export results as Parquet, or a Delta log.", no_args_is_help=True, add_completion=False)
 
@@ -35,32 +37,50 @@ def results(
     every: Annotated[
         str | None, typer.Option(metavar="DURATION", help="Repeat after this pause, such as 15m, until stopped.")
     ] = None,
+    calls: Annotated[
+        Literal["file", "daily", "none"] | None,
+        typer.Option(
+            metavar="LAYOUT",
+            help="file: calls.parquet; daily: calls/DAY.parquet; none. Default: daily if such files exist, else file.",
+        ),
+    ] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Write the units, metrics and calls of each flag as Parquet files, with the figures of its readout."""
-    from operations.results.export import ExportDestination  # noqa: PLC0415 - loads DuckDB
+    from operations.results.export import ExportDestination, FlagExport  # noqa: PLC0415 - loads DuckDB
 
     pause_s = None if every is None else _parse_interval(every)
-    lake = load().lake
+    settings = load()
+    lake = settings.lake
     destination = ExportDestination(to, lake)
+    engine = engine_for(settings.dask_scheduler)
+    # Each flag keeps its `FlagExport`, which remembers what it has written.
+    export_of = cache(partial(FlagExport, lake, destination=destination, layout=calls, open_engine=engine))
+    export_flags = partial(_export_flags, lake, flags or (), destination, export_of, as_json=as_json)
     if pause_s is None:
-        is_complete = _export_flags(lake, flags or (), destination, as_json=as_json)
+        is_complete = export_flags()
         raise typer.Exit(ExitCode.FINE if is_complete else ExitCode.PARTLY)
 
     stopped = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopped.set())
-    _export_flags(lake, flags or (), destination, as_json=as_json)  # an error in the first export ends the command
+    export_flags()  # an error in the first export ends the command
     while not stopped.wait(pause_s):
         try:
-            _export_flags(lake, flags or (), destination, as_json=as_json)
+            export_flags()
         except EvidenceError as error:
             _warn(f"{error}; the next export is in {every}")
 
 
-def _export_flags(lake: str, requested: Sequence[str], destination: "ExportDestination", *, as_json: bool) -> bool:
+def _export_flags(
+    lake: str,
+    requested: Sequence[str],
+    destination: "ExportDestination",
+    export_of: Callable[[str], "FlagExport"],
+    *,
+    as_json: bool,
+) -> bool:
     """Export flags and print a line per flag, continuing after a failure. Return whether all flags were exported."""
-    from operations.results.export import export_flag  # noqa: PLC0415
     from operations.results.tables import flag_keys  # noqa: PLC0415
 
     storage = open_storage(lake)
@@ -78,7 +98,7 @@ def _export_flags(lake: str, requested: Sequence[str], destination: "ExportDesti
     is_complete = True
     for key in dict.fromkeys(requested or known):
         try:
-            exported = export_flag(lake, key, destination, datetime.now(UTC))
+            exported = export_of(key).run(datetime.now(UTC))
         except StorageUnavailable:
             raise
         except EvidenceError as error:
@@ -86,8 +106,8 @@ def _export_flags(lake: str, requested: Sequence[str], destination: "ExportDesti
             is_complete = False
             continue
         rows = ", ".join(f"{table}: {count:,}" for table, count in exported.rows.items())
-        line = json.dumps(msgspec.to_builtins(exported)) if as_json else f"{safe_text(exported.directory)}  {rows}"
-        typer.echo(line)
+        text = f"{safe_text(exported.directory)}  {rows}{'' if exported.written else '  (unchanged)'}"
+        typer.echo(json.dumps(msgspec.to_builtins(exported)) if as_json else text)
     return is_complete
 
 

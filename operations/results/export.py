@@ -1,30 +1,38 @@
 """Writes the results of flags as Parquet files, to a directory or a bucket."""
 
+import re
 import tempfile
-from contextlib import closing
-from datetime import datetime
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import date, datetime
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 from urllib.parse import quote
 
 import msgspec
 import pyarrow.parquet as pq
 
-from contracts.errors import SettingsError, StorageUnavailable
-from contracts.flags import load_contract
+from contracts.errors import SettingsError
+from contracts.times import to_microseconds
+from operations.fingerprint import ReadoutFingerprint
 from operations.results.tables import metrics_table
 from readout.decide.readout import readout
 from readout.observe.lake import observe_snapshot
 from sinks.storage import Storage, is_bucket, location_of, open_storage
-from sinks.storage.temporary import process_directory
+from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.view import comparison_rows, comparison_schema, read_comparison_rows
-from unit_metrics.query.calls import read_calls
+from unit_metrics.query.calls import CallFiles
+from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import read_in_tasks
 
-TABLES: Final = ("units", "calls", "metrics")
-"""The files are replaced in this order, so a new `metrics` file shows that the other files are new too."""
+CallsLayout = Literal["file", "daily", "none"]
+
+_UNITS: Final = "units.parquet"
+_METRICS: Final = "metrics.parquet"
+_ALL_CALLS: Final = "calls.parquet"
+_DAY_OF_CALLS: Final = re.compile(r"calls/\d{4}-\d\d-\d\d\.parquet")
 
 
 class ExportedFlag(msgspec.Struct, frozen=True):
@@ -34,6 +42,8 @@ class ExportedFlag(msgspec.Struct, frozen=True):
     directory: str
     rows: dict[str, int]
     """The number of rows in each table."""
+    written: list[str]
+    """The files that this export has written, relative to `directory`."""
 
 
 class ExportDestination:
@@ -55,35 +65,123 @@ class ExportDestination:
             raise SettingsError(str(error).replace("EVIDENCE_LAKE=", "--to ")) from None
 
 
-def export_flag(lake: str, flag_key: str, destination: ExportDestination, now: datetime) -> ExportedFlag:
-    """Write a flag's units, calls and metrics as Parquet files, and return where they are and their row counts.
+@dataclass
+class _Results:
+    """A flag's results from one snapshot."""
 
-    All files are computed first, from one snapshot of the lake. Then each file is replaced atomically.
-    """
-    folder = _folder_of(flag_key)
-    with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
-        files = {table: Path(scratch) / f"{table}.parquet" for table in TABLES}
+    rows: dict[str, int]
+    new_files: dict[str, Path]
+    """The temporary files to publish, by name. `metrics.parquet` is last, so it shows that the others are new too."""
+    call_digests: dict[str, object]
+    """For each file of calls, new or not, a value that changes with its content."""
 
-        def write(reader: SnapshotReader) -> None:
-            history = ExperimentHistory.read(reader, flag_key)
-            observed, population = observe_snapshot(reader, history, now, with_ids=True)
-            units = comparison_rows(population) if population else read_comparison_rows(reader, history)
-            with closing(reader.whole.open()) as connection:
-                calls = read_calls(connection, load_contract(observed.contract, f"{flag_key}.yaml"))
-                calls.write_parquet(str(files["calls"]), compression="zstd")
-            try:
-                with pq.ParquetWriter(files["units"], comparison_schema(history.contracts), compression="zstd") as file:
-                    for batch in units:
-                        file.write_batch(batch)
-                pq.write_table(metrics_table(readout(observed)), files["metrics"], compression="zstd")
-            except OSError as error:
-                raise StorageUnavailable(f"cannot write in {scratch}: {error}; set TMPDIR to another disk") from None
+    @property
+    def names(self) -> set[str]:
+        return {*self.new_files, *self.call_digests}
 
-        read_in_tasks(lake, flag_key, write)
-        rows = {table: pq.read_metadata(file).num_rows for table, file in files.items()}
-        for file in files.values():
-            destination.storage.replace(f"{folder}/{file.name}", file.read_bytes())
-    return ExportedFlag(flag_key, f"{destination.as_given}/{folder}", rows)
+
+@dataclass
+class FlagExport:
+    """Exports one flag, any number of times. It remembers what it has written, and writes only what has changed."""
+
+    lake: str
+    flag_key: str
+    destination: ExportDestination
+    layout: CallsLayout | None = None
+    """None keeps daily files if the flag's folder has any, and otherwise means one file."""
+    open_engine: OpenEngine = LocalEngine
+    _fingerprint: ReadoutFingerprint | None = field(default=None, init=False)
+    _last: _Results | None = field(default=None, init=False)
+
+    def run(self, now: datetime) -> ExportedFlag:
+        """Bring the flag's files up to date, and return where they are and their row counts.
+
+        All files are computed first, from one snapshot of the lake. Then each file is replaced atomically.
+        """
+        fingerprint = ReadoutFingerprint.read(self.lake, self.flag_key, to_microseconds(now))
+        existing = self._list_files()
+        if self._last and fingerprint.matches(self._fingerprint) and existing == self._last.names:
+            return self._describe(self._last, written=[])
+
+        layout = self.layout or ("daily" if any(map(_DAY_OF_CALLS.fullmatch, existing)) else "file")
+        last_digests = self._last.call_digests if self._last else {}
+        published = {name: digest for name, digest in last_digests.items() if name in existing}
+        with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
+            results = read_in_tasks(
+                self.lake,
+                self.flag_key,
+                lambda reader: self._compute(reader, now, layout, published, Path(scratch)),
+                open_engine=self.open_engine,
+            )
+            self._last = None  # after a failure halfway, the next export writes everything
+            self._publish(results, obsolete=existing - results.names)
+        self._last = results
+        self._fingerprint = fingerprint
+        return self._describe(results, written=[*results.new_files])
+
+    def _list_files(self) -> set[str]:
+        """Return the files in the flag's folder that an export has written."""
+        folder = _folder_of(self.flag_key)
+        names = [name.removeprefix(f"{folder}/") for name in self.destination.storage.list(folder)]
+        return {name for name in names if name in {_UNITS, _METRICS, _ALL_CALLS} or _DAY_OF_CALLS.fullmatch(name)}
+
+    def _compute(
+        self, reader: SnapshotReader, now: datetime, layout: CallsLayout, published: Mapping[str, object], scratch: Path
+    ) -> _Results:
+        """Write the results to temporary files, except the files of calls whose digest is `published`."""
+        history = ExperimentHistory.read(reader, self.flag_key)
+        with translate_temporary_file_errors():
+            directory = Path(tempfile.mkdtemp(dir=scratch))  # a compaction may cause a second attempt
+        unit_count, metric_count = _write_readout(reader, history, now, directory)
+        results = _Results({"units": unit_count}, {_UNITS: directory / _UNITS}, {})
+
+        if layout != "none":
+            calls = CallFiles(history.survey.reader_for(reader, None), history.contract, directory)
+            results.rows["calls"] = calls.count()
+            for name, days in _files_of_calls(calls.days, layout):
+                results.call_digests[name] = calls.digest(days)
+                if results.call_digests[name] != published.get(name):
+                    results.new_files[name] = directory / name.replace("/", "-")
+                    calls.write(days, results.new_files[name])
+
+        results.rows["metrics"] = metric_count
+        results.new_files[_METRICS] = directory / _METRICS
+        return results
+
+    def _publish(self, results: _Results, obsolete: set[str]) -> None:
+        """Upload the new files. Delete earlier files of calls, since they may have forgotten units or expired days."""
+        folder = _folder_of(self.flag_key)
+        for name, file in results.new_files.items():
+            if name == _METRICS:
+                self.destination.storage.delete(*(f"{folder}/{old_name}" for old_name in sorted(obsolete)))
+            self.destination.storage.replace(f"{folder}/{name}", file)
+
+    def _describe(self, results: _Results, written: list[str]) -> ExportedFlag:
+        directory = f"{self.destination.as_given}/{_folder_of(self.flag_key)}"
+        return ExportedFlag(self.flag_key, directory, results.rows, written)
+
+
+def _write_readout(
+    reader: SnapshotReader, history: ExperimentHistory, now: datetime, directory: Path
+) -> tuple[int, int]:
+    """Write the files of units and of metrics, and return the number of rows in each."""
+    observed, population = observe_snapshot(reader, history, now, with_ids=True)
+    units = comparison_rows(population) if population else read_comparison_rows(reader, history)
+    metrics = metrics_table(readout(observed))
+    with translate_temporary_file_errors():
+        with pq.ParquetWriter(directory / _UNITS, comparison_schema(history.contracts), compression="zstd") as file:
+            for batch in units:
+                file.write_batch(batch)
+        pq.write_table(metrics, directory / _METRICS, compression="zstd")
+    return pq.read_metadata(directory / _UNITS).num_rows, len(metrics)
+
+
+def _files_of_calls(days: Sequence[date], layout: CallsLayout) -> Iterator[tuple[str, Sequence[date]]]:
+    """Yield the name of each file of calls, and its days."""
+    if layout == "file":
+        yield _ALL_CALLS, days
+    else:
+        yield from ((f"calls/{day}.parquet", [day]) for day in days)
 
 
 def _resolve_location(place: str) -> str:

@@ -91,9 +91,9 @@ class BucketStorage:
                 return True
         raise StorageUnavailable(f"cannot write {self.url}/{name}: other requests for it conflict; try again")
 
-    def replace(self, name: str, data: bytes) -> None:
+    def replace(self, name: str, data: bytes | Path) -> None:
         with translate_store_errors("write", f"{self.url}/{name}"):
-            self._store.put(validate_name(name), data)
+            self._store.put(validate_name(name), data, chunk_size=_PART_BYTES)
 
     @contextmanager
     def write(self, name: str) -> Iterator[ChecksummedWriter]:

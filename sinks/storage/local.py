@@ -36,7 +36,7 @@ _REMEDIES: Final = {
 """How to fix an error of the operating system."""
 
 _PIECE_BYTES: Final = 2**18
-"""The chunk size for computing checksums. It fits into the processor's cache."""
+"""The chunk size for computing checksums and for copying. It fits into the processor's cache."""
 
 _NO_HARD_LINKS: Final = frozenset({errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EMLINK, errno.ENOSYS})
 """Errors of `link` on a file system without hard links."""
@@ -64,13 +64,13 @@ class LocalStorage:
         with self._temporary(path, data) as temporary:
             return _link(temporary, path)
 
-    def replace(self, name: str, data: bytes) -> None:
+    def replace(self, name: str, data: bytes | Path) -> None:
         path = self._path(name)
         with self._temporary(path, data) as temporary, _translate_errors("write", path):
             temporary.replace(path)
 
     @contextmanager
-    def _temporary(self, path: Path, data: bytes) -> Iterator[Path]:
+    def _temporary(self, path: Path, data: bytes | Path) -> Iterator[Path]:
         """Yield a synced file beside `path`; sync the directory after the block."""
         self._make_directory(path.parent)
         temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
@@ -78,7 +78,8 @@ class LocalStorage:
             with _translate_errors("write", temporary):
                 file = temporary.open("xb", buffering=0)
             with file:
-                _write_all(file, temporary, memoryview(data))
+                for piece in _pieces_of(data):
+                    _write_all(file, temporary, memoryview(piece))
                 _fsync(file.fileno(), temporary)
             yield temporary
             self._sync(path.parent)
@@ -202,6 +203,15 @@ def _checksum(path: Path, _modified: int) -> int:
         while count := file.readinto(piece):
             crc32 = zlib_ng.crc32(piece[:count], crc32)
     return crc32
+
+
+def _pieces_of(data: bytes | Path) -> Iterator[bytes]:
+    if isinstance(data, Path):
+        with _translate_errors("read", data), data.open("rb") as file:
+            while piece := file.read(_PIECE_BYTES):
+                yield piece
+    else:
+        yield data
 
 
 def _write_all(file: "FileIO", path: Path, piece: memoryview) -> None:

@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from pydantic import BaseModel, ConfigDict, NonNegativeInt
@@ -91,8 +92,8 @@ class Storage(Protocol):
         unique ID in the content if the result matters. Readers never see partial content.
         """
 
-    def replace(self, name: str, data: bytes) -> None:
-        """Overwrite a small file atomically. Only for files that no manifest names."""
+    def replace(self, name: str, data: bytes | Path) -> None:
+        """Overwrite a file atomically, with bytes or a local file. Only for files that no manifest names."""
 
     def write(self, name: str) -> AbstractContextManager[ChecksummedWriter]:
         """Open a file for writing under a name that was never used. It is complete when the block ends.

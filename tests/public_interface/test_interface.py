@@ -23,7 +23,7 @@ from contracts.schemas import flag_file_schema
 from evidence_client import growthbook, openfeature, optimizely, statsig
 from operations.relay.metrics import RELAY_METRICS
 from operations.respond.metrics import RESPONDER_METRICS
-from operations.results.export import ExportDestination, export_flag
+from operations.results.export import ExportDestination, FlagExport
 from pipeline.runtime.settings import describe_settings
 from pipeline.telemetry.metrics import METRICS
 from signals.backtest import backtest, read_history
@@ -191,7 +191,8 @@ def test_the_python_api_keeps_its_names_and_columns(lake: Path) -> None:
 
 
 def test_exported_results_keep_their_columns(lake: Path, tmp_path: Path) -> None:
-    exported = export_flag(str(lake), CONTRACT.flag_key, ExportDestination(str(tmp_path), str(lake)), datetime.now(UTC))
+    destination = ExportDestination(str(tmp_path), str(lake))
+    exported = FlagExport(str(lake), CONTRACT.flag_key, destination).run(datetime.now(UTC))
     schemas = {table: pq.read_schema(f"{exported.directory}/{table}.parquet") for table in exported.rows}
     assert_kept(
         {f"results {name}": [f"{each.name} {each.type}" for each in schema] for name, schema in schemas.items()}

@@ -102,8 +102,12 @@ class SnapshotReader:
 
     def map(self, function: Callable[[duckdb.DuckDBPyConnection], _Result], step: str = "") -> list[_Result]:
         """Return the result of a function on a connection to each part. `step` is the name to show as progress."""
+        return self._finish(self.stream(function), step, len(self.parts))
+
+    def stream(self, function: Callable[[duckdb.DuckDBPyConnection], _Result]) -> Iterator[_Result]:
+        """Like `map`, but yield one result after the other. Use it for results that are too large to be kept."""
         tasks = [(part, function) for part in self.parts]
-        return self._finish(self.engine.run(partial(_run_task, len(tasks)), tasks), step, len(tasks))
+        return self.engine.run(partial(_run_task, len(tasks)), tasks)
 
     def keep(self, tasks: Sequence[PartTask[Closable]], step: str) -> list[object]:
         """Run tasks, and return handles of their results; see `Engine.keep`."""

@@ -13,7 +13,7 @@ from contracts.flags import load_contract
 from evidence_client import Assignment, Evidence, MemoryPublisher
 from evidence_pipeline import open_lake
 from operations.forget.external_data import copies_outside
-from operations.results.export import ExportDestination, export_flag
+from operations.results.export import ExportDestination, FlagExport
 from pipeline.runtime.settings import Settings
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake as begin_lake
@@ -53,7 +53,7 @@ def lab_with(exposures, outcomes, flag=FLAG):
 
 
 def export(lake, to, flag="route"):
-    return export_flag(str(lake), flag, ExportDestination(str(to), str(lake)), datetime.now(UTC))
+    return FlagExport(str(lake), flag, ExportDestination(str(to), str(lake))).run(datetime.now(UTC))
 
 
 def calls_in(lake, *columns):

@@ -44,9 +44,9 @@ class MemoryStorage:
             self._files.setdefault(name, bytes(data))
             return created
 
-    def replace(self, name: str, data: bytes) -> None:
+    def replace(self, name: str, data: bytes | Path) -> None:
         with self._calling("replace", name):
-            self._files[name] = bytes(data)
+            self._files[name] = data.read_bytes() if isinstance(data, Path) else bytes(data)
 
     @contextmanager
     def write(self, name: str) -> Iterator[ChecksummedWriter]:

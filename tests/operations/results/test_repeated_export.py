@@ -1,0 +1,106 @@
+"""A repeated export writes only what has changed, and keeps nothing that the lake has deleted."""
+
+from datetime import UTC, datetime, timedelta
+
+import pyarrow.parquet as pq
+import pytest
+
+from contracts.errors import StorageUnavailable
+from operations.forget.request import ErasureRequest
+from operations.results.export import ExportDestination, FlagExport
+from sinks.committing.lineage import open_lake
+from sinks.storage import LocalStorage
+from tests.support.pipeline.lab import Lab, exposure, outcome
+
+pytestmark = pytest.mark.slow
+
+
+class Scene:
+    """A lake with calls on two days, and its daily export."""
+
+    def __init__(self, root):
+        self.storage = LocalStorage(root / "lake")
+        open_lake(self.storage, lambda: "lake")
+        self.lab = Lab()
+        self.folder = root / "my [results]" / "route"
+        self.add([exposure("ada", 12), exposure("bob", 36), exposure("cy", 37)], [outcome("ada", 12.1)])
+        self.export = self.new_export("daily")
+        self.first_day, self.second_day = self.written_calls()
+
+    def new_export(self, layout):
+        lake = str(self.storage.root)
+        return FlagExport(lake, "route", ExportDestination(str(self.folder.parent), lake), layout)
+
+    def add(self, exposures=(), outcomes=(), **options):
+        self.lab.publish("exposures", *exposures)
+        self.lab.publish("outcomes", *outcomes)
+        writer = self.lab.writer(self.storage)
+        self.lab.read_all(writer)
+        self.lab.checkpoint(writer, **({"close": False} | options))
+
+    def written(self, **later):
+        return self.export.run(datetime.now(UTC) + timedelta(**later)).written
+
+    def written_calls(self):
+        return [name for name in self.written() if name.startswith("calls")]
+
+    def files(self):
+        return {str(file.relative_to(self.folder)) for file in self.folder.rglob("*.*")}
+
+    def callers(self):
+        return pq.read_table(self.folder / "calls")["unit_id"].to_pylist()
+
+
+@pytest.fixture
+def scene(tmp_path):
+    return Scene(tmp_path)
+
+
+def test_only_the_days_that_changed_are_written(scene):
+    assert scene.written() == []
+    scene.add([exposure("dan", 38)])
+    assert scene.written() == ["units.parquet", scene.second_day, "metrics.parquet"]
+    scene.add(outcomes=[outcome("ada", 12.2)])
+    assert scene.written_calls() == [scene.first_day]
+    scene.add(close=True, everything=True)
+    assert scene.written_calls() == []
+    assert scene.written(hours=1) == ["units.parquet", "metrics.parquet"]
+    assert scene.callers() == ["ada", "bob", "cy", "dan"]
+
+
+def test_a_new_field_becomes_a_column_of_all_days(scene):
+    scene.add(outcomes=[outcome("bob", 36.1, stars=4)])
+    assert scene.written_calls() == [scene.first_day, scene.second_day]
+    assert pq.read_table(scene.folder / "calls")["stars"].to_pylist() == [None, 4, None]
+
+
+def test_forgotten_units_disappear_and_so_does_a_day_without_calls(scene):
+    request = ErasureRequest(str(scene.storage.root), ["ada", "bob"], clock=lambda: scene.lab.now, new_id=lambda: "a1")
+    request.run(lambda: "")
+    assert scene.written_calls() == [scene.second_day]
+    assert scene.callers() == ["cy"]
+
+
+def test_a_deleted_file_is_written_again(scene):
+    (scene.folder / scene.first_day).unlink()
+    assert scene.written_calls() == [scene.first_day]
+
+
+def test_everything_is_written_after_a_failed_upload(scene, monkeypatch):
+    def fail(*_):
+        raise StorageUnavailable("no answer")
+
+    scene.add([exposure("dan", 38)])
+    with monkeypatch.context() as patch:
+        patch.setattr(LocalStorage, "replace", fail)
+        with pytest.raises(StorageUnavailable):
+            scene.written()
+    assert scene.written_calls() == [scene.first_day, scene.second_day]
+
+
+def test_a_folder_has_the_calls_of_one_layout_and_keeps_other_files(scene):
+    (scene.folder / "calls" / "notes.txt").touch()
+    others = {"units.parquet", "metrics.parquet", "calls/notes.txt"}
+    for layout, calls in ((None, {scene.first_day, scene.second_day}), ("file", {"calls.parquet"}), ("none", set())):
+        scene.new_export(layout).run(datetime.now(UTC))
+        assert scene.files() == others | calls
