@@ -1,4 +1,4 @@
-"""Measures time and memory of large readouts, and the CPU time of a plain query for comparison.
+"""Measures time, memory and scratch space of readouts, and the CPU time of a plain query for comparison.
 
 python -m benchmarks.readout_size [--keep FOLDER] [LAKE ...]
 
@@ -8,10 +8,12 @@ whose users return. All are filled through real checkpoints.
 
 import argparse
 import os
+import re
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -54,6 +56,17 @@ class Lake(NamedTuple):
     fill: Callable[[Path], None]
 
 
+class Cost(NamedTuple):
+    """What a readout took, in seconds and bytes."""
+
+    wall: float
+    cpu: float
+    main_thread_cpu: float
+    """The coordinator's CPU time. If the lake has a single slice, this thread also runs the tasks."""
+    memory: float
+    scratch: float
+
+
 def main(folder: Path, names: Sequence[str]) -> None:
     """Print a line for each lake; create the lakes that are not in the folder yet."""
     for name in names:
@@ -62,18 +75,45 @@ def main(folder: Path, names: Sequence[str]) -> None:
             lake.mkdir(parents=True)
             LAKES[name].fill(lake)
 
-        command = [sys.executable, "-m", "evidence_pipeline", "readout", flag_key]
-        began = time.monotonic()
-        with subprocess.Popen(command, env=os.environ | {"EVIDENCE_LAKE": str(lake)}, stdout=subprocess.DEVNULL) as run:
-            _, status, usage = os.wait4(run.pid, 0)
-        assert status == 0
-        wall = time.monotonic() - began
-        cpu = usage.ru_utime + usage.ru_stime
-
-        line = f"{name}: {wall:.1f} s, {cpu:.1f} s CPU, {usage.ru_maxrss * 1024 / 1e6:,.0f} MB"
+        cost = _measure_readout(lake, flag_key)
+        line = (
+            f"{name}: {cost.wall:.1f} s, {cost.cpu:.1f} s CPU ({cost.main_thread_cpu / cost.cpu:.0%} coordinator), "
+            f"{cost.memory / 1e6:,.0f} MB of memory, {cost.scratch / 1e6:,.0f} MB of scratch"
+        )
         if flag_key == CHAT.flag_key:
-            line += f", {cpu / _time_plain_query(lake):.1f} times the CPU of a plain query"
+            line += f", {cost.cpu / _time_plain_query(lake):.1f} times the CPU of a plain query"
         print(line, flush=True)
+
+
+def _measure_readout(lake: Path, flag_key: str) -> Cost:
+    """Run `evidence readout`, and sample its process ten times per second. This needs Linux."""
+    command = [sys.executable, "-m", "evidence_pipeline", "readout", flag_key]
+    began = time.monotonic()
+    main_thread_cpu = memory = scratch = 0.0
+    with subprocess.Popen(command, env=os.environ | {"EVIDENCE_LAKE": str(lake)}, stdout=subprocess.DEVNULL) as run:
+        process = Path(f"/proc/{run.pid}")
+        while not (ended := os.wait4(run.pid, os.WNOHANG))[0]:
+            with suppress(OSError):  # the process has just ended, or closed a file
+                main_thread_cpu = int((process / f"task/{run.pid}/schedstat").read_text().split()[0]) / 1e9
+                memory = max(memory, _peak_memory(process))
+                scratch = max(scratch, _unnamed_file_bytes(process))
+            time.sleep(0.1)
+
+    _, status, usage = ended
+    assert status == 0
+    return Cost(time.monotonic() - began, usage.ru_utime + usage.ru_stime, main_thread_cpu, memory, scratch)
+
+
+def _peak_memory(process: Path) -> int:
+    """Return a process's peak resident memory. Unlike `ru_maxrss`, this does not include its parent's peak."""
+    kilobytes = re.search(r"VmHWM:\s+(\d+)", (process / "status").read_text())
+    return int(kilobytes[1]) * 1024 if kilobytes else 0
+
+
+def _unnamed_file_bytes(process: Path) -> int:
+    """Return the size of a process's open files that have no name, which are its scratch files."""
+    files = [descriptor.stat() for descriptor in (process / "fd").iterdir()]
+    return sum({file.st_ino: file.st_size for file in files if not file.st_nlink}.values())
 
 
 def _time_plain_query(lake: Path) -> float:
@@ -101,8 +141,10 @@ def fill(lake: Path, units: int, days: int, *, closes: bool) -> None:
 LAKES: Final[Mapping[str, Lake]] = {
     "open-units": Lake(CONTRACT.flag_key, partial(fill, units=1_000_000, days=1, closes=False)),
     "facts": Lake(CONTRACT.flag_key, partial(fill, units=10_000_000, days=14, closes=True)),
-    "70000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=70_000)),
-    "700000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=700_000)),
+    "300-users": Lake(CHAT.flag_key, partial(fill_with_users, users=300, partitions=12)),
+    "70000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=70_000, partitions=12)),
+    "700000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=700_000, partitions=12)),
+    "3000000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=3_000_000, partitions=48)),
 }
 
 if __name__ == "__main__":

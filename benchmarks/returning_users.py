@@ -16,6 +16,8 @@ from benchmarks.open_events import START, TOPICS, Numbers, as_buffer, event_tabl
 from contracts.columns import EVENT
 from contracts.durations import DAY
 from contracts.flags import load_contract
+from contracts.partitioners import murmur2_partition
+from operations.local_worker import LocalWorker
 from sinks.committing.lineage import open_lake
 from sinks.formats.segments import with_unit_hashes
 from sinks.storage import open_storage
@@ -32,16 +34,22 @@ _ATTRIBUTES: Final = pa.array(
 )
 
 
-def fill_with_users(lake: Path, users: int) -> None:
-    """Write the lake through real checkpoints, with a close at the end of each day."""
+def fill_with_users(lake: Path, users: int, partitions: int) -> None:
+    """Write the lake through real checkpoints, one partition after the other."""
     storage = open_storage(str(lake))
     open_lake(storage, lambda: "lake")
-    writer = Lab(contracts=(CONTRACT,)).writer(storage)
-    offsets = dict.fromkeys(TOPICS.values(), 0)
-    rng = np.random.default_rng(1)
+    everyone = np.arange(users)
+    partition_of_user = murmur2_partition(_user_ids(everyone).to_pylist(), partitions)
+    for partition in range(partitions):
+        writer = Lab(contracts=(CONTRACT,), partition=partition, partitions=partitions).writer(storage)
+        _fill_partition(writer, everyone[partition_of_user == partition], np.random.default_rng(partition))
 
+
+def _fill_partition(writer: LocalWorker, users: Numbers, rng: np.random.Generator) -> None:
+    """Write the calls of a partition's users, with a close at the end of each day."""
+    offsets = dict.fromkeys(TOPICS.values(), 0)
     for day in range(_DAYS):
-        active = np.flatnonzero(rng.random(users) < 0.4)
+        active = users[rng.random(len(users)) < 0.4]
         callers = rng.permutation(np.repeat(active, rng.integers(1, 8, len(active))))
         times = START + day * DAY + np.sort(rng.integers(0, DAY - _ANSWER_TIME, len(callers)))
         for first in range(0, len(callers), _CALLS_PER_CHECKPOINT):
@@ -53,10 +61,14 @@ def fill_with_users(lake: Path, users: int) -> None:
             writer.commit(unsaved, "due" if closes else "nothing")
 
 
+def _user_ids(users: Numbers) -> pa.Array:
+    return pc.binary_join_element_wise("user_", pc.utf8_lpad(pa.array(users).cast(pa.string()), 8, "0"), "")
+
+
 def _events(users: Numbers, times: Numbers, offsets: dict[str, int], rng: np.random.Generator) -> pa.Table:
     """Make the exposure and the outcome of each call, and advance `offsets`."""
     count = len(users)
-    names = pc.binary_join_element_wise("user_", pc.utf8_lpad(pa.array(users).cast(pa.string()), 8, "0"), "")
+    names = _user_ids(users)
     variation = pa.array(users % 2, pa.int32())
 
     def rows(kind: str, at: Numbers, **columns: object) -> pa.Table:

@@ -42,6 +42,7 @@ from unit_metrics.population.population import PHASE_SCOPE, RECENT_SCOPES, Exper
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
 from unit_metrics.population.unit_sets import entry_span
 from unit_metrics.population.values import GroupValues, ReadValues
+from unit_metrics.tasks.progress import report_each
 
 _TREND_POINTS: Final = 24
 
@@ -61,9 +62,11 @@ class CandidateReader:
         cohort = self._cohort()
         metrics = metrics_by_role(contract)
         listed_attributes = [name for name in population.attributes if name in (contract.attributes or ())]
+        step = f"Comparing {self.candidate} with {population.control}"
+        metric_stats = [*report_each(map(self._read_metric, metrics), len(metrics), population.reader.progress, step)]
         return CandidateStats(
             units=ControlAndCandidate(*(cohort.count_compared(units.minutes) for units in cohort.units)),
-            metrics={metric.name: self._read_metric(metric) for metric in metrics},
+            metrics={metric.name: stats for metric, stats in zip(metrics, metric_stats, strict=True)},
             periods=self._periods,
             clean=self._sample_without_incidents(metrics[0]),
             calls=read_calls(population, cohort, self._influence_finder(None), self._recent_cohorts(None)),

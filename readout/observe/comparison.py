@@ -55,7 +55,7 @@ def add_comparison(
 ) -> ObservedRelease:
     """Return a release with the statistics of its units. If no unit counts, its notes say where the records went."""
     units = population.units_by_variation()
-    population.reader.progress("Comparing variations", None)
+    population.reader.progress("Computing the timeline", None)
     entered = entry_span(units.values())
 
     losses, gap_notes = records.read_losses(population, entered)

@@ -102,7 +102,9 @@ class UnitSet:
 def entry_span(unit_sets: Iterable[UnitSet]) -> TimeSpan | None:
     """Return the span from the first to the last entry; None without units."""
     spans = [units.span for units in unit_sets if units.span]
-    return TimeSpan(min(span.since for span in spans), max(span.until for span in spans)) if spans else None
+    if not spans:
+        return None
+    return TimeSpan(min(span.since for span in spans), max(span.until for span in spans))
 
 
 def _summarise_blocks(function: Callable[[EntryTable], _Result], blocks: ScratchBlocks[EntryTable]) -> _Result:

@@ -14,7 +14,7 @@ def no_progress(step: str, share: float | None) -> None:
 
 
 def report_each(results: Iterable[_Result], count: int, progress: Progress, step: str) -> Iterator[_Result]:
-    """Yield the results of a step's `count` tasks, and report the share that has finished."""
+    """Yield the results of a step, of which there are `count`, and report the share that has finished."""
     progress(step, 0 if count > 1 else None)
     for finished, result in enumerate(results, 1):
         progress(step, finished / count)

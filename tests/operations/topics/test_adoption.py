@@ -24,6 +24,7 @@ from tests.support.kafka.memory_cluster import Killed, Mortal, World
 from tests.support.lake.auditing import replace_manifest, wrong
 from tests.support.lake.searching import files_with
 from tests.support.pipeline.lab import NOON, exposure, outcome
+from tests.support.readout.slicing import slice_finely
 from unit_metrics.views import read_with_retries
 
 CLOSED = [f"closed_{number}" for number in range(8)]
@@ -177,6 +178,21 @@ def test_readouts_find_units_in_the_partitions_of_all_generations(tmp_path: Path
     for unit in CLOSED:
         [under] = read_unit_path(world.lake, unit).flags
         assert [record.kind for record in under.records] == ["exposure", "outcome"]
+
+
+@pytest.mark.slow
+def test_a_unit_that_returns_in_another_partition_counts_once_in_a_large_readout(tmp_path: Path, monkeypatch) -> None:
+    world = World(tmp_path / "lake", 2)
+    for hour in (100, 200):
+        for unit in (f"returning_{number}" for number in range(40)):
+            world.publish(exposure(unit, hour, "candidate"), outcome(unit, hour + 1, "candidate"))
+        world.work("everything")
+        if hour == 100:
+            world.cluster.grow(5)
+            world.adoption().apply()
+
+    slice_finely(monkeypatch, calls_per_slice=30)
+    assert observe(world.lake, "route", datetime.now(UTC)).units["candidate"] == 40
 
 
 @pytest.mark.slow
