@@ -12,26 +12,25 @@ from unit_metrics.population.routes import RouteReport
 
 
 def read_difference(population: ExperimentPopulation, candidate: str) -> RouteDifference:
+    """Return which planned differences between a candidate and control the candidate's exposures can confirm."""
     routes = population.history.contract.variations
     route = routes[candidate]
     control = routes[population.control]
     answers = _count_answers(population, candidate)
 
-    stated = {part for report in answers for part in Route.reported(*report).parts}
-    parts = [part for part in route.differences(control) if part in route.parts]
-    unchecked = [ROUTE_DIMENSIONS.get(part, part) for part in parts if answers and part not in stated]
-
-    new_models = {}
-    if "model_route" in stated:
-        new_models = _shares_of_new_models(route, control, answers)
+    reported_parts = {part for report in answers for part in Route.reported(*report).parts}
+    differing_parts = [part for part in route.differences(control) if part in route.parts]
+    unreported_parts = [part for part in differing_parts if answers and part not in reported_parts]
+    new_models = _shares_of_new_models(route, control, answers) if "model_route" in reported_parts else {}
 
     # The candidate may use the same models as control under another route name. That difference can be checked only if
     # exposures report the route name.
-    is_relabelled = parts == ["model_route"] and bool(route.models) and not new_models
-    is_named = bool(parts or new_models)
-    if is_relabelled and not _share_of(route.model_route, answers):
-        is_named = not all(map(route.accepts_model, control.models or [control.model_route or ""]))
-    return RouteDifference(is_named, unchecked, new_models)
+    is_named = bool(differing_parts or new_models)
+    differs_only_in_name = differing_parts == ["model_route"] and bool(route.models) and not new_models
+    if differs_only_in_name and not _share_of(route.model_route, answers):
+        control_models = control.models or [control.model_route or ""]
+        is_named = not all(map(route.accepts_model, control_models))
+    return RouteDifference(is_named, [ROUTE_DIMENSIONS.get(part, part) for part in unreported_parts], new_models)
 
 
 def _count_answers(population: ExperimentPopulation, variation: str) -> Counter[RouteReport]:
@@ -50,6 +49,7 @@ def _shares_of_new_models(route: Route, control: Route, answers: Counter[RouteRe
 
 
 def _share_of(model: str | None, answers: Counter[RouteReport]) -> float:
+    """Return the share of answers in which a model ran: for the answer itself, for a step, or as a helper."""
     if model is None:
         return 0.0
     count = 0

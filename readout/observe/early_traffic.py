@@ -10,6 +10,7 @@ from unit_metrics.population.traffic import TimeSpan
 
 
 def find_early_traffic(history: ExperimentHistory) -> Iterator[EarlyTraffic]:
+    """Yield each candidate that had exposures before the first live state, as when a flag was switched on early."""
     traffic = history.traffic
     contract = history.contract
     is_early = TimeSpan(0, contract.live_since).intersection(history.span).contains(traffic.last)

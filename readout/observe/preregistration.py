@@ -10,54 +10,61 @@ from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.query.metrics import has_same_definition
 
 
-def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRelease], first_unit: int) -> int | None:
-    """Return the end of the test in µs, if it was stored before the first unit and has not been moved.
+def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRelease], first_entry: int) -> int | None:
+    """Return the end of the test in µs, if it was fixed before the first unit entered and has not been moved since.
 
     Anyone who moves the decision date or ends the test early may have seen the results, which would bias the analysis.
     """
-    contracts = {version.contract.version: version.contract for version in history.experiment_versions}
-    experiment_releases = [release for release in releases if release.version in contracts]
-    before = [release for release in experiment_releases if release.changed_at <= first_unit]
-    if not before:
-        return None
-
-    in_force = [
-        *(contracts[release.version] for release in experiment_releases[experiment_releases.index(before[-1]) :]),
-        history.contract,
-    ]
-    dates = {contract.decision_time for contract in in_force if contract.experiment}
-    decision_time = dates.pop() if len(dates) == 1 else None
+    contracts = _contracts_since(history, releases, first_entry)
+    decision_times = {contract.decision_time for contract in contracts if contract.experiment}
+    decision_time = decision_times.pop() if len(decision_times) == 1 else None
     if decision_time is None:
         return None
 
-    planned = _end_of_test(in_force[0], decision_time, first_unit)
-    actual = _end_of_test(history.contract, decision_time, first_unit)
-    if abs(actual - planned) >= DAY:  # a date begins at another time in each time zone
+    planned_end = _end_of_test(contracts[0], decision_time, first_entry)
+    actual_end = _end_of_test(history.contract, decision_time, first_entry)
+    if abs(actual_end - planned_end) >= DAY:  # less is tolerated, since a date begins at another time in each time zone
         return None
-    return min(planned, actual) if planned > first_unit else None
+    return min(planned_end, actual_end) if planned_end > first_entry else None
 
 
-def find_chosen_later(history: ExperimentHistory, first_unit: int) -> list[str]:
+def find_chosen_later(history: ExperimentHistory, first_entry: int) -> list[str]:
     """Return the metrics that were added or redefined after the first unit entered."""
-    versions = [
-        version.contract for version in history.experiment_versions if version.used and version.used.until > first_unit
-    ]
-    before = {metric.name: metric for metric in (versions or [history.contract])[0].all_metrics}
+    versions_in_test = (
+        version.contract for version in history.experiment_versions if version.used and version.used.until > first_entry
+    )
+    first_contract = next(versions_in_test, history.contract)
+    original_metrics = {metric.name: metric for metric in first_contract.all_metrics}
 
-    def is_new(metric: Metric | RatioMetric) -> bool:
-        match metric, before.get(metric.name):
-            case (Metric(), Metric() as known):
-                is_alike = (metric.kind, metric.per_call, metric.window) == (known.kind, known.per_call, known.window)
-                return not is_alike or not has_same_definition(metric, known)
-            case (RatioMetric(), RatioMetric()):
-                return any(map(is_new, metric.parts))
-            case _:
-                return True
+    def is_changed(metric: Metric | RatioMetric) -> bool:
+        original = original_metrics.get(metric.name)
+        if isinstance(metric, RatioMetric):
+            return not isinstance(original, RatioMetric) or any(map(is_changed, metric.parts))
+        return not isinstance(original, Metric) or not _is_same_metric(metric, original)
 
-    return [metric.name for metric in metrics_by_role(history.contract) if is_new(metric)]
+    return [metric.name for metric in metrics_by_role(history.contract) if is_changed(metric)]
 
 
-def _end_of_test(contract: Contract, decision_time: int, first_unit: int) -> int:
+def _contracts_since(history: ExperimentHistory, releases: Sequence[ContractRelease], time: int) -> list[Contract]:
+    """Return the version of the experiment that was in force at a time, and all later versions.
+
+    The list is empty if the experiment's first version was stored after that time.
+    """
+    by_version = {version.contract.version: version.contract for version in history.experiment_versions}
+    own_releases = [release for release in releases if release.version in by_version]
+    earlier_positions = [position for position, release in enumerate(own_releases) if release.changed_at <= time]
+    if not earlier_positions:
+        return []
+    return [*(by_version[release.version] for release in own_releases[earlier_positions[-1] :]), history.contract]
+
+
+def _is_same_metric(metric: Metric, other: Metric) -> bool:
+    """Return whether two metrics read the same values, and compare them in the same way."""
+    is_compared_alike = (metric.kind, metric.per_call, metric.window) == (other.kind, other.per_call, other.window)
+    return is_compared_alike and has_same_definition(metric, other)
+
+
+def _end_of_test(contract: Contract, decision_time: int, first_entry: int) -> int:
     """Return the start of the decision date, or of the state `decision` or `cleanup` if that is earlier."""
-    ends = [since for state, since in contract.states if state in {"decision", "cleanup"} and since > first_unit]
+    ends = [since for state, since in contract.states if state in {"decision", "cleanup"} and since > first_entry]
     return min([decision_time, *ends])

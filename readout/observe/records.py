@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from contracts.durations import DAY
@@ -87,45 +88,37 @@ def read_refused(
 
 
 def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> tuple[RecordLosses, list[str]]:
-    """Return the records that the compared phase lacks, and a sentence about its recorded gaps, if there are any."""
-    connection = population.reader.metadata
-    history = population.history
-    spans = history.spans_of_states([population.phase], min(population.candidates.values(), default=0))
-    refused = Counter[str]()
-    unassigned = 0
-    unexposed = {}
-    for (variation, reason), letters in read_refused(population.reader, history.contract.flag_key, spans).items():
-        if variation is None:
-            unassigned += letters.records
-        elif reason == "no_exposure":
-            unexposed[variation] = letters.units
-        else:
-            refused[variation] += letters.records
+    """Return the records that the compared phase lacks, and a sentence about its recorded gaps, if there are any.
 
-    expired = Counter[str]()  # by kind of event, in µs
+    `entered` is the span from the first to the last entry; None without units.
+    """
+    connection = population.reader.metadata
+    losses = replace(_count_dead_letters(population), unaccounted=count_unaccounted(connection))
+    if entered is None:
+        return losses, []
+
+    lost_time_by_kind = Counter[str]()  # in µs; a gap in one of four partitions counts a quarter
     gaps: list[tuple[TimeSpan, int]] = []
-    for kind, since, until, records, partitions in connection.sql(_GAPS).fetchall() if entered else ():
-        overlap = TimeSpan(since, until + 1).intersection(entered or ALL_TIME)
+    for kind, since, until, records, partitions in connection.sql(_GAPS).fetchall():
+        overlap = TimeSpan(since, until + 1).intersection(entered)
         if overlap.length:
-            expired[kind] += overlap.length // partitions
+            lost_time_by_kind[kind] += overlap.length // partitions
             gaps.append((overlap, records or 0))
 
-    share = max(expired.values(), default=0) / entered.length if entered else 0.0
-    losses = RecordLosses(
-        dict(sorted(refused.items())), min(share, 1.0), count_unaccounted(connection), unassigned, unexposed
-    )
-    return losses, [*_describe_gaps(gaps)]
+    expired_share = max(lost_time_by_kind.values(), default=0) / entered.length
+    return replace(losses, expired=min(expired_share, 1.0)), [*_describe_gaps(gaps)]
 
 
 def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]:
     """Say where a flag's records went, for a readout in which no unit counts."""
     history = population.history
     traffic = population.history.traffic
-    places = Counter[str]()
+    calls_by_place = Counter[str]()
     for time, calls in zip(traffic.first.tolist(), traffic.calls.tolist(), strict=True):
-        places[population.explain_no_entry(time)] += calls
-    if places:
-        yield f"Exposures so far: {join_names(f'{count:,} {place}' for place, count in places.items())}."
+        calls_by_place[population.explain_no_entry(time)] += calls
+    if calls_by_place:
+        places = join_names(f"{count:,} {place}" for place, count in calls_by_place.items())
+        yield f"Exposures so far: {places}."
 
     reasons = Counter[str]()
     for (_, reason), letters in read_refused(population.reader, history.contract.flag_key, [ALL_TIME]).items():
@@ -135,26 +128,27 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
         yield f"Dead letters of this flag: {counts}. See evidence dlq ls."
 
 
-def describe_deleted(population: ExperimentPopulation, first: int) -> Iterator[str]:
-    """Say what the readout lacks because rows were deleted for their age, given the time of its first unit."""
+def describe_deleted(population: ExperimentPopulation, first_entry: int) -> Iterator[str]:
+    """Say which units or metric values a readout lacks because retention has deleted their rows."""
     horizon = population.horizon
     history = population.history
-    if first < horizon.facts_since + DAY:  # the test probably began before the retention limit
+    if first_entry < horizon.facts_since + DAY:  # the test probably began before the retention limit
         deleted = day(to_datetime(horizon.facts_since))
         yield f"Units from before {deleted} are not counted: their facts were deleted (EVIDENCE_KEEP_FACTS)."
 
     metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric)]
-    if lacking := {metric.name: since for metric in metrics if (since := horizon.known_since(metric, history)) > first}:
-        deleted = day(to_datetime(max(lacking.values())))
-        names = join_names(label(name).lower() for name in lacking)
+    known_since = {metric.name: horizon.known_since(metric, history) for metric in metrics}
+    if incomplete := [name for name, since in known_since.items() if since > first_entry]:
+        deleted = day(to_datetime(max(known_since.values())))
+        names = join_names(label(name).lower() for name in incomplete)
         yield f"Units from before {deleted} have no {names}: the events were deleted (EVIDENCE_KEEP_EVENTS)."
 
 
 def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> Iterator[str]:
-    """Say for which units facts are used in place of events that the lake does not have."""
+    """Say until when a readout uses facts in place of events: those were deleted, or stored in an early lake format."""
     traffic = population.history.traffic
-    old = traffic.extent(traffic.unit.where(lambda name: name is None))
-    until = max(old.until if old else 0, population.horizon.events_since)
+    early_format = traffic.extent(traffic.unit.where(lambda name: name is None))  # it did not store assignment units
+    until = max(early_format.until if early_format else 0, population.horizon.events_since)
     if until > entered.since:
         yield (
             f"Until {day(to_datetime(min(until, entered.until)))}, the lake lacks the exposures' segments. "
@@ -162,7 +156,25 @@ def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> I
         )
 
 
+def _count_dead_letters(population: ExperimentPopulation) -> RecordLosses:
+    """Return the losses of the compared phase that are dead letters."""
+    history = population.history
+    spans = history.spans_of_states([population.phase], min(population.candidates.values(), default=0))
+    refused = Counter[str]()
+    without_variation = 0
+    units_without_exposure = {}
+    for (variation, reason), letters in read_refused(population.reader, history.contract.flag_key, spans).items():
+        if variation is None:
+            without_variation += letters.records
+        elif reason == "no_exposure":
+            units_without_exposure[variation] = letters.units
+        else:
+            refused[variation] += letters.records
+    return RecordLosses(dict(sorted(refused.items())), unassigned=without_variation, unexposed=units_without_exposure)
+
+
 def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:
+    """Yield one sentence about all gaps, given the span and the number of lost records of each."""
     if not gaps:
         return
     since = to_datetime(min(span.since for span, _ in gaps))

@@ -9,7 +9,7 @@ from contracts.flags import Contract, Metric
 from contracts.mapping import LostEvent
 from contracts.relay_markers import UNREADABLE_PREFIX, VERSION_MARKER
 from readout.observed import RecordLosses
-from sinks.relay_losses import RelayLosses
+from sinks.relay_losses import RelayLetter, RelayLosses
 from unit_metrics.population.population import ExperimentPopulation
 from unit_metrics.population.traffic import TimeSpan
 
@@ -46,47 +46,57 @@ def with_relay_losses(
     exposures = 0
     by_metric = Counter[str]()
     for letter in relay.letters:
-        # An event happens before its record is written, so a record from before the first entry is irrelevant.
-        if letter.timestamp * 1000 < entered.since:
-            continue
-        lost = [event for event in letter.lost if may_affect_flag(event, contract)]
-        lost = [event for event in lost if event.hour is None or entered.since - HOUR < event.hour <= until]
-        # Events that were published with an unreadable value carry a marker, and are counted below.
-        lost = [event for event in lost if not event.is_published]
-        if lost:
+        lost_events = _events_lost_in_test(letter, contract, entered.since, until)
+        if lost_events:
             records += letter.records
-        if any(event.kind in {None, "exposure"} for event in lost):
+        if any(event.kind in {None, "exposure"} for event in lost_events):
             exposures += letter.records
         for metric in metrics:
-            if any(_reads(metric, event) for event in lost):
+            if any(_may_read(metric, event) for event in lost_events):
                 by_metric[metric.name] += letter.records
 
-    unreadable = {}
+    unreadable_by_field = {}  # several metrics may read the same field
     for metric in metrics:
         if metric.reads == "outcome" and metric.field:
             count = _count_unreadable(population, metric, entered)
-            unreadable[metric.event, metric.field] = count
+            unreadable_by_field[metric.event, metric.field] = count
             by_metric[metric.name] += count
-    records += sum(unreadable.values())
-    return replace(losses, unrelayed=records, unrelayed_exposures=exposures, unrelayed_readings=dict(+by_metric))
+    records += sum(unreadable_by_field.values())
+
+    readings = {name: count for name, count in by_metric.items() if count}
+    return replace(losses, unrelayed=records, unrelayed_exposures=exposures, unrelayed_readings=readings)
 
 
 def may_affect_flag(event: LostEvent, contract: Contract) -> bool:
-    """Return whether a flag may have used an event."""
+    """Return whether a flag may have used a lost event. What the relay could not read of the event is None."""
     if event.flag not in {None, contract.flag_key, contract.experiment and contract.experiment.key}:
         return False
-    return event.kind in {None, "exposure"} or any(_reads(metric, event) for metric in _metrics_of_events(contract))
+    return event.kind in {None, "exposure"} or any(_may_read(metric, event) for metric in _metrics_of_events(contract))
+
+
+def _events_lost_in_test(letter: RelayLetter, contract: Contract, since: int, until: int) -> list[LostEvent]:
+    """Return the events of a relay's dead letter that a flag may have used between two times in µs.
+
+    An event that was published with an unreadable value is left out, since `_count_unreadable` counts it.
+    """
+    if letter.timestamp * 1000 < since:  # an event happens before its record is written
+        return []
+    events = [event for event in letter.lost if may_affect_flag(event, contract) and not event.is_published]
+    return [event for event in events if event.hour is None or since - HOUR < event.hour <= until]
 
 
 def _metrics_of_events(contract: Contract) -> list[Metric]:
+    """Return the metrics that read events: no ratios, and no metrics of warehouse tables."""
     return [metric for metric in contract.all_metrics if isinstance(metric, Metric) and not metric.table]
 
 
-def _reads(metric: Metric, event: LostEvent) -> bool:
+def _may_read(metric: Metric, event: LostEvent) -> bool:
+    """Return whether a metric may read a lost event, whose kind and name are None if they are unknown."""
     return event.kind in {None, metric.reads} and event.name in {None, metric.event}
 
 
 def _count_unreadable(population: ExperimentPopulation, metric: Metric, entered: TimeSpan) -> int:
+    """Count the outcomes in the test whose value of a metric's field the relay could not read as a number."""
     parameters = {
         "flag_key": population.history.contract.flag_key,
         "event": metric.event,

@@ -50,9 +50,12 @@ def observe_plan(
     signals: Iterable[Signal],
     responders: Iterable[ResponderPresence],
 ) -> ObservedPlan:
-    """Return what a readout needs of a plan. `responders` are those that are running."""
+    """Return a release plan's steps so far, and whether the traffic shows the current and the pending step.
+
+    `responders` are the responders that are running.
+    """
     expected = flag.contract()
-    is_current = (expected.flag, expected.experiment) == (history.contract.flag, history.contract.experiment)
+    workers_have_plan = (expected.flag, expected.experiment) == (history.contract.flag, history.contract.experiment)
     last_call = int(history.traffic.last.max(initial=0))
     current, pending = (
         _read_traffic(reader, flag, step, last_call) if step else None
@@ -62,20 +65,25 @@ def observe_plan(
     has_responder = any(responder.sets_splits for responder in responders)
     segments = [*_signalled_segments(flag, signals)]
     return ObservedPlan(
-        flag.file.text, flag.records, is_current, has_responder, canary_time, current, pending, segments
+        flag.file.text, flag.records, workers_have_plan, has_responder, canary_time, current, pending, segments
     )
 
 
 def _signalled_segments(flag: PlannedFlag, signals: Iterable[Signal]) -> Iterator[AttributeValue]:
+    """Yield the segments for which the candidate has an open signal from a segment rule."""
     for signal in signals:
         rule = flag.file.rollback_rules.get(signal.rule)
         if isinstance(rule, SegmentRule) and signal.ended is None and signal.variation == flag.candidate:
             watched = {f"{rule.attribute}={value}": AttributeValue(rule.attribute, value) for value in rule.segments}
-            yield from filter(None, [watched.get(signal.segment or "")])
+            if signal.segment in watched:
+                yield watched[signal.segment]
 
 
 def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_call: int) -> SplitTraffic:
-    """Judge a step by each unit's last exposure since then."""
+    """Return whether the traffic shows a step's split, judged by each unit's last exposure since the step.
+
+    Units are counted per span of time, and per segment that the step excludes or includes again.
+    """
     before = flag.history.split_before(step)
     segments = segments_to_count(before, step.split)
     look_back = _LOOK_BACK_IF_VERIFIED if step.status == "verified" else _LOOK_BACK

@@ -76,6 +76,7 @@ def read_saved(file: Path, flag_key: str) -> ObservedRelease | SavedCheckpoints:
 
 
 def _decode(file: Path) -> ObservedRelease | SavedCheckpoints:
+    """Decode a saved file according to its format number."""
     text = file.read_bytes()
     match msgspec.json.decode(text, type=dict[str, object]).get("format", 1):
         case 1:
@@ -96,8 +97,9 @@ class _Sample2:
     read: int
 
     def upgrade(self) -> MetricSample:
-        known = self.arm.count / self.units if self.arm and self.units else 0.0
-        return MetricSample(self.arm, self.units, self.read, known, may_be_negative=True)
+        """Convert to today's class. Format 2 did not record whether values may be negative, so assume that they may."""
+        value_share = self.arm.count / self.units if self.arm and self.units else 0.0
+        return MetricSample(self.arm, self.units, self.read, value_share, may_be_negative=True)
 
 
 _Samples2 = Mapping[str, _Sample2]
@@ -143,6 +145,7 @@ class _Format2:
     deleted: Sequence[str] = ()
 
     def upgrade(self) -> ObservedRelease:
+        """Convert to today's class, which pairs each candidate with control."""
         contract = load_contract(self.contract, f"{self.flag_key}.yaml")
         names = contract.allocation or [name for name in contract.variations if name in self.units]
         control = contract.control
@@ -177,9 +180,11 @@ class _Format2:
         return (self.last - self.first) / timedelta(days=1) if self.first and self.last else 0.0
 
     def _holds(self, signal: ObservedSignal) -> bool:
+        """Return whether a signal held the release in version 0.1.0: while open, and a severe issue for a day."""
         return signal.ended is None or (signal.is_severe_issue and self.as_of - signal.time < timedelta(days=1))
 
     def _candidate(self, contract: Contract, names: ControlAndCandidate[str]) -> CandidateStats:
+        """Return a candidate's statistics, with the whole test as a single period."""
         units = ControlAndCandidate(*(self.units.get(name, 0) for name in names))
         shares = [contract.allocation.get(name, 0) for name in names]
         is_declared = None
@@ -196,7 +201,7 @@ class _Format2:
             is_declared=is_declared,
         )
         metrics = {metric.name: self._metric(metric.name, names) for metric in metrics_by_role(contract)}
-        for name in [*metrics][:1]:
+        for name in [*metrics][:1]:  # format 2 has segments only for the first metric
             segments = [
                 SegmentSamples(segment.attribute, segment.value, _pair(segment.samples, names))
                 for segment in self.segments
@@ -205,6 +210,7 @@ class _Format2:
         return CandidateStats(units, metrics, [period], _pair(self.clean, names))
 
     def _metric(self, name: str, names: ControlAndCandidate[str]) -> MetricStats:
+        """Return a metric's statistics. A metric whose field had stopped arriving gets a gap up to the last entry."""
         coverage = SourceCoverage(problem=self.unread.get(name))
         if since := self.stopped.get(name):
             coverage = replace(coverage, gaps=[(since, self.last or since)], has_open_gap=True, lacks_field=True)

@@ -16,6 +16,7 @@ from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.measurement import CohortMeasurement
 from unit_metrics.population.population import ExperimentPopulation
 from unit_metrics.population.silences import MIN_EXPECTED_HITS
+from unit_metrics.population.traffic import TimeSpan
 from unit_metrics.tasks.summaries import Extent, merge_all
 from unit_metrics.warehouse.views import relation_name
 
@@ -67,57 +68,55 @@ def coverage_of(
 ) -> SourceCoverage:
     """Return which units a metric's source covers, and the cause of any gaps."""
     due_entries = merge_all(side.entry_times for side in measured.due) or Extent(0, 0)
-    first_due, last_due = int(due_entries.low), int(due_entries.high)
-    has_open_gap = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
-
-    due_units = sum(side.minutes.total for side in measured.due)
-    units_without_rows = sum(side.without_rows.total for side in measured.due)
-    is_silent = due_units >= MIN_UNITS_FOR_ABSENCE and units_without_rows == due_units
-
-    problem = None
-    stray_id = None
-    lacks_field = False
-    for part in metric.parts:
-        problem = problem or population.horizon.table_errors.get(part.name) or _unit_problem(population, cohort, part)
-        if problem or part.reads == "guardrail" or not (has_open_gap or is_silent):
-            continue
-        since = measured.uncovered[-1].since if has_open_gap else first_due
-        until = max(last_due, measured.uncovered[-1].until if has_open_gap else 0) + part.window_us
-        delivered = _read_delivered(population, part, since, until)
-
-        # If the metric has a default value (`missing`), its field may simply be rare. The field then counts as no
-        # longer sent only if the newest units lack it too.
-        lacks_field |= (
-            delivered.after_last_field > MIN_EXPECTED_HITS
-            and part.table is None
-            and (has_open_gap or part.missing is None)
-        )
-        if has_open_gap and delivered.with_field > MIN_EXPECTED_HITS:
-            stray_id = delivered.example
-        if is_silent and isinstance(metric, Metric):
-            problem = _join_problem(part, cohort, delivered)
-
-    return SourceCoverage(
+    coverage = SourceCoverage(
         gaps=[(to_datetime(span.since), to_datetime(span.until)) for span in measured.uncovered],
         uncovered_units=measured.uncovered_units,
-        has_open_gap=has_open_gap,
-        lacks_field=lacks_field,
-        problem=problem,
-        stray_id=stray_id,
+        has_open_gap=bool(measured.uncovered) and measured.uncovered[-1].until > due_entries.high,
         pending_units=measured.pending_units,
         stop=next(_stops(measured), None),
     )
 
+    # A source is silent if it has no row for any of many units. Without a gap or silence, there is nothing to explain.
+    due_units = sum(side.minutes.total for side in measured.due)
+    units_without_rows = sum(side.without_rows.total for side in measured.due)
+    is_silent = due_units >= MIN_UNITS_FOR_ABSENCE and units_without_rows == due_units
+    suspect_entries = TimeSpan(int(due_entries.low), int(due_entries.high))
+    if coverage.has_open_gap:
+        suspect_entries = measured.uncovered[-1]
+
+    for part in metric.parts:
+        if problem := population.horizon.table_errors.get(part.name) or _unit_problem(population, cohort, part):
+            return replace(coverage, problem=problem)
+        if part.reads != "guardrail" and (coverage.has_open_gap or is_silent):
+            delivered = _read_delivered(population, part, suspect_entries)
+            coverage = _with_delivered_rows(coverage, part, delivered)
+            if is_silent and isinstance(metric, Metric):
+                return replace(coverage, problem=_join_problem(metric, cohort, delivered))
+    return coverage
+
+
+def _with_delivered_rows(coverage: SourceCoverage, metric: Metric, delivered: _DeliveredRows) -> SourceCoverage:
+    """Add why units have no value although rows arrived: the rows lack the metric's field, or have other IDs."""
+    # If the metric has a default value (`missing`), its field may simply be rare. The field then counts as no longer
+    # sent only if the newest units lack it too.
+    is_field_expected = metric.table is None and (coverage.has_open_gap or metric.missing is None)
+    if is_field_expected and delivered.after_last_field > MIN_EXPECTED_HITS:
+        coverage = replace(coverage, lacks_field=True)
+    if coverage.has_open_gap and delivered.with_field > MIN_EXPECTED_HITS:
+        coverage = replace(coverage, stray_id=delivered.example)
+    return coverage
+
 
 def _stops(measured: CohortMeasurement) -> Iterator[SourceStop]:
+    """Yield each variation that has stopped getting rows from the source, while the other still gets them."""
     for is_of_candidate, since in zip((False, True), measured.stopped_since, strict=True):
         if since is not None:
             yield SourceStop(is_of_candidate, to_datetime(since))
 
 
-def _read_delivered(population: ExperimentPopulation, metric: Metric, since: int, until: int) -> _DeliveredRows:
-    """Count the rows of a metric's source from `since` to `until`, both included."""
-    parameters: dict[str, object] = {"since": since, "until": until}
+def _read_delivered(population: ExperimentPopulation, metric: Metric, entered: TimeSpan) -> _DeliveredRows:
+    """Count the rows of a metric's source in the metric windows of the units that entered in a span."""
+    parameters: dict[str, object] = {"since": entered.since, "until": entered.until + metric.window_us}
     if metric.table:
         rows = f"SELECT unit_id, event_time, true AS has_field FROM {relation_name(metric)}"
     else:
@@ -128,7 +127,7 @@ def _read_delivered(population: ExperimentPopulation, metric: Metric, since: int
 
 
 def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> str | None:
-    """Return a message if a source has rows, but no row belongs to a unit."""
+    """Say why no unit has a value although the source has rows; None if too few events arrived to tell."""
     unit_name = metric.unit or "unit"
     if metric.table and metric.table.traces_of:
         path = metric.table.path

@@ -1,8 +1,9 @@
 """The timeline of a release: each day's traffic and values, edits of the flag file, and changes of model versions."""
 
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 from pydantic import BaseModel
 
@@ -31,6 +32,15 @@ _STEPS: Final = {
 """Maps each possible time step of a timeline to the maximum duration of a release that is shown with that step."""
 
 
+class _FirstUse(NamedTuple):
+    """The first answer of a dated version of a model."""
+
+    family: str
+    """The model without its date; empty if the route has only one model."""
+    time: int
+    model: str
+
+
 def read_timeline(population: ExperimentPopulation, now: int) -> ReleaseTimeline:
     """Return the timeline from the experiment's first call to its last."""
     history = population.history
@@ -57,7 +67,7 @@ def describe_outages(history: ExperimentHistory, entered: TimeSpan) -> Iterator[
 
 
 def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
-    """Say which comparisons restarted within the experiment, and which went on after a change."""
+    """Say which comparisons restarted after a route changed, and which continued since both routes changed alike."""
     for candidate, since in population.candidates.items():
         if since > population.history.span.since:
             yield (
@@ -89,18 +99,26 @@ def list_experiments(history: ExperimentHistory) -> Iterator[ExperimentRow]:
 
 
 def _edits(history: ExperimentHistory, now: int) -> Iterator[TimelineMilestone]:
-    """Yield the edits of the flag file, each at the time of the last call before it."""
+    """Yield the edits of the flag file, each at the time of the last call before it.
+
+    An edit that no call has followed yet is shown at `now`. Edits before the first call are left out.
+    """
+    versions = history.experiment_versions
     last_call = 0
-    for number, (before, after) in enumerate(pairwise(history.experiment_versions), 1):
+    for position, (before, after) in enumerate(pairwise(versions), 1):
         last_call = max(last_call, before.used.until if before.used else 0)
-        has_traffic = any(version.used for version in history.experiment_versions[number:])
-        time = last_call if has_traffic else now
-        if last_call and (text := _describe_edit(before.contract, after.contract)):
-            is_correction = _changes_the_past(before.contract, after.contract, last_call)
-            yield TimelineMilestone(to_second(to_datetime(time)), "correction" if is_correction else "edit", text)
+        text = _describe_edit(before.contract, after.contract)
+        if not last_call or not text:
+            continue
+
+        has_later_calls = any(version.used for version in versions[position:])
+        time = to_second(to_datetime(last_call if has_later_calls else now))
+        is_correction = _changes_the_past(before.contract, after.contract, last_call)
+        yield TimelineMilestone(time, "correction" if is_correction else "edit", text)
 
 
 def _describe_edit(before: Contract, after: Contract) -> str:
+    """Return a text such as "Changed states and allocation (control 50%, candidate 50%)"; empty if nothing changed."""
     fields = [*_changed_fields(before.flag, after.flag), *_changed_fields(before.experiment, after.experiment)]
     if "allocation" in fields and after.allocation:
         shares = ", ".join(f"{name} {share(value)}" for name, value in after.allocation.items())
@@ -109,6 +127,7 @@ def _describe_edit(before: Contract, after: Contract) -> str:
 
 
 def _changed_fields(before: BaseModel | None, after: BaseModel | None) -> Iterator[str]:
+    """Yield the names, as the flag file writes them, of the fields that differ between two versions of a section."""
     for name, field in type(after).model_fields.items() if after else ():
         if getattr(before, name, None) != getattr(after, name):
             yield str(field.alias)
@@ -116,30 +135,34 @@ def _changed_fields(before: BaseModel | None, after: BaseModel | None) -> Iterat
 
 def _changes_the_past(before: Contract, after: Contract, time: int) -> bool:
     """Return whether an edit is retroactive: it changes the exclusions, or a state from over an hour earlier."""
-    changes = {since for contract in (before, after) for _, since in contract.states if since < time - HOUR}
-    states = ({before.state_at(since) or "offline", after.state_at(since) or "offline"} for since in changes)
-    has_other_states = any(len(pair) > 1 for pair in states)
-    return has_other_states or set(before.exclusions) != set(after.exclusions)
+    state_starts = {since for contract in (before, after) for _, since in contract.states}
+    past_starts = [since for since in state_starts if since < time - HOUR]
+    if any((before.state_at(since) or "offline") != (after.state_at(since) or "offline") for since in past_starts):
+        return True
+    return set(before.exclusions) != set(after.exclusions)
 
 
 def _model_changes(history: ExperimentHistory) -> Iterator[TimelineMilestone]:
     """Yield the times at which a provider began to answer with another dated version of the planned model."""
-    traffic = history.traffic
-    is_answered = ~traffic.is_incident & history.span.contains(traffic.first)
-    for name, route in history.contract.variations.items():
-        first_calls: dict[tuple[str, str], tuple[int, str]] = {}
-        for model in sorted({model for model, *_ in traffic.route.values if model and route.accepts_model(model)}):
-            is_of_model = traffic.route.where(lambda ran, *_, model=model: ran == model)
-            used = traffic.extent(is_of_model & traffic.is_variation(name) & is_answered)
-            parsed = parse_model(model)
-            if used and parsed.snapshot:
-                version = (parsed.model if route.models else "", parsed.snapshot)
-                first_calls[version] = min(first_calls.get(version, (ALL_TIME.until, "")), (used.since, model))
+    for variation in history.contract.variations:
+        for old, new in pairwise(_first_uses_of_versions(history, variation)):
+            if old.family == new.family:  # an agent may run several different models
+                text = f"New model version in {variation}: {new.model}, was {old.model}"
+                yield TimelineMilestone(to_second(to_datetime(new.time)), "model", text)
 
-        in_order = sorted((family, *first) for (family, _), first in first_calls.items())
-        for (old_family, _, old), (family, time, new) in pairwise(in_order):
-            # Compare only versions of the same model, because an agent may run several different models.
-            if family == old_family:
-                yield TimelineMilestone(
-                    to_second(to_datetime(time)), "model", f"New model version in {name}: {new}, was {old}"
-                )
+
+def _first_uses_of_versions(history: ExperimentHistory, variation: str) -> list[_FirstUse]:
+    """Return when each dated version of a variation's planned models first answered, ordered by model and time."""
+    traffic = history.traffic
+    route = history.contract.variations[variation]
+    is_answer = traffic.is_variation(variation) & ~traffic.is_incident & history.span.contains(traffic.first)
+    planned_models = {model for model, *_ in traffic.route.values if model and route.accepts_model(model)}
+
+    uses_by_version = defaultdict[tuple[str, str], list[_FirstUse]](list)  # a version may have several spellings
+    for model in planned_models:
+        used = traffic.extent(is_answer & traffic.route.where(lambda ran, *_, model=model: ran == model))
+        parsed = parse_model(model)
+        if used and parsed.snapshot:
+            family = parsed.model if route.models else ""
+            uses_by_version[family, parsed.snapshot].append(_FirstUse(family, used.since, model))
+    return sorted(map(min, uses_by_version.values()))
