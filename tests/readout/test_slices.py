@@ -6,7 +6,7 @@ import pytest
 from msgspec import to_builtins
 
 from readout.observe.lake import observe
-from tests.readout.test_same_figures import METRICS, nearly, played
+from tests.support.readout.ramp import METRICS, nearly, played
 from tests.support.readout.releases import COST, MINUTE, SOLVED, at, metric, row
 from tests.support.readout.slicing import PartitionedPlay, PicklingEngine, slice_finely
 
