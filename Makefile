@@ -13,7 +13,7 @@ COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-ver
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint bench broker lock release
+.PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint docs bench broker lock release
 
 help: ## list these recipes
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 12
@@ -54,6 +54,9 @@ lint: venv ## ruff, mypy, import-linter
 	$(BIN)/mypy
 	$(BIN)/mypy --config-file client/pyproject.toml client/evidence_client
 	$(BIN)/lint-imports
+
+docs: venv ## regenerate docs/commands.md from the help texts
+	$(BIN)/python -m tests.support.commands_page
 
 bench: venv ## measure speed and memory for benchmarks/README.md; run it on an idle machine
 	$(BIN)/python -m benchmarks.live

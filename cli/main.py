@@ -23,7 +23,7 @@ class CommandEntry(NamedTuple):
     summary: str
 
 
-_GROUPS: Final = {
+COMMAND_GROUPS: Final = {
     "Get started": {
         "init": CommandEntry(".init", "init", "Write a first flag file, and print the code that publishes its events."),
         "dev": CommandEntry(".dev", "dev", "Run the whole pipeline on this machine, with temporary data."),
@@ -61,7 +61,7 @@ _GROUPS: Final = {
         "dlq": CommandEntry(".dlq.cli", "dlq_app", "List, show and replay dead letters."),
     },
 }
-COMMANDS: Final = {name: entry for group in _GROUPS.values() for name, entry in group.items()}
+COMMANDS: Final = {name: entry for group in COMMAND_GROUPS.values() for name, entry in group.items()}
 
 
 def command() -> None:
@@ -127,7 +127,7 @@ class _LazyCommandGroup(TyperGroup):
         super().__init__(**options)
         self.commands = {
             name: TyperCommand(name, help=entry.summary, rich_help_panel=title)
-            for title, group in _GROUPS.items()
+            for title, group in COMMAND_GROUPS.items()
             for name, entry in group.items()
         }
 

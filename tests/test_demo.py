@@ -1,4 +1,4 @@
-"""The demo prints what the README shows, and its lake answers the queries and scripts of the documentation."""
+"""The demo prints what the manual shows, and its lake answers the queries and scripts of the documentation."""
 
 import json
 import re
@@ -44,17 +44,17 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> tuple[Terminal, str]:
     return terminal, output
 
 
-def test_the_demo_prints_what_the_readme_shows(demo: tuple[Terminal, str]) -> None:
+def test_the_demo_prints_what_the_manual_shows(demo: tuple[Terminal, str]) -> None:
     _, output = demo
-    install, (command, answer) = exchanges("Install and run")
-    assert (install.command, command) == ("uv tool install '.[demo]'", "evidence demo")
+    [(command, answer)] = exchanges("Installing", docs("deploying"))
+    assert command == "evidence demo"
     assert_shown(answer, output)
 
 
 @pytest.mark.slow
-def test_the_readout_and_the_plan_match_the_manual(demo: tuple[Terminal, str]) -> None:
+def test_the_plan_matches_the_manual(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    rehearse(terminal, [*exchanges("", docs("readout")), *exchanges("How long a test takes", docs("planning"))])
+    rehearse(terminal, exchanges("How long a test takes", docs("planning")))
 
 
 @pytest.mark.slow

@@ -2,26 +2,31 @@
 
 import json
 import re
-import time
 from collections.abc import Callable, Sequence
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pytest
+import yaml
 
 from contracts.columns import KINDS
 from contracts.fates import MARKS, UNJOINED_REASONS
-from contracts.flags import ContractBook, load_contract
+from contracts.flags import Contract, load_contract
+from contracts.planned_flags import PlannedFlag
 from examples.rollback_loop.model_server import model_server
 from operations.demo.broker import embedded_broker
-from pipeline.decode.decoder import BatchDecoder
+from operations.release.approvals import new_step
 from pipeline.runtime.settings import Settings
 from tests.support.client.topics import Topics
-from tests.support.pages import README, ROOT, Terminal, blocks, docs, exchanges, rehearse
-from tests.support.pipeline.records import a_record
+from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
+from tests.support.pipeline.lab import Lab
+from tests.support.readout.lakes import joined
+from unit_metrics.views import connect
 
-if TYPE_CHECKING:
-    from contracts.columns import Kind
+[FLAG_FILE] = blocks("One release", "yaml")
+[SERVICE] = blocks("One release", "python")
 
 PAGES: Final = (
     "README.md",
@@ -36,16 +41,6 @@ PAGES: Final = (
 )
 
 
-# a cluster
-
-
-def test_commands_for_a_cluster_are_also_on_the_page_on_running_workers() -> None:
-    """tests/monitoring/test_operating.py runs the commands of that page."""
-    tried = [command for command, _ in exchanges("Start", docs("deploying"))]
-    shown = [command for command, _ in exchanges("Use it")]
-    assert [command for command in shown if command not in tried] == ["evidence worker"]
-
-
 # a first readout
 
 
@@ -57,36 +52,56 @@ def test_a_file_of_tickets_becomes_the_readout_that_is_shown(tmp_path: Path) -> 
     rehearse(Terminal(tmp_path), exchanges("", page))
 
 
+# one release
+
+
 @pytest.mark.slow
-def test_the_import_and_the_query_print_what_the_readme_shows(tmp_path: Path) -> None:
-    rehearse(Terminal(tmp_path), [*exchanges("Your own data"), *exchanges("How it works")])
+def test_the_readme_shows_what_evidence_init_writes_and_prints(tmp_path: Path) -> None:
+    [commands] = blocks("One release", "sh")
+    _, init = commands.text.splitlines()
+    printed = Terminal(tmp_path).type(init)
 
-
-# the client
+    assert SERVICE.text in printed
+    written = (tmp_path / "flags" / "answer.yaml").read_text().splitlines()
+    assert [line for line in FLAG_FILE.text.splitlines() if line not in written] == ["  guardrailMetrics: [cost]"]
 
 
 @pytest.mark.embedded
-def test_the_client_example_publishes_valid_events(tmp_path: Path, settings_for: Callable[..., Settings]) -> None:
-    """It publishes each kind of event to the default topics, and the measurements of its call."""
+def test_the_service_gives_facts_without_marks_and_a_value_for_every_metric(
+    tmp_path: Path, settings_for: Callable[..., Settings]
+) -> None:
+    flag = in_its_canary(load_contract(FLAG_FILE.text, "answer.yaml"))
     names = {f"{kind}s_topic": f"{kind}s" for kind in KINDS}
-    [script] = blocks("Use it", "python")
     with embedded_broker() as bootstrap, model_server({}) as model_url:
-        terminal = Terminal(tmp_path, replaced={"localhost:9092": bootstrap})
         topics = Topics(settings_for(bootstrap, **names))
-        text = script.text.replace("localhost:9092", bootstrap)
-        setup = f"from openai import OpenAI\nopenai = OpenAI(base_url={model_url!r}, api_key='none')\nmessages = []"
-        report = "print(evidence.close(60), evidence.counts().acknowledged)"
-        (tmp_path / "service.py").write_text(f"{setup}\n{text}\n{report}\n")
-        assert terminal.type("python service.py") == "0 4\n"
-        records = topics.read(4)
-    flag = load_contract((ROOT / "examples" / "support_answer_model_route.yaml").read_text(), "example")
-    decoder = BatchDecoder(ContractBook([flag]), max_value_bytes=1 << 20, max_future_us=0)
-    now = time.time_ns() // 1_000
-    own: dict[Kind, str] = {"exposure": "modelRoute", "outcome": "latencyMs", "guardrail": "guardrail"}
-    for kind, field_name in own.items():
-        [value] = [json.dumps(body).encode() for _, _, body in records if field_name in body]
-        decoded = decoder.decode(kind, kind, [a_record(value, timestamp=now // 1_000)], now)
-        assert (decoded.refused, decoded.events.num_rows) == ((), 1)
+        for variation in flag.variations:
+            setup = f"from openai import OpenAI\nopenai = OpenAI(base_url={model_url!r}, api_key='none')"
+            request = f"messages, unit_id, variation = [], 'user_of_{variation}', '{variation}'"
+            service = SERVICE.text.replace("127.0.0.1:19092", bootstrap)
+            report = "print(evidence.close(60), evidence.counts().acknowledged)"
+            (tmp_path / variation).mkdir()
+            (tmp_path / variation / "service.py").write_text(f"{setup}\n{request}\n{service}\n{report}")
+            assert Terminal(tmp_path / variation).type("python service.py") == "0 3\n"
+        records = topics.read(6)
+
+    lab = Lab(contracts=(flag,))
+    for _, _, event in records:
+        lab.publish("exposures" if "assignmentUnit" in event else "outcomes", json.dumps(event).encode())
+    with closing(connect(joined(tmp_path / "lake", lab, everything=True))) as lake:
+        facts = lake.sql("SELECT variation, flags, metrics FROM facts ORDER BY variation").fetchall()
+
+    assert [(variation, marks) for variation, marks, _ in facts] == [("candidate", []), ("control", [])]
+    declared = yaml.safe_load(FLAG_FILE.text)["experiment"]["metrics"]
+    for _, _, metrics in facts:
+        assert {name for name, value in metrics.items() if value} == {*declared}
+
+
+def in_its_canary(file: Contract) -> Contract:
+    """Return the flag as workers see it a minute after `evidence release advance`."""
+    began = datetime.now(UTC) - timedelta(minutes=1)
+    planned = PlannedFlag(file)
+    step = new_step(planned, "canary", planned.split_of("canary"), began, by="ada")
+    return PlannedFlag(file, (step, step.settled("applied", began, ""))).contract()
 
 
 # contracts
@@ -134,17 +149,10 @@ def test_links_work(page: str) -> None:
 
 
 def test_the_index_names_every_page() -> None:
-    assert {page.name for page in (ROOT / "docs").glob("*.md")} - {"README.md"} <= {
+    """The page runbook.md only forwards the links of old alerts."""
+    assert {page.name for page in (ROOT / "docs").glob("*.md")} - {"README.md", "runbook.md"} <= {
         *re.findall(r"\]\(([^)#]+)", docs("README"))
     }
-
-
-def anchors(page: Path) -> set[str]:
-    """Return the anchors of the page's headings, and those that it sets itself."""
-    text = page.read_text()
-    headings = [line.lower() for line in re.findall(r"^#+ (.+)$", text, re.MULTILINE)]
-    explicit = re.findall(r'<a id="([\w-]+)">', text)
-    return {*explicit, *(re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings)}
 
 
 def test_files_named_in_the_readme_exist() -> None:
@@ -160,6 +168,7 @@ def test_pages_that_the_product_names_exist() -> None:
         "deploy",
         "examples",
         "monitoring",
+        "operations",
         "pipeline",
         "readout",
         "signals",

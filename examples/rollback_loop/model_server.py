@@ -13,6 +13,7 @@ FLAKY_SHARE = 0.4
 DATED = {
     "gpt-4o": "gpt-4o-2024-08-06",
     "gpt-4.1": "gpt-4.1-2025-04-14",
+    "gpt-5": "gpt-5-2025-08-07",
     "claude-haiku-4-5": "claude-haiku-4-5-20251001",
 }
 WORDS = ("Your order", " is on", " its way.")

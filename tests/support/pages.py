@@ -111,6 +111,14 @@ def docs(*names: str) -> str:
     return "\n".join((ROOT / "docs" / f"{name}.md").read_text(encoding="utf-8") for name in names)
 
 
+def anchors(page: Path) -> set[str]:
+    """Return the anchors of the page's headings, and those that it sets itself."""
+    text = page.read_text()
+    headings = [line.lower() for line in re.findall(r"^#+ (.+)$", text, re.MULTILINE)]
+    explicit = re.findall(r'<a id="([\w-]+)">', text)
+    return {*explicit, *(re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings)}
+
+
 def blocks(chapter: str = "", language: str = "", page: str = README) -> list[Block]:
     """Return the fenced blocks of a page; of one chapter and one language if these are given."""
     found, here = [], ""

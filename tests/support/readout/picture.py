@@ -1,11 +1,16 @@
-"""Takes the pictures of a readout that the README shows.
+"""Takes the pictures of pages that the README and the manual show, each in a light and a dark version.
 
-After `make demo`, `python -m tests.support.readout.picture` writes docs/readout-light.png and docs/readout-dark.png.
+After `make demo`, `python -m tests.support.readout.picture` writes docs/readout-*.png.
+
+For docs/rollback-*.png, follow the tutorial up to the verified rollback, save the flag's page with curl, and pass that
+file as the argument.
 """
 
 import shutil
+import sys
 from datetime import UTC, datetime
 from io import BytesIO
+from pathlib import Path
 from typing import Final
 
 from PIL import Image
@@ -22,20 +27,31 @@ _COLORS: Final = 128  # enough for text, and a third of the size
 
 
 def _main() -> None:
-    text = page(readout(observe(ROOT / "build" / "demo" / "lake", _FLAG, datetime.now(UTC))))
+    if len(sys.argv) > 1:
+        _take_pictures("rollback", Path(sys.argv[1]).read_text(encoding="utf-8"), down_to="Median latency")
+    else:
+        text = page(readout(observe(ROOT / "build" / "demo" / "lake", _FLAG, datetime.now(UTC))))
+        _take_pictures("readout", text, down_to="Right now")
+
+
+def _take_pictures(name: str, text: str, down_to: str) -> None:
+    """Save the part of a page that lies above the title `down_to`."""
     with sync_playwright() as playwright:
         chromium = playwright.chromium.launch(executable_path=shutil.which("chromium"))
         for scheme in ("light", "dark"):
             shown = chromium.new_page(
-                color_scheme=scheme, viewport={"width": _WIDTH, "height": 0}, device_scale_factor=1.5
+                color_scheme=scheme,
+                viewport={"width": _WIDTH, "height": 0},
+                device_scale_factor=1.5,
+                java_script_enabled=False,
             )
             shown.set_content(text)
-            bottom = shown.get_by_role("heading", name="Right now").bounding_box()["y"]
+            bottom = shown.get_by_text(down_to, exact=True).first.bounding_box()["y"]
             shown.set_viewport_size({"width": _WIDTH, "height": round(bottom)})
             picture = (
                 Image.open(BytesIO(shown.screenshot())).convert("RGB").quantize(_COLORS, Image.Quantize.MAXCOVERAGE)
             )
-            picture.save(ROOT / "docs" / f"readout-{scheme}.png", optimize=True)
+            picture.save(ROOT / "docs" / f"{name}-{scheme}.png", optimize=True)
         chromium.close()
 
 

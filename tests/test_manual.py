@@ -1,0 +1,93 @@
+"""The manual has a learning path on one flag, current commands, pictures, and the pages that releases link to."""
+
+import re
+from itertools import pairwise
+from pathlib import Path
+from typing import Final
+
+import pytest
+import yaml
+
+from contracts.flags import load_contract
+from readout.show.web.manual import manual_page, manual_pages
+from tests.support.commands_page import commands_page
+from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
+from tests.support.readout.answer_lake import write_lake
+
+LEARNING_PATH: Final = re.findall(r"^\d\. \[.+?\]\(([\w-]+)\.md\)", docs("README"), re.MULTILINE)
+RELEASED_LINKS: Final = (ROOT / "tests" / "public_interface" / "links.txt").read_text().partition("\n\n")[2].split()
+PICTURE: Final = re.compile(r'[("/]([\w-]+\.(?:svg|png))[)"]')
+
+
+def flag_file() -> str:
+    """Return the flag file of `evidence init`, as the manual shows it."""
+    _, (_, shown), _ = exchanges("", docs("flag-files"))
+    return shown
+
+
+def test_each_page_of_the_learning_path_leads_to_the_next() -> None:
+    assert LEARNING_PATH[0] == "concepts"
+    for page, following in pairwise(LEARNING_PATH):
+        assert re.search(rf"\nNext: \[.+\]\({following}\.md\)\.\n$", docs(page)), page
+
+
+def test_the_learning_path_has_under_10_000_words() -> None:
+    assert len(docs(*LEARNING_PATH).split()) < 10_000
+
+
+@pytest.mark.slow
+def test_the_page_on_flag_files_shows_the_file_of_evidence_init(tmp_path: Path) -> None:
+    rehearse(Terminal(tmp_path), exchanges("", docs("flag-files")))
+
+
+@pytest.mark.slow
+def test_the_page_on_the_readout_shows_the_readout_of_that_flag(tmp_path: Path) -> None:
+    write_lake(tmp_path / "lake", flag_file())
+    rehearse(Terminal(tmp_path), exchanges("", docs("readout")))
+
+
+def test_the_pages_on_plans_and_rules_quote_that_flag_file() -> None:
+    experiment = yaml.safe_load(flag_file())["experiment"]
+    plan, _ = (yaml.safe_load(block.text)["experiment"] for block in blocks("", "yaml", docs("release-plans")))
+    [rules] = (yaml.safe_load(block.text) for block in blocks("", "yaml", docs("signals")))
+    assert plan | rules == {name: experiment[name] for name in ("release", "allocation", "rollbackWhen")}
+
+
+def test_the_suggested_edits_of_that_flag_file_are_valid() -> None:
+    content = yaml.safe_load(flag_file())
+    [prompts] = blocks("Variations", "yaml", docs("flag-files"))
+    [automatic] = blocks("A release that runs itself", "yaml", docs("release-plans"))
+    further_rules = re.findall(r"\| `(\w+: \{.+\})` \|", docs("signals"))
+    assert len(further_rules) == 5
+
+    content["flag"] |= yaml.safe_load(prompts.text)
+    content["experiment"] |= yaml.safe_load(automatic.text)["experiment"]
+    content["experiment"]["rollbackWhen"] |= yaml.safe_load("\n".join(further_rules))
+    load_contract(yaml.safe_dump(content), "answer.yaml")
+
+
+@pytest.mark.slow
+def test_the_page_of_commands_is_current() -> None:
+    assert docs("commands") == commands_page(), "run: make docs"
+
+
+def test_every_picture_is_shown() -> None:
+    files = {file.name for file in (ROOT / "docs").iterdir() if file.suffix != ".md"}
+    assert {*PICTURE.findall(README + docs(*manual_pages()))} == files
+
+
+@pytest.mark.parametrize("page", [page for page in sorted(manual_pages()) if PICTURE.search(docs(page))])
+def test_served_pages_contain_their_pictures(page: str) -> None:
+    _, _, article = manual_page(page).partition("<article")
+    embedded = re.findall(r'(?:src|srcset)="data:image/(?:png|svg\+xml);base64,', article)
+    assert len(embedded) == len(PICTURE.findall(docs(page)))
+
+
+def test_the_links_of_all_releases_work_on_github_and_in_served_pages() -> None:
+    assert len(RELEASED_LINKS) > 50
+    for link in RELEASED_LINKS:
+        page, _, anchor = link.partition("#")
+        served = manual_page(page.removesuffix(".md"))
+        if anchor:
+            assert anchor in anchors(ROOT / "docs" / page), link
+            assert f'id="{anchor}"' in served, link
