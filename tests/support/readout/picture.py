@@ -6,6 +6,7 @@ For docs/rollback-*.png, follow the tutorial up to the verified rollback, save t
 file as the argument.
 """
 
+import re
 import shutil
 import sys
 from datetime import UTC, datetime
@@ -28,7 +29,9 @@ _COLORS: Final = 128  # enough for text, and a third of the size
 
 def _main() -> None:
     if len(sys.argv) > 1:
-        _take_pictures("rollback", Path(sys.argv[1]).read_text(encoding="utf-8"), down_to="Median latency")
+        live = Path(sys.argv[1]).read_text(encoding="utf-8")
+        without_refresh = re.sub(r"<script\b.*?</script>", "", live, flags=re.DOTALL)
+        _take_pictures("rollback", without_refresh, down_to="Median latency")
     else:
         text = page(readout(observe(ROOT / "build" / "demo" / "lake", _FLAG, datetime.now(UTC))))
         _take_pictures("readout", text, down_to="Right now")
@@ -43,7 +46,6 @@ def _take_pictures(name: str, text: str, down_to: str) -> None:
                 color_scheme=scheme,
                 viewport={"width": _WIDTH, "height": 0},
                 device_scale_factor=1.5,
-                java_script_enabled=False,
             )
             shown.set_content(text)
             bottom = shown.get_by_text(down_to, exact=True).first.bounding_box()["y"]
