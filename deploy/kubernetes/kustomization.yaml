@@ -17,4 +17,4 @@ configMapGenerator:
 images:
   - name: evidence-pipeline
     newName: registry.example.com/evidence-pipeline
-    newTag: 0.5.0
+    newTag: 0.6.0
