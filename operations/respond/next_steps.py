@@ -122,7 +122,7 @@ class NextStepWatcher:
                 self._inputs[flag_key] = inputs
         self.failing = frozenset(key for key, inputs in due.items() if self._inputs.get(key) is not inputs)
         interval = max(MINUTE, round(cpu / MAX_CPU_SHARE))  # 30 s of CPU time give a round every 5 minutes
-        return max(began + interval - clock(), 0)
+        return max(began + interval - clock(), MINUTE if self.failing else 0)
 
     def _due_flags(self, now: int) -> dict[str, ReadoutInputs]:
         """Return the current inputs of each flag whose readout may have changed, and that is still in use.

@@ -124,6 +124,16 @@ def test_a_failing_readout_is_counted_until_it_succeeds(release):
         assert release.steps.failing == failing
 
 
+def test_a_readout_that_fails_slowly_is_retried_after_a_pause(release):
+    def fail_slowly(_flag_key):
+        release.now += HOUR
+        return ComputedReadout(None, 0)
+
+    release.start(compute=fail_slowly)
+    release.goes("continue")
+    assert release.pause == MINUTE
+
+
 @pytest.mark.slow
 def test_a_readout_notification_has_the_reason_and_a_link(release):
     (release.settings.flags / "route.yaml").write_text(f"{FLAG}  primaryMetric: resolved\n")

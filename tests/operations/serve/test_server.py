@@ -43,7 +43,7 @@ class Readouts:
             self.may_finish.wait(60)
         if self.error:
             raise self.error
-        html = f"<!-- age -->computation {len(self.calls)}."
+        html = f'<!-- age -->computation {len(self.calls)}.<section id="right-now"></section>'
         row, duration_s = FlagRow(flag_key, "ready", "Go on"), self.durations.get(flag_key, 0)
         return RenderedReadout(html, json.dumps([flag_key, experiment]).encode(), row, (), duration_s)
 
@@ -176,6 +176,7 @@ def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, mo
         monkeypatch.setattr("operations.fingerprint.MAX_AGE", 0)
         for key in readouts.durations:
             until(lambda key=key: "Computing an update" in get(address + key).text, 30, "the note")
+        until(lambda: "Right now</a> is live" in get(address + "large").text, 30, "the last hour")
         until(lambda: len(readouts.calls) == at_once, 30, "the computations")
         if at_once == 1:
             until(lambda: get(address + "small") and "small" in readouts.calls, 30, "the small flag")
@@ -239,9 +240,9 @@ def test_a_new_signal_refreshes_its_readout(lake: Path, readouts: Readouts, monk
         readouts.may_finish.clear()
         SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"flag_key": "answers"}))
         until(lambda: len(readouts.calls) == 2, 30, "a refresh")
-        assert "predates a change" in get(address + "answers").text
+        assert "predates a" in get(address + "answers").text
         readouts.may_finish.set()
-        until(lambda: "predates a change" not in get(address + "answers").text, 30, "the new page")
+        until(lambda: "predates a" not in get(address + "answers").text, 30, "the new page")
         assert json.loads(get(address + "api/overview").text)["flags"][0]["signals"][0]["id"] == SIGNAL.id
 
 
