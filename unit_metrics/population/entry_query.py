@@ -28,6 +28,8 @@ class EntryQuery:
     """Names in the `segments` of exposures; at most eight."""
     flagless_events: Collection[EventName] = ()
     """The events that may name no flag."""
+    unreadable_metrics: Collection[str] = ()
+    """The metrics whose table is known to be unreadable. A task fails if it cannot read any other table."""
     with_ids: bool = False
     """Whether entries have the ID of their unit, and the individual values of all per-call metrics."""
     only: str | None = None

@@ -14,6 +14,7 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 
+from contracts.errors import StorageUnavailable
 from contracts.flags import Metric, unit_kind
 from contracts.windows import MetricWindow
 from unit_metrics.population.call_counts import describe_calls
@@ -31,6 +32,7 @@ from unit_metrics.unit_values.first_exposures import FirstExposures, count_membe
 from unit_metrics.unit_values.measuring import measure
 from unit_metrics.unit_values.outages import OutageIntervals
 from unit_metrics.unit_values.pairs import number_units
+from unit_metrics.warehouse.views import errors_by_metric
 
 CALLS_PER_SLICE: Final = 8_000_000
 """The events of this many calls take 1 GB in the scratch file of a running task."""
@@ -71,8 +73,16 @@ class EntryTask:
             chunk_by_unit(scan(self.calls_sql), self.chunk_count) as calls,
             chunk_by_unit(scan(self.readings_sql), self.chunk_count) as readings,
         ):
+            self._check_tables_were_read(connection)
             chunks = (self._compute_entries(calls(number), readings(number)) for number in range(self.chunk_count))
             return ScratchBlocks(into_blocks(chunks, self.layout))
+
+    def _check_tables_were_read(self, connection: duckdb.DuckDBPyConnection) -> None:
+        """Raise StorageUnavailable if a table failed only in this task. The slice would seem to have no rows in it."""
+        metrics = (column.metric for source in self.sources if source.table for column in source.columns)
+        for metric, error in errors_by_metric(connection, metrics).items():
+            if metric not in self.layout.query.unreadable_metrics:
+                raise StorageUnavailable(f"the table of the metric {metric} was read only in part: {error}")
 
     def _compute_entries(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
         """Return the entries of some units, given all their rows."""

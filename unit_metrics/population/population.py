@@ -107,6 +107,7 @@ class ExperimentPopulation:
                 ids=[name for name in self.ids if name != unit],
                 segments=self.segments,
                 flagless_events=self.horizon.flagless_events,
+                unreadable_metrics=[*self.horizon.table_errors],
                 with_ids=self.with_ids,
                 only=only,
                 grows_until=self.grows_until,

@@ -58,12 +58,22 @@ _ACCOUNT: Final = _template("account.sql").substitute(
 
 
 def connect_to_snapshot(
-    location: str, snapshot: LakeSnapshot, checkpoints: Mapping[int, int] | None = None, *, flag_views: bool = False
+    location: str,
+    snapshot: LakeSnapshot,
+    checkpoints: Mapping[int, int] | None = None,
+    *,
+    flag_views: bool = False,
+    new_metrics: Sequence[Metric] = (),
 ) -> duckdb.DuckDBPyConnection:
-    """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options."""
+    """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options.
+
+    `new_metrics` are those of a flag file that the lake does not have yet. Their tables are added too.
+    """
     connection = _open_database(location, snapshot)
     with closed_on_error(connection, location):
-        _create_views(connection, location, open_storage(location), snapshot, checkpoints, with_flag_views=flag_views)
+        _create_views(
+            connection, location, open_storage(location), snapshot, checkpoints, new_metrics, with_flag_views=flag_views
+        )
     return connection
 
 
@@ -113,12 +123,13 @@ def _open_database(location: str, snapshot: LakeSnapshot) -> duckdb.DuckDBPyConn
     return connection
 
 
-def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
+def _create_views(  # noqa: PLR0913, PLR0917 - the lake, and the arguments of `connect`
     connection: duckdb.DuckDBPyConnection,
     location: str,
     storage: Storage,
     snapshot: LakeSnapshot,
     checkpoints: Mapping[int, int] | None,
+    new_metrics: Sequence[Metric],
     *,
     with_flag_views: bool,
 ) -> None:
@@ -140,7 +151,7 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     if snapshot.flag is None:  # otherwise the records of other flags would seem lost
         _create_account(connection, storage, snapshot)
 
-    metrics = [metric for contract in snapshot.contracts for metric in contract.all_metrics]
+    metrics = [*(metric for contract in snapshot.contracts for metric in contract.all_metrics), *new_metrics]
     add_tables(connection, location, (metric for metric in metrics if isinstance(metric, Metric) and metric.table))
     if with_flag_views:
         _create_flag_views(connection, snapshot, queries["unit_events"] if checkpoints is None else None)

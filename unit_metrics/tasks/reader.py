@@ -10,11 +10,11 @@ import duckdb
 
 from contracts.flags import Metric
 from sinks.snapshot import LakeSnapshot, group_partitions
-from unit_metrics.query.connection import closed_on_error, connect_to_snapshot, translated_errors
+from unit_metrics.query.connection import connect_to_snapshot, translated_errors
 from unit_metrics.query.session import configure_for_entries, share_threads
 from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress, report_each
-from unit_metrics.warehouse.views import add_tables
+from unit_metrics.tasks.same_files import TableFiles, check_table_files, explain_other_lake, list_table_files
 
 _Result = TypeVar("_Result")
 
@@ -39,6 +39,8 @@ class LakePart:
     """Facts that were published after these checkpoints are left out."""
     new_metrics: Sequence[Metric] = ()
     """The metrics of a flag file that the lake does not have yet. They may name further tables."""
+    table_files: TableFiles = field(default_factory=dict)
+    """The files of warehouse tables that each task must find."""
     connection: duckdb.DuckDBPyConnection | None = field(default=None, compare=False)
     """An open connection to this part, which tasks in this process use instead of opening another."""
 
@@ -47,10 +49,7 @@ class LakePart:
 
     def open(self) -> duckdb.DuckDBPyConnection:
         """Return a new connection with the lake's views. Close it after use."""
-        connection = connect_to_snapshot(self.location, self.snapshot, self.checkpoints)
-        with closed_on_error(connection, self.location):
-            add_tables(connection, self.location, [metric for metric in self.new_metrics if metric.table])
-        return connection
+        return connect_to_snapshot(self.location, self.snapshot, self.checkpoints, new_metrics=self.new_metrics)
 
 
 PartTask = tuple[LakePart, Callable[[duckdb.DuckDBPyConnection], _Result]]
@@ -77,6 +76,10 @@ class SnapshotReader:
     def open(cls, whole: LakePart, open_engine: OpenEngine, progress: Progress = no_progress) -> Iterator[Self]:
         """Yield a reader of a snapshot. Raises the errors of `translate_query_error`, also for the block."""
         snapshot = whole.snapshot
+        stored_metrics = [metric for contract in snapshot.contracts for metric in contract.all_metrics]
+        metrics = [metric for metric in (*stored_metrics, *whole.new_metrics) if isinstance(metric, Metric)]
+        whole = replace(whole, table_files=list_table_files(whole.location, metrics))
+
         is_small = snapshot.rows < ROWS_PER_PART
         opened = whole if is_small else replace(whole, snapshot=replace(snapshot, segments=()))
 
@@ -120,9 +123,11 @@ class SnapshotReader:
 def _run_task(task_count: int, task: PartTask[_Result]) -> _Result:
     """Call a task's function with a connection to its part. The `task_count` tasks share the machine's cores."""
     part, function = task
-    with translated_errors(part.location):
+    with explain_other_lake(part.location, part.snapshot), translated_errors(part.location):
         if part.connection is not None and task_count == 1:
             return function(part.connection)
+
+        check_table_files(part.location, part.table_files)
         with closing(part.open()) as connection:
             share_threads(connection, task_count)
             configure_for_entries(connection)

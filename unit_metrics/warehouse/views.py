@@ -1,7 +1,7 @@
 """Tables that metrics name, as relations of a connection to the lake."""
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
 import duckdb
@@ -66,16 +66,21 @@ def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterab
     connection.execute("USE memory.main")
 
 
-def read_tables(connection: duckdb.DuckDBPyConnection, metrics: Iterable[Metric]) -> dict[str, str]:
+def read_tables(connection: duckdb.DuckDBPyConnection, metrics: Sequence[Metric]) -> dict[str, str]:
     """Load the tables of these metrics once, for all later queries.
 
     Return the error for each unreadable table's metric.
     """
-    names = {metric.name: relation_name(metric) for metric in metrics if metric.table}
-    for name in dict.fromkeys(names.values()):
+    for name in dict.fromkeys(relation_name(metric) for metric in metrics if metric.table):
         connection.execute(f"CREATE TABLE IF NOT EXISTS {name}_read AS FROM {name}")
         connection.execute(f"CREATE OR REPLACE VIEW {name} AS FROM {name}_read")
-    errors = dict(connection.sql("FROM source.unread").fetchall())
+    return errors_by_metric(connection, metrics)
+
+
+def errors_by_metric(connection: duckdb.DuckDBPyConnection, metrics: Iterable[Metric]) -> dict[str, str]:
+    """Return the error for each of these metrics whose table this connection's queries needed, but could not read."""
+    names = {metric.name: relation_name(metric) for metric in metrics if metric.table}
+    errors = dict(connection.sql("FROM source.unread").fetchall()) if names else {}
     return {metric: errors[name] for metric, name in names.items() if name in errors}
 
 
