@@ -5,6 +5,7 @@
 #   docker compose --profile traffic up --build --detach
 #   docker compose --profile traffic --profile monitoring up --build --detach
 #   docker compose --profile relay up --build --detach    # reads the topics of examples/compose/sources
+#   EVIDENCE_DASK_SCHEDULER=tcp://dask-scheduler:8786 docker compose --profile dask up --build --detach
 #   docker compose run --rm worker query "SELECT * FROM facts_by_variation"
 #
 # Producers on this host reach the broker at localhost:9092. `--scale worker=3` runs three workers on one lake.
@@ -23,6 +24,7 @@ x-environment: &environment
   EVIDENCE_BOOTSTRAP_SERVERS: kafka:19092
   EVIDENCE_LAKE: /lake
   EVIDENCE_FLAGS: /flags
+  EVIDENCE_DASK_SCHEDULER: ${EVIDENCE_DASK_SCHEDULER:-}
 
 services:
   kafka:
@@ -162,6 +164,30 @@ services:
         condition: service_healthy
       topics:
         condition: service_completed_successfully
+
+  dask-scheduler:  # publishes no port, because Dask runs the code of anyone who can connect
+    <<: *evidence
+    profiles: [dask]
+    entrypoint: [dask]
+    command: [scheduler, --port, "8786", --no-dashboard]
+    restart: unless-stopped
+    depends_on:
+      topics:
+        condition: service_completed_successfully
+
+  dask-worker:  # computes readouts; see docs/large-flags.md
+    <<: *evidence
+    profiles: [dask]
+    entrypoint: [dask]
+    command: [worker, "tcp://dask-scheduler:8786", --nthreads, "1", --memory-limit, 2GiB, --no-dashboard]
+    volumes:
+      - lake:/lake:ro
+    deploy:
+      replicas: 2
+    restart: unless-stopped
+    depends_on:
+      dask-scheduler:
+        condition: service_started
 
   prometheus:
     image: prom/prometheus:v3.5.0

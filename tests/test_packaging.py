@@ -18,6 +18,7 @@ from hatch_build import PACKAGES
 from operations.relay.metrics import PORT
 from pipeline.runtime.settings import PREFIX, describe_settings
 from tests.support.installation import pins
+from tests.support.readout.dask_cluster import parse_dask_command
 
 LOCKS = {
     "requirements.txt": ("dask",),
@@ -141,6 +142,21 @@ def test_compose_file_mounts_existing_paths(composition: dict[str, Any], checkou
     volumes = [volume for service in composition["services"].values() for volume in service.get("volumes", [])]
     mounted = [source for volume in volumes if (source := volume.split(":")[0]).startswith("./")]
     assert [source for source in mounted if not (checkout / source).is_dir()] == []
+
+
+@pytest.mark.slow
+def test_the_dask_workers_of_the_compose_file_find_their_scheduler_and_the_lake(
+    checkout: Path, composition: dict[str, Any]
+) -> None:
+    services = composition["services"]
+    scheduler, worker = services["dask-scheduler"], services["dask-worker"]
+    port = parse_dask_command([*scheduler["entrypoint"], *scheduler["command"]])["port"]
+    address = parse_dask_command([*worker["entrypoint"], *worker["command"]])["scheduler"]
+
+    assert address == f"tcp://dask-scheduler:{port}"
+    assert f"EVIDENCE_DASK_SCHEDULER={address} docker compose" in (checkout / "docker-compose.yml").read_text()
+    assert "ports" not in scheduler
+    assert worker["volumes"] == [f"lake:{services['readouts']['environment']['EVIDENCE_LAKE']}:ro"]
 
 
 def test_prometheus_scrapes_the_workers_of_the_compose_file(checkout: Path, composition: dict[str, Any]) -> None:

@@ -5,6 +5,7 @@ resources:
   - worker.yaml
   - respond.yaml
   # - relay.yaml # reads existing topics; needs the ConfigMap evidence-sources
+  # - dask.yaml # computes large readouts; also set EVIDENCE_DASK_SCHEDULER below
   - serve.yaml # needs the secret evidence-serve
   - scaling.yaml # needs KEDA
   - monitoring.yaml # needs the Prometheus operator
@@ -13,6 +14,7 @@ configMapGenerator:
     literals:
       - EVIDENCE_BOOTSTRAP_SERVERS=kafka:9092
       - EVIDENCE_LAKE=s3://evidence/lake
+      # - EVIDENCE_DASK_SCHEDULER=tcp://evidence-dask:8786
       - AWS_REGION=us-east-1
 images:
   - name: evidence-pipeline

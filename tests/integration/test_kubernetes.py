@@ -19,6 +19,7 @@ from sinks.storage import open_storage
 from tests.support.commands import environment, run, running
 from tests.support.deployment.kubernetes import assert_valid
 from tests.support.kafka.brokers import ApacheKafka
+from tests.support.readout.dask_cluster import parse_dask_command
 from tests.support.waiting import until
 
 STARTED_S: Final = 120.0
@@ -164,6 +165,28 @@ def test_the_pages_need_a_password(manifests: Path, kustomization: dict[str, Any
         assert not answers(port, "/docs/alerts")
         process.send_signal(signal.SIGTERM)
         assert process.wait(30) == 0
+
+
+@pytest.mark.slow
+def test_the_optional_dask_cluster_is_valid_connected_and_closed_to_other_pods(manifests: Path) -> None:
+    scheduler, service, workers, policy = found = [*documents((manifests / "dask.yaml").read_text())]
+    for resource in found:
+        assert_valid(resource)
+
+    pods = [deployment["spec"]["template"] for deployment in (scheduler, workers)]
+    scheduler_options, worker_options = (
+        parse_dask_command([*container["command"], *container["args"]])
+        for pod in pods
+        for container in pod["spec"]["containers"]
+    )
+    address = f"tcp://{service['metadata']['name']}:{service['spec']['ports'][0]['port']}"
+    assert service["spec"]["selector"] == pods[0]["metadata"]["labels"]
+    assert int(scheduler_options["port"]) == pods[0]["spec"]["containers"][0]["ports"][0]["containerPort"]
+    assert worker_options["scheduler"] == address
+    assert f"# - EVIDENCE_DASK_SCHEDULER={address}\n" in (manifests / "kustomization.yaml").read_text()
+
+    for label in policy["spec"]["podSelector"]["matchExpressions"]:
+        assert {pod["metadata"]["labels"][label["key"]] for pod in pods} == {*label["values"]}
 
 
 def literals(kustomization: dict[str, Any]) -> dict[str, str]:

@@ -23,7 +23,7 @@ CONNECT_TIMEOUT_S: Final = 10.0
 CHECK_INTERVAL_S: Final = 1.0
 """How often to check the cluster while waiting for a task."""
 
-_TLS_FIX: Final = "see Dask's TLS settings in docs/large-flags.md"
+_TLS_FIX: Final = "check Dask's TLS settings; see docs/large-flags.md"
 
 
 class WorkerLost(Exception):
@@ -52,7 +52,7 @@ class SchedulerConnection:
             await asyncio.wait_for(client, CONNECT_TIMEOUT_S)
         except OSError as error:
             await connection.close()
-            raise _explain_connect_error(address, error) from None
+            raise ClusterUnavailable(_explain_no_answer(address)) from error
         return connection
 
     async def close(self) -> None:
@@ -153,9 +153,7 @@ def _load_security(address: str) -> Security:
     return security
 
 
-def _explain_connect_error(address: str, error: OSError) -> ClusterUnavailable:
-    if isinstance(error, TimeoutError) or isinstance(error.__cause__, OSError | TimeoutError):
-        return ClusterUnavailable(
-            f"no Dask scheduler answers at {address}; start it, or unset EVIDENCE_DASK_SCHEDULER to use this machine"
-        )
-    return ClusterUnavailable(f"cannot connect to the Dask scheduler {address} ({error}); {_TLS_FIX}")
+def _explain_no_answer(address: str) -> str:
+    if address.startswith("tls://"):  # Dask retries a failed handshake like a refused connection
+        return f"no Dask scheduler answers at {address}, or the TLS handshake fails; start it, or {_TLS_FIX}"
+    return f"no Dask scheduler answers at {address}; start it, or unset EVIDENCE_DASK_SCHEDULER to use this machine"

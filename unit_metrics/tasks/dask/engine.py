@@ -77,7 +77,9 @@ class DaskEngine:
         futures = self._loop.run(self._scheduler.submit(_make_tasks(partial(pickle_result, function), inputs), workers))
         pinned_to = {*filter(None, workers)}
         while futures:
-            results = self._loop.run(self._scheduler.fetch_first(futures, pinned_to))
+            # Summaries of kept results are small, but a task that reads the lake may return all its rows.
+            wanted = futures if pinned_to else futures[:1]
+            results = self._loop.run(self._scheduler.fetch_first(wanted, pinned_to))
             del futures[: len(results)]
             yield from map(pickle.loads, results)
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from distributed import get_worker
 
-from contracts.errors import EvidenceError, SettingsError
+from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 
 VERSION: Final = version("evidence-pipeline")
 
@@ -25,6 +25,8 @@ def run_task(sender_version: str, pickled_function: bytes, task_input: object) -
     function = pickle.loads(pickled_function)  # noqa: S301 - a Dask worker runs any code of its clients
     try:
         return function(pickle.loads(task_input) if isinstance(task_input, bytes) else task_input)  # noqa: S301
+    except FilesReplaced:  # retries count equal messages
+        raise
     except EvidenceError as error:
         error.args = (f"on {worker}: {error}",)
         raise
