@@ -181,6 +181,9 @@ class CompiledEntry:
         nested = [name for name in {**entry.set, **entry.fields} if name.startswith(MAP_PREFIXES[entry.kind])]
         self._nested = [(name, *name.split(".", 1)) for name in nested]
 
+        # An entry that names all required fields gives a complete event whenever all its paths have a value.
+        self._may_be_incomplete = self._explain_incomplete({**entry.set, **entry.fields}, []) is not None
+
         fixed = {name: value for name, value in self._constants.items() if name not in entry.fields}
         self.possible_event = MappedEvent(entry.kind, fixed).as_lost()
 
@@ -192,11 +195,8 @@ class CompiledEntry:
             self._absent[field, why] += 1
             if why != "no_value":
                 unreadable.append((field, why))
-
-        required = self._required
-        if ("flagKey" in fields or "experimentKey" in fields) != ("variation" in fields):
-            required += ("variation", "flagKey")
-        fault = fault or self._explain_missing_field(required, fields, absences)
+        if not fault and (absences or self._may_be_incomplete):
+            fault = self._explain_incomplete(fields, absences)
 
         given_id = fields.setdefault("eventId", record_id)
         for name, parent, key in self._nested:
@@ -231,6 +231,12 @@ class CompiledEntry:
             except IncompleteRecord as incomplete:
                 fault = str(incomplete)
         return fields, absences, fault
+
+    def _explain_incomplete(self, fields: Fields, absences: Sequence[tuple[MappedField, Absence]]) -> str | None:
+        required = self._required
+        if ("flagKey" in fields or "experimentKey" in fields) != ("variation" in fields):
+            required += ("variation", "flagKey")
+        return self._explain_missing_field(required, fields, absences)
 
     def _explain_missing_field(
         self, required: Iterable[str], fields: Fields, absences: Sequence[tuple[MappedField, Absence]]
@@ -298,7 +304,10 @@ def mark_unreadable(event: MappedEvent) -> str | None:
         return None
     fields = event.fields
     standard_fields = EVENT_FIELDS["outcome"]
-    names = [name for name in fields if name not in standard_fields and type(as_number(fields[name])) is str]
+    names = []
+    for name, value in fields.items():
+        if type(value) is str and name not in standard_fields and type(as_number(value)) is str:
+            names.append(name)
     fault = None
     for mapped, why in event.unreadable:
         if mapped.name in standard_fields or mapped.name.startswith(ATTRIBUTE_PREFIX):

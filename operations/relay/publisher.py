@@ -2,7 +2,7 @@
 
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -13,10 +13,10 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.columns import KINDS, Kind
 from contracts.errors import KafkaError, KafkaUnavailable
-from contracts.mapping import MappedEvent, MappedRecord, mark_unreadable
+from contracts.mapping import LostEvent, MappedEvent, MappedRecord, mark_unreadable
 from contracts.text import safe_text
 from operations.relay.corrections import SOURCE_HEADER, RetryCorrections
-from operations.relay.sources import RelaySource, record_id
+from operations.relay.sources import record_id
 from pipeline.runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic
 from pipeline.runtime.kafka.topics import TIMEOUT_S, offsets_of
@@ -45,6 +45,13 @@ class TopicTally:
     events: dict[Kind, int] = field(default_factory=lambda: dict.fromkeys(KINDS, 0))
     dead_letters: Counter[str] = field(default_factory=Counter)
     """The number of dead letters, by reason."""
+
+
+ReadRecord = tuple[Message, MappedRecord, TopicTally]
+"""A source record, its events, and the counters of its topic."""
+
+_Outgoing = tuple[str, bytes, str, Any]
+"""The topic, value, key and headers of a Kafka record."""
 
 
 class RelayPublisher:
@@ -80,57 +87,66 @@ class RelayPublisher:
         """Return the counters of a source topic, and create them on first use."""
         return self.tallies.setdefault(topic, TopicTally())
 
-    def relay(
-        self, source: RelaySource, message: Message, tally: TopicTally, corrections: RetryCorrections | None = None
-    ) -> MappedRecord:
-        """Map a source record to events and queue them. If any part fails, also queue a dead letter.
+    def relay(self, records: Iterable[ReadRecord], corrections: RetryCorrections | None = None) -> None:
+        """Queue the events of source records, and a dead letter for each record of which any part fails.
 
-        During a retry, `corrections` matches the events with those published before. Raises RegistryUnavailable before
-        it queues anything.
+        During a retry, `corrections` matches the events with those published before.
         """
-        mapped = source.read(message)
-        problem = mapped.problem
-        lost = [*mapped.lost]
-        for event in mapped.events:
-            if fault := mark_unreadable(event):
-                problem = problem or fault
-                lost.append(event.as_lost()._replace(is_published=True))
-        if corrections:
-            corrections.revise(mapped.events)
-            if problem is None:
-                corrections.note_complete(record_id(message))
+        outgoing: list[_Outgoing] = []
+        for message, mapped, tally in records:
+            problem = mapped.problem
+            lost = mapped.lost
+            for event in mapped.events:
+                if event.kind == "outcome" and (fault := mark_unreadable(event)):
+                    problem = problem or fault
+                    lost += (event.as_lost()._replace(is_published=True),)
+            if corrections:
+                corrections.revise(mapped.events)
+                if problem is None:
+                    corrections.note_complete(record_id(message))
 
-        for event in mapped.events:
-            if fault := self.publish(event, record_id(message) if event.kind == "outcome" else None):
-                problem = fault
-                lost.append(event.as_lost())
-            else:
-                tally.events[event.kind] += 1
+            for event in mapped.events:
+                kind = event.kind
+                if fault := self._encode(event, record_id(message) if kind == "outcome" else None, outgoing):
+                    problem = fault
+                    lost += (event.as_lost(),)
+                else:
+                    tally.events[kind] += 1
 
-        tally.records += 1
-        if problem is not None:
-            position = (message.topic(), message.partition(), message.offset())
-            distinct_lost = tuple(dict.fromkeys(lost))[:_MAX_LOST_EVENTS]
-            self.refuse(RelayLetter(*position, message.timestamp()[1], problem, distinct_lost))
-        elif not mapped.events:
-            tally.skipped += 1
-        return mapped
+            tally.records += 1
+            if problem is not None:
+                self._refuse_record(message, problem, lost)
+            elif not mapped.events:
+                tally.skipped += 1
+        self._produce(outgoing)
 
-    def publish(self, event: MappedEvent, source: str | None) -> str | None:
-        """Queue an event, or return why that is not possible.
+    def retract(self, deletion: MappedEvent) -> None:
+        """Queue the deletion of an outcome that an earlier relay has published."""
+        outgoing: list[_Outgoing] = []
+        self._encode(deletion, "retry", outgoing)
+        self._produce(outgoing)
+
+    def _encode(self, event: MappedEvent, source: str | None, outgoing: list[_Outgoing]) -> str | None:
+        """Add an event to `outgoing`, or return why that is not possible.
 
         `source` is the ID of an outcome's source record. A retry finds the outcomes that it must delete by this ID.
         """
-        kind, fields, _, _ = event
+        fields = event.fields
         try:
             value = encode_event(fields)
         except ValueError:
             return "a mapped text is not valid Unicode"
         if len(value) > self._max_event_bytes:
             return f"an event has more than {self._max_event_bytes:,} bytes; map fewer fields"
-        headers = {SOURCE_HEADER: source} if source else None
-        self._produce(self._topics[kind], value, fields["unitId"], headers)
+        outgoing.append(
+            (self._topics[event.kind], value, fields["unitId"], [(SOURCE_HEADER, source)] if source else None)
+        )
         return None
+
+    def _refuse_record(self, message: Message, problem: str, lost: Iterable[LostEvent]) -> None:
+        position = (message.topic(), message.partition(), message.offset())
+        distinct_lost = tuple(dict.fromkeys(lost))[:_MAX_LOST_EVENTS]
+        self.refuse(RelayLetter(*position, message.timestamp()[1], problem, distinct_lost))
 
     def refuse(self, letter: RelayLetter) -> None:
         """Queue a dead letter, and log the first dead letter for each reason."""
@@ -145,7 +161,7 @@ class RelayPublisher:
 
     def requeue_letter(self, letter: RelayLetter) -> None:
         """Queue a dead letter without counting it."""
-        self._produce(self._letter_topic, encode_event(letter), letter.position)
+        self._produce([(self._letter_topic, encode_event(letter), letter.position, None)])
 
     def flush(self) -> None:
         """Wait until brokers have everything. Raises KafkaError if they refuse a record, or on giving up."""
@@ -160,17 +176,17 @@ class RelayPublisher:
         self._producer.purge()
         self._producer.flush(1)
 
-    def _produce(self, topic: str, value: bytes, key: str, headers: dict[str, Any] | None = None) -> None:
-        """Queue a record. If the producer's queue is full, wait until it is empty, and try again."""
-        while True:
-            try:
-                self._producer.produce(topic, value, key, headers=headers)
-            except BufferError:
-                self.flush()
-            except KafkaException as error:
-                raise _publish_error(f"{topic}: {error.args[0].str()}") from None
-            else:
-                return
+    def _produce(self, outgoing: Iterable[_Outgoing]) -> None:
+        """Queue Kafka records. If the producer's queue is full, wait until it is empty, and try again."""
+        for topic, value, key, headers in outgoing:
+            while True:
+                try:
+                    self._producer.produce(topic, value, key, headers=headers)
+                    break
+                except BufferError:
+                    self.flush()
+                except KafkaException as error:
+                    raise _publish_error(f"{topic}: {error.args[0].str()}") from None
 
     def _count_unacknowledged(self) -> int:
         """Wait briefly, and return the number of records that are not acknowledged."""

@@ -24,7 +24,7 @@ from contracts.relay_markers import DELETED_MARKER
 from contracts.text import safe_text
 from contracts.times import to_microseconds
 from operations.relay.formats import SourceDecoders
-from operations.relay.publisher import RelayPublisher, TopicTally
+from operations.relay.publisher import ReadRecord, RelayPublisher, TopicTally
 from operations.relay.sources import load_sources, no_sources_error, source_texts
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.group_offsets import committed_offsets
@@ -127,16 +127,19 @@ class Relay:
     def _relay_batch(self, messages: Sequence[Message]) -> None:
         """Publish the events of a batch of source records, and advance each partition's offset and event time.
 
-        If the schema registry is down, the record's partition is paused at that record.
+        If the schema registry is down, the record's partition is paused at that record. All records are mapped before
+        any is published, because alternating between the two steps takes a third more CPU time.
         """
+        records: list[ReadRecord] = []
         newest: dict[PartitionKey, tuple[datetime, Message]] = {}
         for message in messages:
-            partition_key = (message.topic(), message.partition())
+            topic = message.topic()
+            partition_key = (topic, message.partition())
             partition = self.partitions.get(partition_key)
             if message.error() is not None:
                 self._handle_error(message, partition)
                 continue
-            source = self.sources.get(message.topic())
+            source = self.sources.get(topic)
             if partition is None or source is None or partition.pause_reason:
                 continue
             if (offset := message.offset()) >= partition.end:
@@ -145,14 +148,17 @@ class Relay:
 
             partition.is_at_end = False
             try:
-                events = self.publisher.relay(source, message, partition.tally).events
+                mapped = source.read(message)
             except RegistryUnavailable as error:
                 self._pause(partition_key, offset, error)
                 continue
+            records.append((message, mapped, partition.tally))
             partition.next_offset = offset + 1
+            events = mapped.events
             if events and DELETED_MARKER not in events[-1].fields:
                 newest[partition_key] = (events[-1].fields["timestamp"], message)
 
+        self.publisher.relay(records)
         for partition_key, (event_time, message) in newest.items():
             self.partitions[partition_key].advance(event_time, message)
 
@@ -204,13 +210,17 @@ class Relay:
         if self._outage_since_s is None:
             self._outage_since_s = time.monotonic()
             log.error("%s; retrying", safe_text(str(error)))
-        elif self._stop_at_end and time.monotonic() - self._outage_since_s > REGISTRY_TIMEOUT_S:
-            self._commit()
-            raise error
 
     def _resume(self) -> None:
-        """Resume all paused partitions, so that they try the registry again. Log when an outage has ended."""
+        """Resume all paused partitions, so that they try the registry again. Log when an outage has ended.
+
+        With `stop_at_end`, raises RegistryUnavailable once an outage has lasted for `REGISTRY_TIMEOUT_S`.
+        """
         paused = [partition_key for partition_key, partition in self.partitions.items() if partition.pause_reason]
+        outage_s = time.monotonic() - (self._outage_since_s or time.monotonic())
+        if paused and self._stop_at_end and outage_s > REGISTRY_TIMEOUT_S:
+            raise RegistryUnavailable(self.partitions[paused[0]].pause_reason)
+
         for partition_key in paused:
             self.partitions[partition_key].pause_reason = ""
             self._consumer.resume([TopicPartition(*partition_key)])

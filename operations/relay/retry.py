@@ -86,14 +86,15 @@ class RelayRetry:
             for message in read_ranges(self._settings, ranges):
                 self._relay(message)
             for deletion in self.corrections.retractions():
-                self.publisher.publish(deletion, "retry")
+                self.publisher.retract(deletion)
             self.publisher.flush()
         name = relay_dead_letter_topic(self._settings)
         self._commit([TopicPartition(name, number, end) for number, end in ends.items()])
 
     def _relay(self, message: Message) -> None:
         topic = message.topic()
-        self.publisher.relay(self.sources[topic], message, self.publisher.tally(topic), self.corrections)
+        mapped = self.sources[topic].read(message)
+        self.publisher.relay([(message, mapped, self.publisher.tally(topic))], self.corrections)
 
     @property
     def _group(self) -> str:

@@ -44,20 +44,22 @@ class RelaySource:
 
         An unreadable record gives a result with a problem. Only RegistryUnavailable is raised.
         """
-        record_time = message.timestamp()[1] * 1000
-        offset = message.offset()
         topic = message.topic()
+        offset = message.offset()
+        timestamp_ms = message.timestamp()[1]
+        record_time = timestamp_ms * 1000
+        default_id = _format_id(topic, message.partition(), offset, timestamp_ms)
         try:
             if message.value() is None:
                 tombstone = self._with_envelope({}, message)
                 return MappedRecord(self.mapping.deletions(tombstone, record_time, offset, topic), None)
             records = self.records(message)
             if len(records) == 1:
-                return self.mapping.apply(records[0], record_id(message), record_time, offset, topic)
+                return self.mapping.apply(records[0], default_id, record_time, offset, topic)
 
             mapped = _NOTHING
             for index, record in enumerate(records):
-                part = self.mapping.apply(record, f"{record_id(message)}.{index}", record_time, offset, topic)
+                part = self.mapping.apply(record, f"{default_id}.{index}", record_time, offset, topic)
                 mapped = MappedRecord(
                     mapped.events + part.events, mapped.problem or part.problem, mapped.lost + part.lost
                 )
@@ -76,7 +78,11 @@ def record_id(message: Message) -> str:
 
     The timestamp keeps IDs unique if a recreated topic reuses offsets.
     """
-    return f"{message.topic()[-_MAX_TOPIC_LENGTH:]}/{message.partition()}/{message.offset()}@{message.timestamp()[1]}"
+    return _format_id(message.topic(), message.partition(), message.offset(), message.timestamp()[1])
+
+
+def _format_id(topic: str, partition: int, offset: int, timestamp_ms: int) -> str:
+    return f"{topic[-_MAX_TOPIC_LENGTH:]}/{partition}/{offset}@{timestamp_ms}"
 
 
 def with_envelope(record: Any, message: Message, key: object) -> Fields:  # noqa: ANN401 - ChainMap wants a mutable one

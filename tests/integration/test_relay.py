@@ -4,10 +4,12 @@ import json
 import threading
 import urllib.request
 
+import pytest
 import yaml
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 
+from contracts.errors import RegistryUnavailable
 from contracts.partitioners import murmur2_partition
 from contracts.source_files import read_source_file
 from contracts.times import format_time, parse_time
@@ -114,6 +116,23 @@ def test_a_failing_registry_pauses_only_its_sources(relayed):
                 metrics = page.read().decode()
     assert f'evidence_relay_events_total{{kind="outcome",topic="{tickets}"}} 9.0' in metrics
     assert f'evidence_relay_dead_letters_total{{topic="{tickets}"}} 0.0' in metrics
+
+
+def test_relaying_to_the_end_gives_up_on_the_registry_after_it_has_published_the_rest(relayed, monkeypatch):
+    calls = relayed.source("calls", CALLS)
+    shipped = (ROOT / "examples" / "sources" / "tickets.yaml").read_text()
+    tickets = relayed.source("tickets", shipped.partition("helpdesk.tickets\n")[2])
+    monkeypatch.setattr(relay_module, "REGISTRY_TIMEOUT_S", 3)
+    with registry_server() as server:
+        relayed.publish(tickets, [avro(server.url, ticket_schema(), ticket(0))])
+        relayed.publish(calls, [call(0)])
+        server.status = 503
+        settings = relayed.settings.model_copy(update={"schema_registry_url": server.url})
+        with pytest.raises(RegistryUnavailable, match="503"):
+            Relay(settings, threading.Event(), stop_at_end=True).run()
+
+    assert relayed.units() == {"u0"}
+    assert [source.waiting for source in relayed.progress().sources] == [0, 1]
 
 
 def test_relays_share_partitions_and_reload_changed_source_files(relayed, caplog):
