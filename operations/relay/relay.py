@@ -59,6 +59,8 @@ class SourcePartition:
     """Whether the relay has read all records that the partition currently has."""
     pause_reason: str = ""
     """Why the partition is paused; empty if it is not paused."""
+    failed_offset: int = -1
+    """The last record for which the schema registry has failed. The outage lasts until this record is relayed."""
 
     def advance(self, event_time: datetime, message: Message) -> None:
         """Advance the partition's progress to an event's time.
@@ -205,6 +207,7 @@ class Relay:
     def _pause(self, partition_key: PartitionKey, offset: int, error: RegistryUnavailable) -> None:
         """Pause a partition, and rewind it to this offset. Other partitions continue."""
         self.partitions[partition_key].pause_reason = str(error)
+        self.partitions[partition_key].failed_offset = offset
         self._consumer.pause([TopicPartition(*partition_key)])
         self._consumer.seek(TopicPartition(*partition_key, offset))
         if self._outage_since_s is None:
@@ -224,7 +227,9 @@ class Relay:
         for partition_key in paused:
             self.partitions[partition_key].pause_reason = ""
             self._consumer.resume([TopicPartition(*partition_key)])
-        if not paused and self._outage_since_s is not None:
+
+        is_waiting = any(partition.next_offset <= partition.failed_offset for partition in self.partitions.values())
+        if not is_waiting and self._outage_since_s is not None:
             self._outage_since_s = None
             log.info("the schema registry answers again")
 
