@@ -151,7 +151,7 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
             style="bold" if result.bottleneck and metric.name == result.bottleneck.name else "",
         )
     lines = _describe_bottleneck(result.bottleneck) if result.bottleneck else []
-    if growing := [label(metric.name).lower() for metric in contract.all_metrics if metric.window.grows]:
+    if growing := [label(metric.name).lower() for metric in contract.all_metrics if metric.window.counts_later_visits]:
         lines.append(f"Later visits will lower the figures for {join_names(growing)}.")
     if unknown := [label(metric.name).lower() for metric in result.metrics if metric.control is None]:
         lines.append(

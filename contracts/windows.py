@@ -18,7 +18,7 @@ class MetricWindow(NamedTuple):
         return cls(length, length)
 
     @property
-    def grows(self) -> bool:
+    def counts_later_visits(self) -> bool:
         return self.minimum < self.maximum
 
     def length(self, entered_at: int, grows_until: int) -> int:

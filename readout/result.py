@@ -98,7 +98,7 @@ class SignalRow(Struct, frozen=True):
     variation: str | None
     severity: str
     summary: str
-    recent: bool
+    holds_release: bool = field(name="recent")
     """Whether the signal is open or awaits an acknowledgement, and so keeps its variation from being expanded."""
     ended: datetime | None = None
     """When the harm was over; null if it continues."""
@@ -444,9 +444,9 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     units: Mapping[str, int]
     unit: str | None
     signals: Sequence[SignalRow]
-    ladder: Sequence[StateRow]
+    states: Sequence[StateRow] = field(name="ladder")
     decision: DecisionDetails
-    missing: str | None
+    why_no_comparison: str | None = field(name="missing")
     proposal: Proposal | None
     proposals: Mapping[str, Proposal | None]
     state: State | None

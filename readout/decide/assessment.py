@@ -164,14 +164,14 @@ class CandidateAssessment:
         return days + DAY_TOLERANCE >= self._minimum_days
 
     def objection(
-        self, cause: str, metrics: Sequence[str] = (), *, breaks: bool = False, **figures: object
+        self, cause: str, metrics: Sequence[str] = (), *, stops_rollout: bool = False, **figures: object
     ) -> ReleaseObjection:
         """Return an objection about these metrics. `cause` is a key of `CAUSES`, and `figures` fill in its sentence.
 
-        The names of control and of the candidate are added to the figures. An objection that `breaks` its proof stops
-        the rollout; any other objection only delays the next step.
+        The names of control and of the candidate are added to the figures. Unless it `stops_rollout`, an objection only
+        delays the next step.
         """
-        return ReleaseObjection(cause, self.names._asdict() | figures, metrics, breaks)
+        return ReleaseObjection(cause, self.names._asdict() | figures, metrics, stops_rollout)
 
     def judge_subgroup(self, metric: Metric | RatioMetric, pair: SamplePair, level: ConfidenceLevel) -> MetricVerdict:
         """Judge a metric for a subgroup of the units, such as a segment, with the metric's usual margin."""

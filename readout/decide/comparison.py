@@ -320,17 +320,27 @@ def _clip_to_possible_range(effect: CandidateEffect, pair: SamplePair, metric: M
 
 
 def _typical_reading(sample: MetricSample, metric: Metric | RatioMetric) -> float:
-    """Estimate how much one more occurrence of a rare event, such as a refund, would add to the metric's total."""
+    """Estimate how much one more occurrence of a rare event, such as a refund, would add to the metric's total.
+
+    Intervals are widened by this amount, because a sample may lack such events by chance.
+    """
     summary = _summary(sample)
     if metric.kind == "proportion":
-        rarer_share = min(summary.value, 1 - summary.value)
-        if not metric.window.grows or rarer_share <= 0:
-            return 1  # a unit's value is 0 or 1
-        # Later visits count, so a unit's value is a share of its visits. Its typical size is E[x²] / E[x].
-        return min(rarer_share + summary.variance / rarer_share, 1)
-
+        return _typical_share(summary) if metric.window.counts_later_visits else 1  # otherwise a unit gives 0 or 1
     if not sample.units_with_rows:
         return 0.0
+    if not summary.variance:  # all units have the same value
+        return abs(summary.value)
+
     # Nearly all of the variance comes from the few units that have the event.
     sum_of_squares = summary.variance * sample.units * sample.value_share
-    return math.sqrt(sum_of_squares / sample.units_with_rows) or abs(summary.value)
+    return math.sqrt(sum_of_squares / sample.units_with_rows)
+
+
+def _typical_share(summary: SummaryStats) -> float:
+    """Return the typical value, E[x²] / E[x], of a unit that has the rarer result of a proportion at all.
+
+    If a unit's later visits count, its value can be between 0 and 1: one failure in four visits gives 0.25.
+    """
+    rarer_share = min(summary.value, 1 - summary.value)
+    return min(rarer_share + summary.variance / rarer_share, 1) if rarer_share > 0 else 1

@@ -60,7 +60,7 @@ def prove(assessment: CandidateAssessment) -> list[Proof]:
         return proofs
 
     def soften(objection: ReleaseObjection) -> ReleaseObjection:
-        return replace(objection, breaks=objection.breaks and objection.rule in _ABSOLUTE_HARM_RULES)
+        return replace(objection, stops_rollout=objection.stops_rollout and objection.rule in _ABSOLUTE_HARM_RULES)
 
     return [replace(proof, objections=[*map(soften, proof.objections)]) for proof in proofs]
 
@@ -130,7 +130,7 @@ class _Adviser:
         `exclude_segment`. All other harm gives `pause`.
         """
         assessment = self.assessment
-        broken = [objection for proof in self.proofs for objection in proof.objections if objection.breaks]
+        broken = [objection for proof in self.proofs for objection in proof.objections if objection.stops_rollout]
         worse = [metric for metric in assessment.deciding_metrics if assessment.verdict(metric) == "worse"]
         reasons = [*self._verdict_reasons(worse), *reasons_of(assessment, broken)]
         if not reasons:

@@ -31,7 +31,7 @@ class SampleSizeForecast:
         than the sequential test, so the planned end of the test may give an earlier time.
         """
         # If later visits count, the variance falls at an unknown rate as units return, so no forecast is possible.
-        if metric.window.grows:
+        if metric.window.counts_later_visits:
             return None
 
         needed = self._values_needed(metric, stats, comparison, self.budget.deciding(metric.role))

@@ -25,8 +25,9 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
         )
     if assessment.observed.imported is not None:
         return EnrolmentHalt(assessment.objection("imported"))
-    if (days := min(calls.quiet_days)) >= ABANDONED_DAYS:
-        return EnrolmentHalt(assessment.objection("idle_flag", days=days))
+    days_without_calls = min(calls.quiet_days)  # of either variation
+    if days_without_calls >= ABANDONED_DAYS:
+        return EnrolmentHalt(assessment.objection("idle_flag", days=days_without_calls))
 
     # If another candidate is still being tested, this candidate was dropped on purpose, and will not resume.
     was_dropped = any(all(stats.calls.is_running) for stats in assessment.observed.candidates.values())

@@ -343,8 +343,8 @@ class ReleaseObjection:
     """A key of `CAUSES`."""
     figures: Mapping[str, Any] = field(default_factory=dict)
     metrics: Sequence[str] = ()
-    breaks: bool = False
-    """Whether the objection breaks its proof, so that waiting for more data cannot help."""
+    stops_rollout: bool = False
+    """Whether the objection breaks its proof: waiting for more data cannot help, so the rollout stops."""
     wording: str | None = None
     """A sentence that replaces the sentence of the cause."""
 

@@ -50,9 +50,9 @@ def _readout(observed: ObservedRelease) -> BaseReadout:
     contract = _tested_contract(observed)
     outline = build_outline(contract, observed)
     is_before_live_state = to_microseconds(observed.as_of) < contract.live_since
-    if is_before_live_state and outline.missing:
+    if is_before_live_state and outline.why_no_comparison:
         return _with_first_step(outline, first_step(contract, observed))
-    if outline.missing or contract.control is None:
+    if outline.why_no_comparison or contract.control is None:
         return outline
 
     return _with_comparisons(outline, assess(contract, observed, contract.control))
@@ -78,7 +78,7 @@ def _with_first_step(outline: BaseReadout, first: FirstStep) -> BaseReadout:
     return msgspec.structs.replace(
         outline,
         question="Is the candidate good enough for production traffic?",
-        missing=first.reason,
+        why_no_comparison=first.reason,
         next_step=next_step,
         next_steps=first.steps,
         proposal=PROPOSALS.get(next_step),
@@ -114,7 +114,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
 
     objections = [objection for proof in chain(*proofs.values()) for objection in proof.objections]
     harms = [*filter(None, map(harm_row, objections))]
-    has_ratio_mismatch = any(objection.rule == "split" and objection.breaks for objection in objections)
+    has_ratio_mismatch = any(objection.rule == "split" and objection.stops_rollout for objection in objections)
     checks = [*check_rows(observed, is_split_as_declared=not has_ratio_mismatch)]
     trends_by_metric = zip(*(assessment.trends() for assessment in assessments), strict=True)
 

@@ -49,7 +49,7 @@ def metric_row(
         control_known=round_significant(control.value_share),
         known=round_significant(candidate.value_share),
         window=metric.window.minimum / 1_000_000,
-        max_window=metric.window_us / 1_000_000 if metric.window.grows else None,
+        max_window=metric.window_us / 1_000_000 if metric.window.counts_later_visits else None,
         unit=metric.unit,
         stopped_at=to_second(coverage.gaps[-1][0]) if has_lost_field else None,
         problem=coverage.problem,

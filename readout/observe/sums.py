@@ -254,11 +254,16 @@ def _sum_reports(values: GroupValues, rows: Rows, has_rows: Booleans) -> ReportS
 
 def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Floats, Integers]:
     """Return the values of the calls of the selected units that have a value, and each unit's number of calls."""
-    units = (np.arange(*rows.indices(len(calls))) if isinstance(rows, slice) else rows)[has_value]
-    offsets = calls.offsets.to_numpy()
+    selected = np.arange(*rows.indices(len(calls))) if isinstance(rows, slice) else rows
+    units = selected[has_value]
+    offsets = calls.offsets.to_numpy()  # where each unit's calls begin among the values of all calls
     call_counts = offsets[units + 1] - offsets[units]
-    adjacent = calls.values.to_numpy()[offsets[units[0]] : offsets[units[-1] + 1]]  # a view, not a copy
-    return adjacent if len(adjacent) == call_counts.sum() else calls.take(units).flatten().to_numpy(), call_counts
+
+    # If no other unit's calls lie between those of the first and the last unit, nothing needs to be copied.
+    call_values = calls.values.to_numpy()[offsets[units[0]] : offsets[units[-1] + 1]]
+    if len(call_values) != call_counts.sum():
+        call_values = calls.take(units).flatten().to_numpy()
+    return call_values, call_counts
 
 
 def _ratio(total: float, size: float) -> float:

@@ -42,7 +42,7 @@ def sample_after_attrition(sampler: MetricSampler, metric: Metric | RatioMetric)
     A candidate that drives unhappy users away has better events afterwards. In a mean per unit, those users keep their
     weight.
     """
-    if not metric.per_call or not metric.window.grows:
+    if not metric.per_call or not metric.window.counts_later_visits:
         return None
 
     lifetimes = partial(_time_of_last_event, read_values=sampler.values, metric=metric.name)

@@ -59,7 +59,8 @@ class MarginScale:
             return ()
 
         # A relative margin is 0 if control's value is 0. The interval itself then gives the scale.
-        margin_size = margin_size or max(map(abs, known)) / _MIN_HALF_WIDTH or 1.0
+        if not margin_size:
+            margin_size = max(map(abs, known)) / _MIN_HALF_WIDTH if any(known) else 1.0
         if row.goal == "increase":
             return [value / margin_size for value in known]
         return [-value / margin_size for value in reversed(known)]

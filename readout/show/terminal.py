@@ -212,7 +212,7 @@ def _with_note(figure: str, note: str) -> Text:
 def _footer(readout: BaseReadout) -> Table:
     """Return the last lines of a readout: harmed segments, the split, the state, who decides, and how to stop."""
     decision = readout.decision
-    states = [Text(f"{row.state} (now)", "bold") if row.current else Text(row.state, "dim") for row in readout.ladder]
+    states = [Text(f"{row.state} (now)", "bold") if row.current else Text(row.state, "dim") for row in readout.states]
     rows: dict[str, str | Text] = {}
     if isinstance(readout, FullReadout) and words.has_segments(readout):
         rows["Segments"] = safe_text(words.describe_segments(readout))

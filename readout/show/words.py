@@ -70,7 +70,7 @@ def recent_signals(readout: BaseReadout) -> list[tuple[str, SignalRow]]:
     signals: dict[str, SignalRow] = {}
     rollback = leading_rollback(readout)
     for signal in readout.signals:
-        if signal.recent and not (rollback and signal.id == rollback.signal_id):
+        if signal.holds_release and not (rollback and signal.id == rollback.signal_id):
             signals.setdefault(_describe_signal(readout, signal), signal)
     return [*signals.items()]
 

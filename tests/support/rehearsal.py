@@ -228,7 +228,7 @@ class ScriptedRehearsal(Rehearsal):
         outline = readout(
             ObservedRelease(flag_key=self.flag.key, epoch=1, as_of=now, contract=flag.contract().text, signals=signals)
         )
-        result = msgspec.structs.replace(outline, next_step=self.next_step, missing="Scripted.")
+        result = msgspec.structs.replace(outline, next_step=self.next_step, why_no_comparison="Scripted.")
         traffic, pending = (SplitTraffic(status, since=now) for status in (self.traffic, self.pending_traffic))
         plan = ObservedPlan(flag.file.text, flag.records, True, True, None, traffic, pending)  # noqa: FBT003
         return with_release(result, plan)

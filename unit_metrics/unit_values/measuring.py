@@ -88,7 +88,7 @@ def _summarise(
         call_values = as_counted(metric, values).take(known.event)
         yield "", np.where(known.counts > 0, np.bincount(known.entry, call_values, known.entry_count), np.nan)
         yield "_size", known.counts
-        if metric.window.grows:
+        if metric.window.counts_later_visits:
             yield (
                 "_last_age",
                 np.where(known.counts > 0, -min_by_group(-known.age, known.entry, known.entry_count), np.nan),

@@ -87,7 +87,7 @@ class EntryEventPairs:
     def within(self, window: MetricWindow, events: NumberedEvents, grows_until: int) -> "EntryEventPairs":
         """Return the pairs whose event is before the end of the entry's metric window."""
         is_within = self.age < window.minimum
-        if window.grows:
+        if window.counts_later_visits:
             is_within |= (self.age < window.maximum) & (events["time"].take(self.event) < grows_until)
         return self.where(is_within)
 

@@ -69,8 +69,8 @@ def summary(readout: BaseReadout) -> str:
     if isinstance(readout, FullReadout):
         return " ".join([*reasons(readout), *closing_remarks(readout)])
 
-    signal_note = "A rollback rule has fired. " if any(signal.recent for signal in readout.signals) else ""
-    return signal_note + (readout.missing or "")
+    signal_note = "A rollback rule has fired. " if any(signal.holds_release for signal in readout.signals) else ""
+    return signal_note + (readout.why_no_comparison or "")
 
 
 def brief(readout: BaseReadout) -> str:

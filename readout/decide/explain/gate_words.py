@@ -68,8 +68,8 @@ def _advise_on_cases(needed: float, present: int) -> str:
     if needed == math.inf:
         return "If the difference stays as it is, more cases will not give a pass."
 
-    second_digit = 10 ** max(len(str(needed)) - 2, 0)
-    rounded_up = math.ceil(needed / second_digit) * second_digit  # 1,234 becomes 1,300
+    rounding_step = 10 ** max(len(str(needed)) - 2, 0)  # keeps two significant digits
+    rounded_up = math.ceil(needed / rounding_step) * rounding_step  # 1,234 becomes 1,300
     return (
         f"About {rounded_up:,} cases instead of {present:,} would give an even chance "
         "to pass, if any loss so far is real and any gain is chance."

@@ -25,7 +25,7 @@ def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
         if rollback.status == "still_exposed":
             return rollback
 
-    harmful = {signal.variation for signal in readout.signals if signal.recent and signal.severity == "severe"}
+    harmful = {signal.variation for signal in readout.signals if signal.holds_release and signal.severity == "severe"}
     harmful |= {name for name, step in readout.next_steps.items() if step in STOP_STEPS}
     still_harmful = harmful - stopped_variations(readout)
     is_over = readout.next_step in {"keep_control", "remove_route"}

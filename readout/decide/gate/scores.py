@@ -43,7 +43,8 @@ class _ScoreScale(NamedTuple):
         highest = 1.0 if is_proportion else max({0.0, *values})
 
         is_expense = goal == "decrease" and not is_proportion and lowest == 0
-        is_share = any(values) and not is_expense and lowest == 0 and highest <= 1
+        has_nonzero_value = any(values)
+        is_share = has_nonzero_value and not is_expense and lowest == 0 and highest <= 1
         worst, best = (lowest, highest) if goal == "increase" else (highest, lowest)
         return cls(worst, best, is_proportion, is_expense, is_share)
 
@@ -183,6 +184,7 @@ class PairedScore:
         if not len(pairs):
             return _UNKNOWN
         low, high = sorted([self._scale.worst, self._scale.best])
+        # A sign test needs so many cases that chance is unlikely to give all differences the same sign.
         is_enough_for_sign_test = 0.5 ** (len(pairs) * copies) < TAIL_PROBABILITY
         if self._scale.is_expense and is_enough_for_sign_test:
             control, candidate = pairs.T

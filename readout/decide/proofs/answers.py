@@ -47,7 +47,7 @@ def answer_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
             share=candidate,
             control_share=control,
             faults=join_names(calls.faults, "or"),
-            breaks=is_worse,
+            stops_rollout=is_worse,
         )
 
 

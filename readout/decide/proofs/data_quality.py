@@ -132,7 +132,7 @@ def _relay_objections(
         has_worse_metric = any(
             assessment.verdict(metric) == "worse" for metric in metrics if assessment.count_relay_losses(metric)
         )
-        yield assessment.objection("unrelayed", counts=join_names(counts), breaks=has_worse_metric)
+        yield assessment.objection("unrelayed", counts=join_names(counts), stops_rollout=has_worse_metric)
 
 
 def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -140,14 +140,14 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
     observed = assessment.observed
     losses = assessment.observed.losses
     if losses.unaccounted:
-        yield assessment.objection("unaccounted", breaks=True)
+        yield assessment.objection("unaccounted", stops_rollout=True)
 
     refused = [f"{count:,} of {name}" for name, count in zip(assessment.names, assessment.refused, strict=True)]
     counts = join_names([*refused, f"{losses.unassigned:,} without a variation"] if losses.unassigned else refused)
     units = sum(observed.units[name] for name in assessment.names)
     kind = "refusals" if observed.imported is None else "skips"
     if assessment.has_unequal_refusals:
-        yield assessment.objection(f"unequal_{kind}", counts=counts, breaks=True)
+        yield assessment.objection(f"unequal_{kind}", counts=counts, stops_rollout=True)
     elif sum(assessment.refused) + losses.unassigned > MAX_LOST_SHARE * units:
         yield assessment.objection(f"many_{kind}", counts=counts)
 
@@ -166,23 +166,23 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
         case "unusable_source":
             return assessment.objection("unusable_source", problem=coverage.problem)
         case "lost_field":
-            return assessment.objection("lost_field", since=coverage.gaps[-1][0], breaks=True)
+            return assessment.objection("lost_field", since=coverage.gaps[-1][0], stops_rollout=True)
         case "no_values":
-            return assessment.objection("no_values", breaks=True)
+            return assessment.objection("no_values", stops_rollout=True)
         case "unusable_margin":
-            return assessment.objection("unusable_margin", value=margin_problem(metric), breaks=True)
+            return assessment.objection("unusable_margin", value=margin_problem(metric), stops_rollout=True)
         case "only_yes":
             known = min(sample.value_share for sample in comparison.pair if sample.summary)
-            return assessment.objection("only_yes", share=1 - known, breaks=True)
+            return assessment.objection("only_yes", share=1 - known, stops_rollout=True)
         case "shortfall" if verdict.missing_data:
             return _missing_data_objection(assessment, metric, verdict.missing_data)
         case "stopped_source" if silent := verdict.silence:
             place = f"in the {silent}" if isinstance(silent, str) else f"for {silent.attribute} {silent.value}"
-            return assessment.objection("silent_part", place=place, breaks=True)
+            return assessment.objection("silent_part", place=place, stops_rollout=True)
         case "stopped_source" if stop := coverage.stop:
             other, name = assessment.names if stop.is_of_candidate else assessment.names[::-1]
             return assessment.objection(
-                "stopped_source", variation=name, other=other, since=stop.since, breaks=stop.is_of_candidate
+                "stopped_source", variation=name, other=other, since=stop.since, stops_rollout=stop.is_of_candidate
             )
         case "dominant" if verdict.dominant and verdict.name == "open" and assessment.observed.phase == "ab":
             return _influence_objection(assessment, metric, verdict.dominant)
@@ -202,8 +202,10 @@ def _field_objection(
     lacks_values = inferred is not None and inferred.cause in {"lost_field", "no_values", "lacks_values"}
     for signal in assessment.observed.signals:
         if signal.rule in rules and (signal.holds or lacks_values):
-            breaks = signal.holds or (inferred is not None and inferred.breaks)
-            return assessment.objection("unreadable_field", text=capitalize_first(signal.summary), breaks=breaks)
+            stops_rollout = signal.holds or (inferred is not None and inferred.stops_rollout)
+            return assessment.objection(
+                "unreadable_field", text=capitalize_first(signal.summary), stops_rollout=stops_rollout
+            )
     return None
 
 
@@ -212,7 +214,8 @@ def _missing_data_objection(
 ) -> ReleaseObjection:
     """Return the objection to missing data. It names failures or refusals if they explain over half of the gap."""
     observed = assessment.observed
-    other, variation = assessment.names if missing.is_of_candidate else assessment.names[::-1]
+    control, candidate = assessment.names
+    variation, other = (candidate, control) if missing.is_of_candidate else (control, candidate)
     units = max(observed.units[variation], 1)
     failed_units = sum(observed.marks.get(mark, {}).get(variation, 0) for mark in ("failed", "cancelled"))
     failed_share = failed_units / units
@@ -234,7 +237,7 @@ def _missing_data_objection(
         other_lacks=1 - missing.shares.expected,
         failed=failed_share,
         unit=metric.unit,
-        breaks=missing.pauses_release,
+        stops_rollout=missing.pauses_release,
     )
 
 
@@ -257,6 +260,7 @@ def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioM
         return None
 
     since, until = stats.coverage.gaps[-1]
+    # Before the A/B test, values count while their windows are open, so their rows may come a whole window later.
     is_provisional = assessment.observed.phase != "ab"
     tolerated_delay = MAX_SOURCE_DELAY + timedelta(microseconds=metric.window.minimum if is_provisional else 0)
     if stats.coverage.has_open_gap and until - since > tolerated_delay:

@@ -76,7 +76,7 @@ def _far_worse_objection(
         [metric.name],
         value=format_value(candidate.value, row),
         control_value=format_value(control.value, row),
-        breaks=assessment.is_comparable and comparison.finding == "worse" and not _may_catch_up(metric),
+        stops_rollout=assessment.is_comparable and comparison.finding == "worse" and not _may_catch_up(metric),
     )
 
 

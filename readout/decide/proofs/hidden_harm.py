@@ -103,7 +103,7 @@ class _SegmentCheck:
                     exclusion=segment.exclusion,
                     when=f" in the {span}" if span else "",
                     row=effect_row(self.metric, self.assessment.names.candidate, verdict),
-                    breaks=cause == "segment",
+                    stops_rollout=cause == "segment",
                 )
 
     def _harmed_segments(self) -> list[_JudgedSegment]:
@@ -194,7 +194,7 @@ def _recent_objection(
     shortest = (worse_spans or doubtful_spans)[0]
     row = effect_row(metric, assessment.names.candidate, verdicts[shortest])
     cause = "recent" if worse_spans else "doubtful_recent"
-    return assessment.objection(cause, [metric.name], value=shortest, row=row, breaks=bool(worse_spans))
+    return assessment.objection(cause, [metric.name], value=shortest, row=row, stops_rollout=bool(worse_spans))
 
 
 def _recent_criteria(assessment: CandidateAssessment) -> ComparisonCriteria:

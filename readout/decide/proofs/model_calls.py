@@ -66,7 +66,7 @@ def _incident_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObj
     for signal in assessment.observed.signals:
         is_about_failures = signal.subject == FAILURE_RATE and signal.variation == assessment.names.candidate
         if is_about_failures and (signal.holds or signal.id in rolled_back):
-            yield assessment.objection("incident", summary=signal.summary, breaks=signal.holds)
+            yield assessment.objection("incident", summary=signal.summary, stops_rollout=signal.holds)
 
 
 def _summarise(assessment: CandidateAssessment) -> str:
@@ -127,10 +127,14 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
     usual_rate = max(_share_or_zero(calls.unanswered.overall.control), _share_or_zero(calls.latest_unanswered.control))
     if _lower_limit(assessment, calls.latest_unanswered.candidate) > usual_rate + OUTAGE_SHARE:
         yield assessment.objection(
-            "outage", share=_share_or_zero(calls.latest_unanswered.candidate), control_share=usual_rate, breaks=True
+            "outage",
+            share=_share_or_zero(calls.latest_unanswered.candidate),
+            control_share=usual_rate,
+            stops_rollout=True,
         )
-    if calls.own_route_share >= MIN_OWN_ROUTE_SHARE and _falls_back_lately(assessment):
-        yield assessment.objection("falls_back", share=_share_or_zero(calls.latest_fallbacks), breaks=True)
+    ran_own_route_earlier = calls.own_route_share >= MIN_OWN_ROUTE_SHARE  # otherwise `_route_objections` reports it
+    if ran_own_route_earlier and _falls_back_lately(assessment):
+        yield assessment.objection("falls_back", share=_share_or_zero(calls.latest_fallbacks), stops_rollout=True)
 
 
 def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -155,7 +159,7 @@ def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
         if pair.control.summary:
             cause = "fails_more_without" if left_out else "fails_more"
         yield assessment.objection(
-            cause, share=candidate_rate, control_share=control_rate, dominant=left_out, breaks=is_worse
+            cause, share=candidate_rate, control_share=control_rate, dominant=left_out, stops_rollout=is_worse
         )
         return
 
@@ -191,7 +195,7 @@ def _replaced_route_objection(assessment: CandidateAssessment) -> ReleaseObjecti
 
     cause = "mostly_fallbacks" if fallback_share >= calls.control_route_share else "mostly_control"
     is_dead = calls.own_route_share < DEAD_ROUTE_SHARE and assessment.stats.units.candidate >= MIN_UNITS_FOR_ABSENCE
-    return assessment.objection(cause, own=calls.own_route_share, share=replaced_share, breaks=is_dead)
+    return assessment.objection(cause, own=calls.own_route_share, share=replaced_share, stops_rollout=is_dead)
 
 
 def _models_that_never_ran(assessment: CandidateAssessment) -> list[str]:

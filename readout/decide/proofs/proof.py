@@ -25,14 +25,14 @@ class Proof:
 
     @property
     def status(self) -> ProofStatus:
-        if any(objection.breaks for objection in self.objections):
+        if any(objection.stops_rollout for objection in self.objections):
             return "broken"
         return "shown" if self.is_complete and not self.objections else "not_shown"
 
     @property
     def text(self) -> str:
         """The two most serious objections, or the summary if there is no objection."""
-        worst_first = sorted(self.objections, key=lambda objection: not objection.breaks)
+        worst_first = sorted(self.objections, key=lambda objection: not objection.stops_rollout)
         distinct_sentences = [*dict.fromkeys(map(str, worst_first))]
         return " ".join(distinct_sentences[:2]) or self.summary
 

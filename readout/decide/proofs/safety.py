@@ -111,9 +111,9 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
     signals = [signal for signal in assessment.observed.signals if _blocks(signal, name)]
     if issues := [signal for signal in signals if signal.is_severe_issue]:
         cause = "severe_issue" if len(issues) == 1 else "severe_issues"
-        yield assessment.objection(cause, count=len(issues), id=issues[0].id[:8], breaks=True)
+        yield assessment.objection(cause, count=len(issues), id=issues[0].id[:8], stops_rollout=True)
     if any(signal.severity == "severe" and not signal.is_severe_issue for signal in signals):
-        yield assessment.objection("rule_fired", breaks=True)
+        yield assessment.objection("rule_fired", stops_rollout=True)
     warnings = [signal for signal in signals if signal.severity != "severe"]
     # The proof of data quality reports the warnings about lost values. All other warnings are about telemetry.
     if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):
@@ -148,7 +148,7 @@ def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseOb
             amount=amount(bounds.value, kind),
             side=side,
             threshold=amount(limit, kind),
-            breaks=True,
+            stops_rollout=True,
         )
 
 
@@ -161,6 +161,9 @@ def _error_bounds(threshold: _Threshold, level: ConfidenceLevel) -> ErrorBounds 
     standard_errors = level.critical_value(sample.summary.count)
     if sample.quantile_limits:
         return quantile_bounds(sample.quantile_limits, standard_errors)
+
+    # A sample may lack a rare event by chance, so the bounds allow for one more. That adds 1 to a proportion's count.
+    # For other metrics its size is unknown, and the bounds are not widened.
     rare_event_size = 1.0 if threshold.metric.kind == "proportion" else 0.0
     return single_mean_bounds(sample.summary, standard_errors, rare_event_size)
 

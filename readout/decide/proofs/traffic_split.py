@@ -75,7 +75,8 @@ def _describe_ramp(assessment: CandidateAssessment) -> str:
     The moves make the variations more alike. They can hide a gain but not fake one, so they hold no winner back.
     """
     moved = assessment.stats.moved
-    source, target = assessment.names if moved.control >= moved.candidate else assessment.names[::-1]
+    control, candidate = assessment.names
+    source, target = (control, candidate) if moved.control >= moved.candidate else (candidate, control)
     source_units = max(assessment.observed.units[source], 1)
     excess_share = (max(moved) - min(moved)) / source_units
     is_one_sided = rates_differ(moved, units=[1, 1])  # against equally many moves in both directions
@@ -108,7 +109,7 @@ def _oversized_canary(assessment: CandidateAssessment) -> ReleaseObjection | Non
         return None
     declared = candidate_share / (candidate_share + control_share)
     return assessment.objection(
-        "oversized_canary", share=observed, declared=declared, units=units, since=split.since, breaks=True
+        "oversized_canary", share=observed, declared=declared, units=units, since=split.since, stops_rollout=True
     )
 
 
@@ -117,7 +118,7 @@ def _split_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
     if mismatch := find_ratio_mismatch(assessment.stats.periods):
         units = mismatch.control_units + mismatch.units
         yield assessment.objection(
-            "ratio_mismatch", share=mismatch.units / units, units=units, since=mismatch.from_, breaks=True
+            "ratio_mismatch", share=mismatch.units / units, units=units, since=mismatch.from_, stops_rollout=True
         )
     elif oversized := _oversized_canary(assessment):
         yield oversized
@@ -139,5 +140,5 @@ def _balance_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
         share=candidate,
         control_share=control,
         members=f"no {imbalance.attribute}" if imbalance.value is None else f"{imbalance.attribute} {imbalance.value}",
-        breaks=assessment.observed.phase == "ab",  # a canary may be targeted on purpose
+        stops_rollout=assessment.observed.phase == "ab",  # a canary may be targeted on purpose
     )

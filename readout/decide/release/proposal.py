@@ -138,7 +138,7 @@ def _check_restart(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
     if stop and stop.status != "verified":
         return _Obstacle("early", "The rollback is not verified yet.")
     for signal in readout.signals:
-        if signal.severity == "severe" and signal.recent:
+        if signal.severity == "severe" and signal.holds_release:
             return _Obstacle(
                 "early", f"A severe issue awaits an acknowledgement: evidence signals ack {signal.id[:8]}."
             )

@@ -83,7 +83,7 @@ def _find_change(before: Split, after: Split, newest_first: Sequence[UnitCount])
 def _is_off_plan(group: GroupTraffic) -> bool:
     """Return whether the candidate's share of a group is off by more than the tolerance, beyond chance."""
     smaller_side = min(group.planned, 1 - group.planned)
-    tolerance = RELATIVE_TOLERANCE * smaller_side or ALL_OR_NONE_TOLERANCE
+    tolerance = RELATIVE_TOLERANCE * smaller_side if smaller_side else ALL_OR_NONE_TOLERANCE
     observed = group.candidate_units / group.units
     nearest_tolerated = min(max(observed, group.planned - tolerance), group.planned + tolerance)
 

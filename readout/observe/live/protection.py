@@ -67,7 +67,7 @@ def protection_of(
 
     modes = [presence.mode_for(contract.flag_key) for presence in running_responders(presences, now)]
     return ProtectionStatus(
-        responder=min(modes, key=get_args(ResponderMode).index, default=None),
+        responder=min(modes, key=get_args(ResponderMode).index, default=None),  # the mode that does the most
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),
         rules=[*active],
         inactive_rules=[name for name in contract.rollback_rules if name not in active],

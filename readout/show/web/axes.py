@@ -95,7 +95,9 @@ class ValueAxis:
 
     def __init__(self, low: float, high: float) -> None:
         """Cover `low` to `high` in about three steps of 1, 2 or 5 times a power of ten: 3 to 47 gives 0, 20, 40, 60."""
-        spread = high - low or abs(high) / 10 or 1.0  # a constant value also needs an axis
+        spread = high - low
+        if not spread:  # a constant value also needs an axis
+            spread = abs(high) / 10 if high else 1.0
         min_step = spread / 3
         magnitude = 10.0 ** math.floor(math.log10(min_step))
         self._step = next(factor * magnitude for factor in (1, 2, 5, 10) if factor * magnitude >= min_step)

@@ -26,7 +26,7 @@ def causes(readout: BaseReadout) -> Iterator[str]:
 
     These are the subjects of open signals, then those of the step's reasons, and then all metrics.
     """
-    yield from (signal.subject for signal in readout.signals if signal.recent and signal.subject)
+    yield from (signal.subject for signal in readout.signals if signal.holds_release and signal.subject)
     if not isinstance(readout, FullReadout):
         return
     for reason in readout.reasons:

@@ -63,7 +63,8 @@ class FlagRow:
             return True
         if self.rollback:
             return self.rollback.status != "rolled_back"
-        return self.proposal in {"pause", "roll_back"} or (self.proposal == "continue" and bool(self.far_worse))
+        continues_despite_harm = self.proposal == "continue" and bool(self.far_worse)
+        return self.proposal in {"pause", "roll_back"} or continues_despite_harm
 
     @property
     def needs_decision(self) -> bool:
@@ -86,7 +87,7 @@ def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> 
         as_of=readout.as_of,
         proposal=readout.proposal,
         next_step=readout.next_step,
-        state=next((step.state for step in readout.ladder if step.current), None),
+        state=next((step.state for step in readout.states if step.current), None),
         owner=readout.decision.owner,
         decision_date=readout.decision.date,
         units=sum(readout.units.values()),

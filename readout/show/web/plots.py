@@ -27,7 +27,7 @@ class ReleasePlots:
 
     def states(self) -> Iterator[StateBand]:
         """Yield a band for each state that overlaps the time axis. A state lasts until the next begins."""
-        states = self._readout.ladder
+        states = self._readout.states
         edges = [*(self.time.x(row.from_) for row in states), 100]
         for row, (left, right) in zip(states, pairwise(edges), strict=True):
             if right > left:
