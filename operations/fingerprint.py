@@ -38,7 +38,7 @@ class ReadoutFingerprint:
     def matches(self, used: "ReadoutFingerprint | None") -> bool:
         """Return whether the readout that was computed after the fingerprint `used` is still right.
 
-        None is right for more than an hour, since forecasts and waiting times follow the clock.
+        A readout expires after an hour in any case, since forecasts and waiting times follow the clock.
         """
         if used is None or self.content is None:
             return False
@@ -72,8 +72,10 @@ def _relevant_watermarks(snapshot: LakeSnapshot, flag_key: str) -> list[int]:
     # A table file is named after the day on which the windows of its events began.
     closed = [day_of(file) + DAY + window for file in snapshot.files if file.table != "unit_events"]
     still_open = [segment.flags[flag_key] for _, segment in snapshot.segments]
-    last_window_end = max(closed + still_open) + window if closed or still_open else 0
-    return [min(manifest.watermark or 0, last_window_end) for manifest in snapshot.manifests if last_window_end]
+    if not closed and not still_open:  # the flag has no events
+        return []
+    last_window_end = max(closed + still_open) + window
+    return [min(manifest.watermark or 0, last_window_end) for manifest in snapshot.manifests]
 
 
 def _table_versions(lake: str, contracts: Iterable[Contract]) -> Iterator[object]:

@@ -68,6 +68,7 @@ class ReadoutInputsReader:
         deleted_at = max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
         gap_count = sum(len(manifest.gaps) for manifest in manifests)
         records = _count_records(manifests)
+        whole_lake_records = records[None]
         signals = self._read_signals(now)
         gate_results = self._storage.list(GATES_DIRECTORY)
         self._steps.refresh()
@@ -87,7 +88,7 @@ class ReadoutInputsReader:
                 deleted_at,
                 gap_count,
             )
-            inputs[flag] = ReadoutInputs(now, state, records[flag] + records[None])
+            inputs[flag] = ReadoutInputs(now, state, records[flag] + whole_lake_records)
         return inputs
 
     def _read_signals(self, now: int) -> defaultdict[str, list[Hashable]]:

@@ -34,11 +34,12 @@ def local_flag_file(directory: Path, lake: str | Path, flag_key: str) -> LocalFl
     local = files.contracts.flags.get(flag_key)
     if local is None:
         texts = read_flag_texts([directory])
+        # The flag's file may be invalid. Its key is then unknown, so look for the key in its name and text.
         errors = [error for error in files.errors if flag_key in f"{error.file} {texts.get(error.file)}"]
         return LocalFlagFile(note=f"Uses the flag file in the lake, because of {errors[0]}." if errors else None)
 
     storage = open_storage(str(lake))
-    read_lake_id(storage)
+    read_lake_id(storage)  # raises if there is no lake
     releases = releases_of(storage, flag_key)
     lake_versions = [releases[-1].file_version] if releases else ContractStore(storage).versions()
     if local.version in lake_versions:

@@ -324,6 +324,7 @@ def partition_states(
             continue
 
         is_overdue = now - manifest.committed_at > overdue_after(checkpoint_interval)
+        # Records behind an open transaction cannot be read, so they do not show that a worker is stuck.
         is_stuck = is_overdue and sum(lag.values()) > sum(held.values())
         yield PartitionStatus(
             number=number,
@@ -347,6 +348,7 @@ def _consumer_lag(partition: int, manifest: Manifest | None, topics: Mapping[str
         state = committed.get(name)
         if partition in topic.end and (state is None or state.is_topic(topic.topic_id)):
             next_offset = topic.first[partition] if state is None else state.next_offset
+            # `held` adds the records that an open transaction hides behind the end offset.
             lag[name] = max(topic.end[partition] - next_offset, 0) + topic.held(partition)
     return lag
 

@@ -64,7 +64,7 @@ def audit(
         auditor = _PartitionAuditor(storage, topics, copies, progress, scratch, earlier_units, _named_fields(storage))
         for partition in report.partitions:
             report = auditor.audit_partition(lineage_by_partition[partition], report)
-        if partitions is None:
+        if partitions is None:  # these two checks need all partitions
             skipped_partitions = lineage_by_partition.keys() - auditor.files.keys()
             find_foreign_files(storage, table_file_names, auditor.files, skipped_partitions, report)
             if topics is not None:
@@ -149,6 +149,7 @@ class _PartitionAuditor:
             report.mark_incomplete(f"an archive of partition {partition} is damaged", *_PARTITION_CHECKS)
             return
 
+        # Files that a compaction has just replaced may still exist, and are not foreign.
         self.files[partition] = manifest.seq, {*manifest.replaced, *(file.name for file in files)}
         self._store_manifest(manifest, tables, report)
         store_files(self.storage, manifest, files, tables, report)
@@ -164,7 +165,7 @@ class _PartitionAuditor:
         compare_totals(tables, manifest, report)
         restrict_to_current(tables, manifest)
         compare_offsets("account", tables, partition, report)
-        if start_offsets is None:
+        if start_offsets is None:  # the topics were not read
             return
 
         for check in ("input", "refused", "unit events", "dead letters"):
@@ -218,6 +219,6 @@ def _named_fields(storage: Storage) -> set[str]:
         # An unreadable contract is reported by the audit of each partition that uses it.
         with suppress(ContractError, FileNotFoundError, UnicodeError):
             text = storage.read(name).decode()
-            if "where" in text:
+            if "where" in text:  # saves parsing the files that have no conditions
                 fields |= load_contract(text, name).named_fields
     return fields

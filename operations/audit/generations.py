@@ -101,11 +101,13 @@ def units_of_partition(units: pa.Table, manifest: Manifest) -> pa.Table:
 
 def restrict_to_current(tables: ScratchTables, manifest: Manifest) -> None:
     """Hide a partition's rows of earlier generations from the remaining checks."""
-    if manifest.inherited is None:
+    if manifest.inherited is None:  # the first generation
         return
     for table in ("events", "unjoined", "refused", "unit_events", *FATES_WITHOUT_ROWS):
         tables.restrict(table, f"generation = {manifest.generation}")
     tables.restrict("segments", "origin_generation IS NULL")
+    # Facts have no generation column. The current ones were written here after the checkpoint that began this
+    # generation.
     tables.restrict("facts", f'"partition" = {manifest.partition} AND checkpoint > {manifest.inherited.seq}')
 
 
@@ -151,6 +153,7 @@ def _read_earlier_rows(storage: Storage, manifest: Manifest, since: int) -> _Ear
                 earlier_rows.add_units(rows.filter(~is_current_fact | pc.field("checkpoint").is_null()))
                 earlier_rows.windows.append(rows)
 
+    # These segments have open events that were carried over from an earlier generation.
     carried = [segment for segment in manifest.segments if segment.has_carried]
     for events in undecided_events(storage, manifest, carried, decided_offsets(storage, manifest)):
         earlier_rows.add_offsets(events.filter(is_earlier_record))

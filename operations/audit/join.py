@@ -96,12 +96,14 @@ def closes_of(
             (window_length for first_close, window_length in windows if first_close <= close_index), default=0
         )
         earliness = close.allowed_earliness
+        # Lateness is judged by the previous close's watermark: the events arrived before this close.
         late_through = max(decided_through, watermark - close.allowed_lateness - longest_window - earliness)
         watermark = close.closed_through
         cutoff = watermark - close.allowed_lateness
         max_cutoff = max(max_cutoff, cutoff)
         if longest_window:
             decided_through = max(decided_through, cutoff - longest_window - earliness)
+        # This close allows no early events, so the windows that it closes never accept any.
         if not earliness:
             strict_through = max(strict_through, watermark)
         full_close_position = bisect_left(full_closes, close_index)
@@ -197,6 +199,7 @@ class UnitJoin:
             elif event.event_time > close.decided_through and not close.everything:
                 waiting.append(event)
             elif any(self._overlapping_windows(event.event_time - close.longest_window, event.event_time)):
+                # The unit had a window shortly before the event, so it was exposed.
                 self._add_unjoined("outside_window", event)
             else:
                 self._add_unjoined("no_exposure", event)
@@ -218,6 +221,7 @@ class UnitJoin:
             return time < self._closed_until or time <= close.late_through + close.earliness
         if time <= close.late_through:
             return True
+        # Shortcut: the event is not near any closed window.
         if not any(window.is_closed for window in self._overlapping_windows(time, time + close.earliness + 1)):
             return False
         self._update_open_windows()  # an open window of the event's own variation takes precedence

@@ -83,16 +83,17 @@ def find_foreign_files(
     `table_file_names` were listed before the manifests were read. `manifests` has, by partition, the number of the
     audited manifest and the files that it lists. Files from later checkpoints and of `skipped_partitions` are ignored.
     """
-    listed_names = {
-        name for _, files in manifests.values() for name in files
-    }  # a partition may inherit another's files
+    # A partition may inherit another's files, so the files of all partitions are pooled.
+    listed_names = {name for _, files in manifests.values() for name in files}
     for name in table_file_names:
         if "/_delta_log/" in name:  # written by `evidence export delta`
             continue
         report.count("foreign files", "table files")
         match = _TABLE_FILE.fullmatch(name)
+        # A name that no worker would write gets a partition that does not exist, and always counts as audited.
         partition, seq = (int(match[1]), int(match[2])) if match else (-1, 0)
         audited_seq, _ = manifests.get(partition, (seq, frozenset()))
         was_audited = partition not in skipped_partitions and seq <= audited_seq
+        # A worker may have deleted the file since it was listed.
         if was_audited and name not in listed_names and storage.exists(name):
             report.add_fault("foreign files", "in a table", name)

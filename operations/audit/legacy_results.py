@@ -67,6 +67,7 @@ def allow_numbers(unit_rows: Mapping[str, Any]) -> None:
     events_with_numeric_text = {
         (event.topic, event.offset): event
         for event in unit_rows["records"]
+        # A numeric string is both an attribute and a value.
         if event.attributes and not event.attributes.keys().isdisjoint(event.values)
     }
     if not events_with_numeric_text:

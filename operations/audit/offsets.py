@@ -51,7 +51,7 @@ def compare_offsets(check: str, tables: ScratchTables, partition: int, report: A
     view = f"check_{check.replace(' ', '_')}"
     query = f'SELECT topic, fault, sum(offsets), min("offset") FROM {view} GROUP BY ALL ORDER BY ALL'  # noqa: S608 - a name of ours
     for topic, fault, count, first_offset in tables.query(query):
-        if fault is None:
+        if fault is None:  # this row counts the offsets that were compared
             report.count(check, "compared", int(count))
         else:
             report.add_fault(check, fault, f"{topic} [{partition}] offset {first_offset}", int(count))
@@ -78,9 +78,8 @@ class ReroutedRecords:
     def __init__(self, rows: ScratchTables) -> None:
         """Store the records in `rows`, which must have the tables of `SCHEMAS`."""
         self._tables = rows
-        self._next_offsets: dict[
-            tuple[str, int], int
-        ] = {}  # by topic and partition: the first offset that was not read
+        # By topic and partition: the first offset that was not read.
+        self._next_offsets: dict[tuple[str, int], int] = {}
         self._truncated_topics: set[str] = set()  # topics whose earliest records were not read
 
     def add_copies(self, records: Sequence[Record]) -> None:
@@ -115,6 +114,7 @@ class ReroutedRecords:
             for _, _, records in reader.read(spans):
                 missing.difference_update(_origins(records))
         for topic, partition, offset in (origin.rsplit("/", 2) for origin in sorted(missing)):
+            # If the earliest records of a topic were not read, the copy may be among them.
             if topic not in self._truncated_topics:
                 report.add_fault("copies", "missing", f"{topic} [{partition}] offset {offset}")
 

@@ -52,19 +52,19 @@ class AuditCheck:
     counts: Counter[str] = field(default_factory=Counter)
     wrong: Counter[str] = field(default_factory=Counter)
     examples: list[str] = field(default_factory=list)
-    undone: dict[str, None] = field(default_factory=dict)  # an ordered set
+    incomplete_reasons: dict[str, None] = field(default_factory=dict)  # an ordered set
 
     @property
     def status(self) -> Literal["ok", "wrong", "not done"]:
         """Whether something is wrong, or not everything could be checked."""
         if self.wrong:
             return "wrong"
-        return "not done" if self.undone else "ok"
+        return "not done" if self.incomplete_reasons else "ok"
 
     @property
     def obstacles(self) -> list[str]:
         """The reasons why the check is incomplete, except the permanent reason `EARLIER_GENERATIONS`."""
-        return [reason for reason in self.undone if reason != EARLIER_GENERATIONS]
+        return [reason for reason in self.incomplete_reasons if reason != EARLIER_GENERATIONS]
 
     def lines(self) -> Iterator[str]:
         """Yield the check's line of the report: name, status and counts. Faults add lines with examples and the fix."""
@@ -87,7 +87,7 @@ class AuditCheck:
             "counts": self.counts,
             "wrong": self.wrong,
             "examples": self.examples,
-            "not_done": [*self.undone],
+            "not_done": [*self.incomplete_reasons],
         }
 
 
@@ -126,7 +126,7 @@ class AuditReport:
     def mark_incomplete(self, reason: str, *checks: str) -> None:
         """Record why checks were skipped or are incomplete."""
         for check in checks:
-            self._checks[check].undone[reason] = None
+            self._checks[check].incomplete_reasons[reason] = None
 
     def record_retention(self, table: str, since: int) -> None:
         """Record that retention has deleted a table's rows before `since`, which is 0 if it has deleted nothing."""
@@ -138,7 +138,7 @@ class AuditReport:
         for check in self.checks:
             yield from check.lines()
         yield from dict.fromkeys(f"not done: {reason}" for check in self.checks for reason in check.obstacles)
-        has_changed_topics = any(EARLIER_GENERATIONS in check.undone for check in self.checks)
+        has_changed_topics = any(EARLIER_GENERATIONS in check.incomplete_reasons for check in self.checks)
         if has_changed_topics:
             yield "records from before the last change of topics are checked by their files and offsets, not with Kafka"
         for table, since in self.kept_since.items():

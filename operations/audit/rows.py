@@ -203,6 +203,7 @@ def _is_excluded(exposure: AuditedEvent, contract: Contract) -> bool:
 
 def _metrics(outcomes: Sequence[AuditedEvent], opener: AuditedEvent, contract: Contract) -> dict[str, float]:
     """Return the value of each metric that has outcomes in its window. All windows start at `opener`."""
+    # The checksum orders simultaneous outcomes, so that `first` and `last` do not depend on their arrival.
     outcomes = sorted(outcomes, key=lambda event: (event.event_time, event.checksum or 0))
     metrics = {}
     for metric in contract.fact_metrics:
@@ -225,6 +226,7 @@ def _is_read_by(metric: Metric, outcome: AuditedEvent, age: int) -> bool:
 
 def _aggregate(metric: Metric, events: Sequence[AuditedEvent]) -> float:  # noqa: C901 - a case for each aggregate
     """Combine a metric's events, which are in time order, into one value. A proportion is limited to 0 to 1."""
+    # A metric without a field reads 1 from each event.
     numbers = [1.0 if metric.field is None else event.values[metric.field] for event in events]
     if metric.per_call and metric.kind == "proportion":
         numbers = [min(max(number, 0.0), 1.0) for number in numbers]

@@ -183,6 +183,7 @@ class RecordReader:
         else:  # the first version refused a trace ID in outcomes and guardrails
             other_forms.update(record.offset for record in records if b'"traceId"' in (record.value or b""))
 
+        # A worker refuses an event that is not in its unit's partition, and copies it there.
         if self._topic.partitions > 1 and len(events):
             is_here = murmur2_partition(events["unit_id"].combine_chunks(), self._topic.partitions) == self._partition
             copies = {record.offset for record in records if any(name == ORIGIN_HEADER for name, _ in record.headers)}

@@ -73,6 +73,7 @@ class PastCloses:
         inherited = self._manifest.inherited
         if inherited is None:
             return closes_of(self._closes, windows)
+        # After a change of topics, continue from the limits that the earlier generation had reached.
         horizon = inherited.horizons.get(flag_key, Horizon(longest_window=0))
         start = InheritedProgress(inherited.closed_through or 0, horizon.decided_through, self._manifest.strict_through)
         return closes_of(self._closes, [(0, horizon.longest_window), *windows], start)
@@ -167,6 +168,7 @@ def _read_units(rows: ScratchTables) -> Iterator[tuple[str, dict[str, Any]]]:
     streams = [_read_sorted_by_unit(rows, table) for table in _QUERIES]
     sorted_rows = merge(*streams, key=itemgetter(0))  # item 0 is the pair of flag key and unit ID
     for (flag_key, _), unit_rows in groupby(sorted_rows, key=itemgetter(0)):
+        # Records and facts stay plain objects. The other rows are packed, to save memory.
         tables: dict[str, Any] = {table: [] if table in {"records", "facts"} else PackedRows() for table in _QUERIES}
         for _, table, row in unit_rows:
             tables[table].append(row)
@@ -212,8 +214,10 @@ def _compare_rows(
         index = unmatched_indexes.pop(key, None)
         if index is None:
             report.add_fault(table, "doubled" if key in seen_keys else "extra", _describe_key(key, partition))
-        elif row != (expected_row := expected[index]) and (differences := [*_differences(row, expected_row)]):
-            report.add_fault(table, "different", f"{_describe_key(key, partition)}: {'; '.join(differences)}")
+        elif row != expected[index]:
+            differences = [*_differences(row, expected[index])]  # empty if all differences are harmless
+            if differences:
+                report.add_fault(table, "different", f"{_describe_key(key, partition)}: {'; '.join(differences)}")
         seen_keys.add(key)
     for key in unmatched_indexes:
         report.add_fault(table, "missing", _describe_key(key, partition))
@@ -228,7 +232,8 @@ def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
         actual = row[name]
         if name in {"trace_id", "settings"} and actual is None:  # earlier versions ignored the field
             continue
-        if row.get("checksum", 0) is None and actual in (None, {}):  # lake formats 1 and 2 have fewer columns
+        is_of_old_format = "checksum" in row and row["checksum"] is None
+        if is_of_old_format and actual in (None, {}):  # lake formats 1 and 2 have fewer columns
             continue
         if name == "values" and actual and "traceId" in actual:  # earlier versions read a numeric trace ID as a value
             actual = {field: value for field, value in actual.items() if field != "traceId"}
@@ -249,7 +254,8 @@ def _abbreviate(value: object) -> str:
 
 def _describe_key(key: tuple[Any, ...], partition: int) -> str:
     """Describe a row by its key: topic and offset for an event, or flag, unit, variation and start for a fact."""
-    if len(key) == len(("topic", "offset")):
+    is_event = len(key) == len(("topic", "offset"))
+    if is_event:
         topic, offset = key
         return f"{topic} [{partition}] offset {offset}"
     flag_key, unit_id, variation, start = key

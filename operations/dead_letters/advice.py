@@ -83,7 +83,7 @@ class DeadLetterAdviser:
             options = [word for step in steps for word in (step.option, step.value)]
             when = f"If {assumptions}" if steps else "The record is valid now. To replay all of its kind"
             advice.append(Advice(when, _command("replay", *selection, *options)))
-            if not steps:
+            if not steps:  # no correction is needed, so no other advice is either
                 return advice
 
         if letter.reason in _REPLAY_FIRST and not letter.cut:
@@ -104,6 +104,7 @@ class DeadLetterAdviser:
         verdict = RecordValidator(self.book, self.settings.max_value_bytes, MAX_TIME).validate(self.kind, record, 0)
 
         if not isinstance(verdict, RecordRefusal):
+            # The validator above accepts any future time, so check the clock here.
             event_time = verdict.event.timestamp or letter.timestamp_us
             ahead = event_time - min(letter.timestamp_us, letter.failed_at_us)
             if letter.reason == "future_timestamp" or ahead > self.settings.max_future:
@@ -204,6 +205,7 @@ def _timestamp_fix(value: str, published_at: int) -> _ReplayOption:
     with suppress(ValueError, OverflowError):
         stated = datetime.fromisoformat(value)
         delay = published_at - to_microseconds(stated.replace(tzinfo=UTC))
+        # Zones are multiples of 15 minutes apart. Allow 2 minutes either way for publishing.
         is_near_zone_offset = (delay + _PUBLISH_DELAY) % _ZONE_STEP <= 2 * _PUBLISH_DELAY
         is_explained_by_zone = delay <= _MAX_ZONE_OFFSET and is_near_zone_offset
         if stated.tzinfo is None and delay > 0 and not is_explained_by_zone:
@@ -233,7 +235,8 @@ def _events_like(fields: Mapping[str, Any], kind: Kind, contracts: list[Contract
 def _is_optional(kind: Kind, name: str) -> bool:
     """Return whether an event without this field still counts for the same flag and variation."""
     required = {str(info.alias) for info in MODELS[kind].model_fields.values() if info.is_required()}
-    return name not in (required - {"fallbackUsed"}) | {"flagKey", "variation"}
+    required.discard("fallbackUsed")  # workers supply a default for it
+    return name not in required | {"flagKey", "variation"}
 
 
 def _describe_assumption(name: str, value: str, choice: str) -> str:
@@ -243,7 +246,8 @@ def _describe_assumption(name: str, value: str, choice: str) -> str:
 
 def _selects_by_variation(letter: DeadLetter) -> bool:
     """Return whether the commands for a letter should also select by `--variation`."""
-    return letter.reason == "unknown_variation" and bool(letter.variation) and "--at" not in _selection_options(letter)
+    is_selected_by_position = "--at" in _selection_options(letter)
+    return letter.reason == "unknown_variation" and bool(letter.variation) and not is_selected_by_position
 
 
 def _selection_options(letter: DeadLetter) -> list[str]:

@@ -67,14 +67,16 @@ class RecordCorrection:
             new_names[old] = _validate_field("--rename", new, known_fields)
         return cls(fields, None if shift is None else _parse_shift(shift), book, new_names, _parse_zone(zone))
 
-    def __bool__(self) -> bool:
-        """Return whether the correction changes anything."""
+    @property
+    def has_changes(self) -> bool:
+        """Whether the correction changes anything."""
         return bool(self.fields or self.shift or self.renames or self.zone)
 
     def as_json(self) -> dict[str, Any]:
         """Return the changes in the form that headers and the ledger store."""
         shift = {"shift": f"{self.shift / 1_000_000:+g}s"} if self.shift else {}
-        changes = {"rename": dict(self.renames), "set": dict(self.fields), "zone": self.zone and self.zone.key}
+        zone = self.zone.key if self.zone else None
+        changes = {"rename": dict(self.renames), "set": dict(self.fields), "zone": zone}
         return {name: change for name, change in changes.items() if change} | shift
 
     def applies_to(self, letter: DeadLetter, kind: Kind) -> bool:
@@ -93,16 +95,18 @@ class RecordCorrection:
 
         A header records the changes. The letter is unchanged if there is nothing to correct, or no JSON object.
         """
-        opened = self._unwrap(letter, kind) if self else None
+        opened = self._unwrap(letter, kind) if self.has_changes else None
         if opened is None:
             return letter
 
         event, envelope = opened
+        # The envelope is dropped, so its ID (here) and its time (below) move into the event.
         if envelope.event_id is not None and not _standard_fields(kind, event).get("eventId"):
             event["eventId"] = envelope.event_id
 
         renamed = {new: event.pop(old) for old, new in self.renames.items() if old in event}
         changes = renamed | dict(self.fields)
+        # Drop an alias such as `flag_key`, which would compete with a corrected `flagKey`.
         event = {name: value for name, value in event.items() if not _is_other_spelling(kind, name, value, changes)}
         event |= changes
         if self.zone:
@@ -112,9 +116,11 @@ class RecordCorrection:
 
         headers = [header for header in letter.original_headers if not header[0].startswith(_ENVELOPE_HEADERS)]
         changed = json.dumps(self.as_json(), ensure_ascii=False).encode()
+        # `--set FIELD=`, with an empty value, is how users remove a field.
+        kept_fields = {name: value for name, value in event.items() if value != ""}
         return replace(
             letter,
-            value=to_json({name: value for name, value in event.items() if value != ""}, inf_nan_mode="constants"),
+            value=to_json(kept_fields, inf_nan_mode="constants"),
             original_headers=(*headers, (CHANGED_HEADER, changed)),
         )
 
@@ -129,7 +135,7 @@ class RecordCorrection:
 
     def _unwrap(self, letter: DeadLetter, kind: Kind) -> tuple[dict[str, Any], EnvelopeContent] | None:
         """Return the fields of a record and its envelope; None if it is not a JSON object."""
-        if letter.value is None or letter.cut is not None:
+        if letter.value is None or letter.cut is not None:  # a cut letter has only the beginning of its record
             return None
         with suppress(InvalidRecord, ValueError):
             envelope = open_envelope(kind, letter.value, letter.original_headers, self.book)
@@ -150,6 +156,7 @@ class RecordCorrection:
         ]
         body_time = _standard_fields(kind, event).get("timestamp")
         record_time = header_times[-1] if header_times else format_time(letter.timestamp_us)
+        # The event's own timestamp comes first, then the envelope's time, then the Kafka record's time.
         time = body_time or envelope.time or record_time
         try:
             return format_time(parse_time(str(time)) + (self.shift or 0), "microseconds")

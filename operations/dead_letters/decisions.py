@@ -118,6 +118,7 @@ class ReplayJudge:
             decision = ReplayDecision("sent")
             if letter.origin not in sent:
                 decision = self._decide_by_lake(letter, fate) or self._decide_by_content(letter, events[index], now)
+            # The lake also has this event as an unjoined row, which the replayed record replaces.
             if fate in _UNJOINED_FATES and decision.code in {"send", "sent"}:
                 self.replaced.append(letter)
             decisions.append(decision)
@@ -128,7 +129,7 @@ class ReplayJudge:
 
         An unjoined event may still be replayed if there is a correction.
         """
-        if fate in _NEVER_SENT_FATES or (fate in _UNJOINED_FATES and not self._correction):
+        if fate in _NEVER_SENT_FATES or (fate in _UNJOINED_FATES and not self._correction.has_changes):
             return ReplayDecision(fate)
         if self._mentions_forgotten(letter):
             return ReplayDecision("removed")
@@ -152,6 +153,7 @@ class ReplayJudge:
     def _mentions_forgotten(self, letter: DeadLetter) -> bool:
         """Return whether any part of the record contains an ID that was forgotten after the record was published."""
         published = _published_at(letter)
+        # Shortcut: nothing was forgotten after the record was published.
         if self._suppression.tombstones is None or published > self._suppression.tombstones.latest.record_time:
             return False
         parts = (letter.key, letter.value, *(value for _, value in letter.original_headers))

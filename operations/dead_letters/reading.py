@@ -104,7 +104,8 @@ def read_letters(  # noqa: PLR0913 - what to read, and from where
             letter = DeadLetter.from_record(record.key, record.value, record.headers)
             if letter is None or letter.origin in seen_origins:
                 continue
-            if letter.topic + DLQ_SUFFIX == topic or letter.topic in former:
+            is_in_own_queue = letter.topic + DLQ_SUFFIX == topic
+            if is_in_own_queue or letter.topic in former:
                 seen_origins.add(letter.origin)
                 if chosen.matches(letter):
                     yield letter
@@ -129,6 +130,7 @@ def _spans_to_read(
         for partition, (first, end) in available.items():
             # A record from partition N has its dead letter in partition N of the dead-letter topic.
             has_chosen_origin = any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins)
+            # After a change of topics, a letter may be in any partition, so read them all.
             if has_chosen_origin or former or not chosen.origins:
                 start = first if starts is None else max(first, starts.get((topic, partition), end))
                 spans[topic, partition] = OffsetSpan(start, end)

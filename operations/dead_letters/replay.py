@@ -98,6 +98,7 @@ class ReplayLedger:
             if done_name in names:
                 letters = set(self._read(done_name).letters)
             else:
+                # The batch was interrupted. Only the letters whose records are in Kafka count as sent.
                 letters = set(begun.letters)
                 if letters:
                     letters &= find(begun.ends or {})
@@ -128,6 +129,7 @@ class ReplayLedger:
     def dismiss(self, letters: Iterable[str], at: int, *, undo: bool = False) -> None:
         """Record that nobody will fix these letters. With `undo`, restore them."""
         self._batch_number += 1
+        # Only the `done` file lists the letters, so an interrupted dismissal has no effect.
         self._write(_BEGUN, _LedgerFile([], {}, self._replay_id, "restore" if undo else "dismiss", at))
         self.finish(letters)
 

@@ -76,7 +76,7 @@ def _wrong_clocks(
 ) -> Iterator[tuple[str, FindingDetail]]:
     """Yield a finding ID and a detail for each time zone or wrong clock that explains errors in the event times."""
     # Skip records whose Kafka timestamp has the wrong time unit, since event times cannot be compared with it.
-    events = [event for event in topic.accepted if _time_unit(event.sent) == "microseconds"]
+    events = [event for event in topic.accepted if _time_unit(event.record_time) == "microseconds"]
     if not events:
         return
     offsets = _clock_offsets(events, None if topic.kind == "exposure" else exposure_times, now)
@@ -94,10 +94,13 @@ def _find_stuck_clock(events: Sequence[SampledEvent]) -> _ClockError | None:
 
     Events without a flag cannot cause it, since a daily export may give them all the same time.
     """
-    [(moment, count)] = Counter(event.time for event in events if event.flag).most_common(1) or [(0, 0)]
+    time_counts = Counter(event.time for event in events if event.flag)
+    if not time_counts:
+        return None
+    [(moment, count)] = time_counts.most_common(1)
     if count < max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * len(events)):
         return None
-    sent_times = [event.sent for event in events if event.time == moment]
+    sent_times = [event.record_time for event in events if event.time == moment]
     if max(sent_times) - min(sent_times) <= ZONE_TOLERANCE:
         return None
     is_stuck = np.array([event.time == moment for event in events])
@@ -114,24 +117,25 @@ def _find_shifted_clocks(offsets: Integers) -> Iterator[_ClockError]:
     is_near_zone = np.abs(offsets - half_hours * HALF_HOUR) <= ZONE_TOLERANCE
     is_unexplained = np.ones(len(offsets), np.bool_)
     for zone in sorted(_ZONES.intersection(half_hours[is_near_zone].tolist())):
-        is_in_zone = half_hours == zone
+        is_in_zone = half_hours == zone  # the offset rounds to this zone
         exact = _share_of(is_in_zone & is_near_zone)
         is_consistent = exact.part >= MIN_AGREEING_SHARE * is_in_zone.sum()
         has_enough_events = zone > 0 or exact.part >= MIN_AGREEING_EVENTS  # a few events may just be delayed
-        if exact.matters and is_consistent and has_enough_events:
+        if exact.is_substantial and is_consistent and has_enough_events:
             problem = f"{_describe_offset(zone * HALF_HOUR)}: local time of {_zone_name(zone)}"
             yield _ClockError("local_time_as_utc", is_in_zone & is_near_zone, problem)
             is_unexplained &= ~is_in_zone
 
     is_ahead = is_unexplained & (offsets > MAX_AHEAD)
-    if _share_of(is_ahead).matters:
+    if _share_of(is_ahead).is_substantial:
         yield _ClockError("clock_skew", is_ahead, _describe_offset(float(np.median(offsets[is_ahead]))))
 
     is_behind = is_unexplained & (offsets < -MAX_BEHIND)
     if is_behind.any():
+        # A slow clock delays all events equally, whereas real publishing delays vary.
         is_steady = is_behind & (np.abs(offsets - np.median(offsets[is_behind])) <= MAX_SKEW_SPREAD)
         needed = max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * is_behind.sum())
-        if _share_of(is_steady).matters and is_steady.sum() >= needed:
+        if _share_of(is_steady).is_substantial and is_steady.sum() >= needed:
             problem = f"always {_describe_offset(float(np.median(offsets[is_steady])))}"
             yield _ClockError("clock_skew", is_steady, problem)
 
@@ -156,7 +160,7 @@ def _clock_offsets(
     counts as too early only if it precedes the unit's exposure. `exposure_times` has the times of these exposures.
     """
     event_times = np.array([event.time for event in events])
-    record_times = np.array([event.sent for event in events])
+    record_times = np.array([event.record_time for event in events])
     offset: Integers = event_times - record_times
     # A Kafka timestamp in the future is itself from a fast clock. Estimate that clock's error from the newest record.
     offset[record_times > now + MAX_AHEAD] += record_times.max() - now
@@ -171,11 +175,11 @@ def _check_order(flag: FlagSample) -> Iterator[CheckResult]:
     outcomes = [event for event in flag.outcomes if event.unit in flag.first_exposures]
     early = [event for event in outcomes if event.time < flag.first_exposures[event.unit].time - ALLOWED_EARLINESS]
     # Before the sample, the unit may have had another exposure, to which the outcome belongs.
-    known_since = flag.topics.exposures.begins + flag.contract.window_us
+    known_since = flag.topics.exposures.complete_since + flag.contract.window_us
     share = SampleShare(len(early), len(outcomes))
     are_most_early = share.part >= MIN_AGREEING_SHARE * share.total
     are_certainly_early = all(event.time >= known_since for event in early)
-    if share.matters and (are_most_early or are_certainly_early):
+    if share.is_substantial and (are_most_early or are_certainly_early):
         ahead = float(np.median([flag.first_exposures[event.unit].time - event.time for event in early]))
         summary = f"{flag.contract.flag_key}: {share} outcomes are from before their exposure."
         yield DoctorFinding(
@@ -186,7 +190,8 @@ def _check_order(flag: FlagSample) -> Iterator[CheckResult]:
 def wrong_time_unit(refused: SampledRefusal) -> str | None:
     """Describe the problem if a refused record's time is in the wrong unit, such as seconds; otherwise None."""
     if refused.timestamp is None:
-        unit = _time_unit(refused.sent)
+        unit = _time_unit(refused.record_time)
+        # Without a timestamp, an event gets its Kafka record's time, which must be in milliseconds.
         return None if unit in {None, "milliseconds"} else f"the time of the Kafka record is in {unit}"
     if isinstance(refused.timestamp, str) and refused.timestamp.startswith("1970-01-"):
         return "timestamp is in January 1970: seconds were taken for milliseconds"

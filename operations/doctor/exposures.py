@@ -34,14 +34,15 @@ def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
     marked = _exposures_by_mark(contract, exposures)
     shares = {mark: SampleShare(len(rows), len(exposures)) for mark, rows in marked.items()}
     details = []
-    if (share := shares["assignment_unit_mismatch"]).matters:
+    if (share := shares["assignment_unit_mismatch"]).is_substantial:
         [(unit, _)] = Counter(marked["assignment_unit_mismatch"]["assignment_unit"].to_pylist()).most_common(1)
         details.append(
             FindingDetail(
                 f"{share} exposures are assigned by {unit}, but the flag file says {contract.assignment_unit}"
             )
         )
-    if (share := shares["excluded_unit"]).matters and share.part >= MAX_EXCLUDED_SHARE * share.total:
+    if (share := shares["excluded_unit"]).is_substantial and share.part >= MAX_EXCLUDED_SHARE * share.total:
+        # Name the first exposure's segments or, if it has none, the attribute values that the flag file excludes.
         segments = ", ".join(marked["excluded_unit"]["segments"][0].as_py() or map(str, contract.excluded_values))
         details.append(FindingDetail(f"{share} exposures belong to segments that do not take part, such as {segments}"))
     if details:
@@ -84,7 +85,7 @@ def _check_routes(contract: Contract, exposures: pa.Table, drifted: pa.Table) ->
         yield DoctorFinding("unmatched_model_names", "model names never match the flag file.", unmatched)
 
     share = SampleShare(len(drifted), len(exposures))
-    if share.matters:
+    if share.is_substantial:
         seen = f"{share} exposures ran another route than the flag file names."
         yield DoctorFinding("route_drift", seen, [*_describe_drift(contract, drifted)])
 

@@ -82,11 +82,11 @@ class SampleShare(NamedTuple):
         return SampleShare(self.total - self.part, self.total)
 
     @property
-    def matters(self) -> bool:
+    def is_substantial(self) -> bool:
         """Whether this many faults indicate a broken producer, rather than a test or a transient error.
 
         That takes at least 5 faults and 1% of the total, or half of a sample of any size: 10 of 1,000 and 2 of 4
-        matter, but 4 of 100 do not. The alerts for refused and misplaced records also use 1%.
+        are substantial, but 4 of 100 are not. The alerts for refused and misplaced records also use 1%.
         """
         is_half = self.part > 0 and 2 * self.part >= self.total
         is_frequent = self.part >= MIN_FAULTY_RECORDS and self.part >= MIN_FAULTY_SHARE * self.total
@@ -96,6 +96,7 @@ class SampleShare(NamedTuple):
         """Return `12 of 1,000 (1.2%)`, or `all 1,000`, or `none of 1,000`."""
         if self.part in {0, self.total}:
             return f"all {self.total:,}" if self.part else f"none of {self.total:,}"
+        # Never round to 0% or 100%, which would mean none or all.
         percent = min(max(100 * self.part / self.total, 0.1), 99.9)
         digits = 0 if 10 <= percent <= 99 else 1  # noqa: PLR2004 - two digits are enough
         return f"{self.part:,} of {self.total:,} ({percent:.{digits}f}%)"
@@ -172,7 +173,7 @@ class DoctorReport:
 def _describe_sample(sample: TopicsSample) -> str:
     """Return the number of records of each topic, and the time span in which they were sent, to the minute."""
     counts = ", ".join(f"{topic.records:,} {topic.name}" for topic in sample.topics)
-    sent = [event.sent for topic in sample.topics for event in topic.events]
+    sent = [event.record_time for topic in sample.topics for event in topic.events]
     if not sent:
         return f"{counts}."
     first, last = (format_time(time)[:16].replace("T", " ") for time in (min(sent), max(sent)))

@@ -53,10 +53,13 @@ def _check_metric(metric: Metric, flag: FlagSample, delays: Mapping[str, int]) -
     """Return a metric's first problem, or why it cannot be checked yet; None if it is fine."""
     events = _events_for(metric, flag)
     problem = _check_flagless(metric, flag) or _check_conditions(metric, events)
+    # Events of other names stay, since one of them may be the metric's event under a misspelt name.
     events = [event for event in events if event.name != metric.event or _meets_conditions(metric, event)]
     problem = problem or _check_ignored_field(metric, events) or _check_event_and_field(metric, events, flag)
     if not problem:
-        with_value = [event for event in events if event.name == metric.event and metric.field in {None, *event.values}]
+        with_value = [event for event in events if event.name == metric.event]
+        if metric.field is not None:
+            with_value = [event for event in with_value if metric.field in event.values]
         if not with_value:
             return _explain_no_values(metric, flag)
         problem = _check_values(metric, with_value, delays)
@@ -66,6 +69,7 @@ def _check_metric(metric: Metric, flag: FlagSample, delays: Mapping[str, int]) -
 def _explain_no_values(metric: Metric, flag: FlagSample) -> FindingDetail | NotChecked:
     """Judge a metric without any value. That is a problem only if its window has passed, and its event is not rare."""
     has_field = f" has {metric.field}" if metric.field else ""
+    # Such events need not happen to every unit, so their absence from a sample proves nothing.
     is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None or metric.where
     sample_age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
     if sample_age >= metric.window_us and not is_rare:
@@ -110,7 +114,7 @@ def _check_conditions(metric: Metric, events: Sequence[SampledEvent]) -> str | N
         sent_values = {event.attributes[field] for event in metric_events if field in event.attributes}
         if condition.needs_field and not sent_values and not any(field in event.values for event in metric_events):
             sent_fields = {name for event in metric_events for name in event.values}
-            sent_fields |= {odd.name for event in metric_events for odd in event.odd}
+            sent_fields |= {odd.name for event in metric_events for odd in event.odd_fields}
             similar_name = closest_name(field, sent_fields)
             hint = f"; did you mean {similar_name}?" if similar_name else ""
             return f"no {metric.event} has {field}, which the metric's where condition needs{hint}"
@@ -125,9 +129,9 @@ def _check_conditions(metric: Metric, events: Sequence[SampledEvent]) -> str | N
 def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     """Return why workers ignore the field of a metric, if they often do."""
     metric_events = [event for event in events if event.name == metric.event]
-    reasons = [odd.why for event in metric_events for odd in event.odd if odd.name == metric.field]
+    reasons = [odd.why for event in metric_events for odd in event.odd_fields if odd.name == metric.field]
     share = SampleShare(len(reasons), len(metric_events))
-    return f"{metric.field} is {reasons[0]} in {share} outcomes" if share.matters else None
+    return f"{metric.field} is {reasons[0]} in {share} outcomes" if share.is_substantial else None
 
 
 def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
@@ -142,9 +146,10 @@ def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag:
     unused_fields = {name for event in lacking for name in event.values if (metric.event, name) not in used_fields}
     if similar_name := closest_name(field, unused_fields):
         renamed = SampleShare(sum(similar_name in event.values for event in lacking), len(metric_events))
-        if renamed.matters:
+        if renamed.is_substantial:
             return f"{renamed} {metric.event} have {similar_name} in place of {field}"
-    if lacking and len(lacking) < len(metric_events):
+    do_only_some_lack_it = 0 < len(lacking) < len(metric_events)
+    if do_only_some_lack_it:
         return (
             _check_disappearance(field, metric_events)
             or _check_field_balance(field, metric_events, flag)
@@ -156,6 +161,7 @@ def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag:
 def _check_event_name(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """For a metric whose event never occurs, return a problem if an event that no metric reads has a similar name."""
     read_by_any_flag = {other_metric.event for other in flag.topics.flags for other_metric in other.metrics}
+    # An event without a flag may be meant for another flag's metric, and is then no misspelling.
     unread_names = {event.name for event in events if event.flag or event.name not in read_by_any_flag}
     unread_names -= {other_metric.event for other_metric in flag.metrics}
     similar_name = closest_name(metric.event, unread_names)
@@ -174,6 +180,7 @@ def _check_disappearance(field: str, events: Sequence[SampledEvent]) -> str | No
     indexes_with_field = [index for index, event in enumerate(events) if field in event.values]
     before = events[: indexes_with_field[-1] + 1]
     after = events[indexes_with_field[-1] + 1 :]
+    # The + 1 keeps the share below 1, where the logarithm is undefined.
     share = len(indexes_with_field) / (len(before) + 1)
     log_chance_of_absence = len(after) * math.log1p(-share)
     if -log_chance_of_absence < MIN_LOG_ODDS:
@@ -201,7 +208,9 @@ def _check_omitted_false(metric: Metric, field: str, events: Sequence[SampledEve
     units = {event.unit for event in events}
     values = {event.unit: event.values[field] for event in events if field in event.values}
     lacking = SampleShare(len(units - values.keys()), len(units))
-    if len(values) < MIN_TRUE_UNITS or not all(values.values()) or lacking.part < MIN_LACKING_SHARE * lacking.total:
+    is_never_false = len(values) >= MIN_TRUE_UNITS and all(values.values())
+    is_often_missing = lacking.part >= MIN_LACKING_SHARE * lacking.total
+    if not (is_never_false and is_often_missing):
         return None
     return f"{field} is never false, and {lacking} units lack it: the service seems to leave out false"
 
@@ -211,7 +220,7 @@ def _check_values(metric: Metric, events: Sequence[SampledEvent], delays: Mappin
     if metric.reads != "outcome" or metric.field is None:
         return None
     non_booleans = Counter(value for event in events if (value := event.values[metric.field]) not in {0, 1})
-    if metric.kind == "proportion" and SampleShare(non_booleans.total(), len(events)).matters:
+    if metric.kind == "proportion" and SampleShare(non_booleans.total(), len(events)).is_substantial:
         [(value, count)] = non_booleans.most_common(1)
         share = SampleShare(count, len(events))
         return f"{metric.field} is {value:g} in {share} outcomes, and a proportion needs true or false"
@@ -227,11 +236,11 @@ def _outcome_delays(flag: FlagSample) -> Mapping[str, int]:
     """Return how long after the last exposure of its unit each outcome came, by the outcome's position."""
     exposure_times = defaultdict[str, list[tuple[int, float]]](list)
     for event in flag.exposures:
-        exposure_times[event.unit].append((event.time, event.sent))
+        exposure_times[event.unit].append((event.time, event.record_time))
     delays = {}
     for event in (*flag.outcomes, *flag.topics.without_flag["outcome"]):
         if earlier_count := bisect_right(exposure_times[event.unit], (event.time, math.inf)):
             exposed_at, exposure_sent_at = exposure_times[event.unit][earlier_count - 1]
             # A wrong clock can inflate the delay in event time or in Kafka record time, so use the smaller delay.
-            delays[event.position] = int(min(event.time - exposed_at, event.sent - exposure_sent_at))
+            delays[event.position] = int(min(event.time - exposed_at, event.record_time - exposure_sent_at))
     return delays

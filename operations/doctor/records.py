@@ -79,6 +79,7 @@ def check_partitioners(sample: TopicsSample) -> Iterator[CheckResult]:
     total = wrong = 0
     details_by_partitioner = defaultdict[str, list[FindingDetail]](list)
     for topic in sample.topics:
+        # One example record for each pair of key and partition, so that a frequent key counts once.
         positions = {(event.key, event.partition): event.position for event in topic.events if event.key}
         expected_partitions = _java_partitions((key for key, _ in positions), topic.partitions)
         misplaced = [
@@ -89,7 +90,7 @@ def check_partitioners(sample: TopicsSample) -> Iterator[CheckResult]:
         share = SampleShare(len(misplaced), len(positions))
         total += share.total
         wrong += share.part
-        if share.matters:
+        if share.is_substantial:
             detail = FindingDetail(f"{topic.name}: {share} keys are in the wrong partition", positions[misplaced[0]])
             details_by_partitioner[_identify_partitioner(misplaced, topic.partitions)].append(detail)
     for partitioner, details in details_by_partitioner.items():
@@ -131,7 +132,7 @@ def check_keys(sample: TopicsSample) -> Iterator[CheckResult]:
         share = SampleShare(len(mismatched), len(topic.events))
         total += share.total
         wrong += share.part
-        if share.matters:
+        if share.is_substantial:
             first = mismatched[0]
             key = "no key" if first.key is None else f"the key {shorten(safe_bytes(first.key), _MAX_KEY_LENGTH)}"
             unit = shorten(first.unit, _MAX_KEY_LENGTH)
@@ -174,8 +175,9 @@ def _refusal_causes(topic: SampledTopic, book: ContractBook, routes: Collection[
         records_by_cause[refused.flag, *_classify_refusal(refused, book, routes)].append(refused)
     for (flag, finding, problem), records in records_by_cause.items():
         contract = book.flags.get(flag)
+        # The refusals of an unknown flag are measured against the whole topic.
         total = valid_counts[flag] + refusal_counts[flag] if contract else topic.records
-        if SampleShare(refusal_counts[flag], total).matters:
+        if SampleShare(refusal_counts[flag], total).is_substantial:
             variation_counts = Counter(refused.variation for refused in records)
             variations = contract.variations if contract else ()
             counts = [f"{name} {variation_counts[name]:,}" for name in variations if variation_counts[name]]
@@ -210,7 +212,7 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
     details: list[FindingDetail] = []
     custom_fields: list[str] = []
     for topic in sample.topics:
-        counts = Counter(odd_field for event in topic.accepted for odd_field in event.odd)
+        counts = Counter(odd_field for event in topic.accepted for odd_field in event.odd_fields)
         standard_fields = {str(field.alias) for field in MODELS[topic.kind].model_fields.values()}
         absent = _absent_fields(topic) if counts else set()
         for odd_field, count in counts.most_common():
@@ -218,12 +220,12 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
             if odd_field.name == _FALLBACK:
                 yield NotChecked(f"whether calls fall back: {share} exposures lack {_FALLBACK}")
             # `check_metrics` reports the fields that metrics read.
-            elif share.matters and not (topic.kind == "outcome" and odd_field.name in metric_fields):
+            elif share.is_substantial and not (topic.kind == "outcome" and odd_field.name in metric_fields):
                 is_standard = odd_field.name.partition(".")[0] in standard_fields
                 similar_name = None if is_standard else closest_name(odd_field.name, absent)
                 if similar_name or is_standard:
                     hint = f"; did you mean {similar_name}?" if similar_name else ""
-                    example = next(event.position for event in topic.accepted if odd_field in event.odd)
+                    example = next(event.position for event in topic.accepted if odd_field in event.odd_fields)
                     text = f"{topic.name}: {odd_field.name} is {odd_field.why} in {share} events{hint}"
                     details.append(FindingDetail(text, example))
                 else:
@@ -247,6 +249,8 @@ def _absent_fields(topic: SampledTopic) -> set[str]:
             values = (value for batch in batches for value in batch[name].to_pylist())
             if all(value is None or value == [] for value in values):
                 absent.add(str(field.alias))
-    if all(event.time == event.sent for event in topic.accepted):  # without `timestamp`, the record's time is used
+    if all(
+        event.time == event.record_time for event in topic.accepted
+    ):  # without `timestamp`, the record's time is used
         absent.add("timestamp")
     return absent

@@ -108,7 +108,8 @@ def _check_silence(detector: MissingTelemetryDetector, observations: EventArrays
             units = len(np.unique(span_numbers * UNIT_HASH_COUNT + events.unit))  # a unit counts once per span
             usual_units = min(usual_units, units * span / sample_length)
 
-    if not has_stopped(usual_units):
+    would_notice_silence = has_stopped(usual_units)
+    if not would_notice_silence:
         # Suggest a duration with twice the required number of units, because traffic varies.
         longer = math.ceil(2 * MIN_EXPECTED_HITS / usual_units * span / MINUTE)
         yield (
@@ -125,6 +126,7 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays
 
     rule = detector.rule
     contract = detector.contract
+    # Round the sample's time span outwards to whole steps.
     begin = int(observations.time.min()) // STEP * STEP
     end = (int(observations.time.max()) // STEP + 1) * STEP
     window_count = (end - begin) / rule.window
@@ -139,7 +141,8 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays
 
     for watch in whole_sample_detector.watch(observations, TimeRange(until - STEP, until)):
         units_per_window = watch.units[0] / max(window_count, 1)
-        if not units_per_window or (contract.allocation and watch.variation not in contract.allocation):
+        is_unallocated = contract.allocation and watch.variation not in contract.allocation
+        if not units_per_window or is_unallocated:
             continue
         if window_count >= 1 and rule.minimum_units > 1 and units_per_window < rule.minimum_units:
             hours = math.ceil(rule.minimum_units / units_per_window * rule.window / HOUR)

@@ -32,7 +32,7 @@ ANY_FUTURE_US: Final = 100 * 366 * DAY
 """Events up to a century ahead are accepted, so that the check of the clocks sees them."""
 
 _LEADING_DIVISOR: Final = 20
-"""`SampledTopic.begins` is computed from the first twentieth of each partition's sampled records."""
+"""`SampledTopic.complete_since` is computed from the first twentieth of each partition's sampled records."""
 
 _COPY_HEADERS: Final = {ORIGIN_HEADER, REPLAYED_HEADER}
 _RAW_COLUMNS: Final = ["value", "key", "headers"]  # columns that would take most of the memory
@@ -57,8 +57,8 @@ class SampledEvent(NamedTuple):
     position: str  # topic/partition/offset
     partition: int
     key: bytes | None
-    sent: int  # the time of the Kafka record, by the producer's or the broker's clock
-    odd: tuple[OddField, ...]  # fields that are ignored or missing, with the reason
+    record_time: int  # the time of the Kafka record, by the producer's or the broker's clock
+    odd_fields: tuple[OddField, ...]  # fields that are ignored or missing, with the reason
     time: int  # the event's own time
     name: str  # the outcome's or guardrail's name, by which metrics select it
     flag: str
@@ -84,7 +84,7 @@ class SampledRefusal(NamedTuple):
     position: str
     reason: str
     problem: str
-    sent: int  # the raw timestamp of the Kafka record, which should be in ms
+    record_time: int  # the raw timestamp of the Kafka record, which should be in ms
     flag: str  # empty if the record names no flag
     unit: str | None
     variation: str | None
@@ -109,7 +109,7 @@ class SampledTopic:
     """`events` as the join reads them; see `contracts.columns`."""
     unit_columns: list[pa.RecordBatch] = field(default_factory=list)
     """`unit_events` as the join reads them."""
-    begins: float = -math.inf
+    complete_since: float = -math.inf
     """The time (µs) from which the sample has all records; -inf if the topic was read from its first record.
 
     Record times may be out of order. So the estimate takes the first 5% of the sampled records of every partition, and
@@ -117,7 +117,12 @@ class SampledTopic:
     """
 
     @property
-    def complete(self) -> bool:
+    def is_read_whole(self) -> bool:
+        """Whether the sample has all records of the topic, from the first to the last."""
+        return self.is_read_to_end and self.complete_since < 0
+
+    @property
+    def is_read_to_end(self) -> bool:
         """Whether the topic was read to its end."""
         return not self.stopped and self.error is None
 
@@ -257,8 +262,9 @@ def take_sample(
             _read_topic(reader, topic, spans[topic.name], decoder, now, deadline)
         except KafkaError as error:
             topic.error = str(error)
-        if limits.since is not None and topic.begins > -math.inf:
-            topic.begins = limits.since
+        # With --since, the start of the sample is known exactly. -inf stays: the sample has the whole topic.
+        if limits.since is not None and topic.complete_since > -math.inf:
+            topic.complete_since = limits.since
     _mark_join_results(topics, book)
     exposures, outcomes, guardrails = topics
     return TopicsSample(exposures, outcomes, guardrails, book, now)
@@ -270,6 +276,7 @@ def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> No
         rows = pa.Table.from_batches([batch for topic in topics for batch in topic.columns])
         # The sample does not keep the raw record values. The join only compares them, so checksums can replace them.
         joined = preview_join(rows.append_column("value", rows["checksum"].cast(pa.string()).cast(pa.binary())), book)
+        # One iterator over all topics: each topic below consumes as many results as it has events.
         results = zip(joined.is_duplicate.tolist(), joined.is_mismatched.tolist(), joined.crosses.tolist(), strict=True)
         for topic in topics:
             topic.events = [
@@ -311,13 +318,14 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
 ) -> None:
     """Decode the records in `spans` into the topic's events and refusals, until the deadline or the size limit.
 
-    Also sets `topic.begins`, the time from which the sample is complete.
+    Also sets `topic.complete_since`, the time from which the sample is complete.
     """
     # Record times are needed only for the partitions that are not read from their first offset.
     record_times: dict[int, list[int]] = {partition: [] for (_, partition), span in spans.items() if span.first > 0}
     for _, partition, records in reader.read(spans):
         if partition in record_times:
             record_times[partition] += [record.timestamp * 1_000 for record in records]
+        # Leave out the copies that workers and replays have published, since only producers are checked.
         originals = {
             record.offset: record for record in records if not any(name in _COPY_HEADERS for name, _ in record.headers)
         }
@@ -330,8 +338,9 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
         if time.monotonic() > deadline or topic.records >= MAX_TOPIC_RECORDS:
             topic.stopped = True
             break
+    # Record times may be out of order, so take the latest time among the first 5% of each partition.
     beginnings = (max(times[: len(times) // _LEADING_DIVISOR + 1]) for times in record_times.values() if times)
-    topic.begins = max(beginnings, default=-math.inf)
+    topic.complete_since = max(beginnings, default=-math.inf)
 
 
 def _sampled_events(
@@ -370,7 +379,7 @@ def _sampled_refusal(topic: SampledTopic, partition: int, refusal: RecordRefusal
         position=f"{topic.name}/{partition}/{record.offset}",
         reason=refusal.reason,
         problem=refusal.message,
-        sent=record.timestamp,
+        record_time=record.timestamp,
         flag=texts.get("flagKey", experiment.flag_key if experiment else ""),
         unit=extract_names(record, book).unit,
         variation=texts.get("variation"),

@@ -17,7 +17,7 @@ def check_canary_traffic(flag: FlagSample) -> Iterator[CheckResult]:
     contract = flag.contract
     now = flag.topics.now
     topic = flag.topics.exposures
-    if contract.state_at(now) != "canary" or not topic.complete:
+    if contract.state_at(now) != "canary" or not topic.is_read_to_end:
         return
 
     canary_began_at = max(since for _, since in contract.states if since <= now)
@@ -26,7 +26,7 @@ def check_canary_traffic(flag: FlagSample) -> Iterator[CheckResult]:
     if now - last_unit_at < MAX_PAUSE:
         return
 
-    quiet_since = max(last_unit_at, topic.begins)  # the sample says nothing about the time before it
+    quiet_since = max(last_unit_at, topic.complete_since)  # the sample says nothing about the time before it
     if now - quiet_since < MAX_PAUSE:
         yield NotChecked("whether its canary gets units, as the sample has none; run: evidence doctor --since 25h")
         return

@@ -54,7 +54,7 @@ def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
         reused_count = sum(
             event.is_duplicate and original_fingerprints.isdisjoint(_fingerprints(event)) for event in events
         )
-        if (share := SampleShare(reused_count, len(events))).matters:
+        if (share := SampleShare(reused_count, len(events))).is_substantial:
             details.append(FindingDetail(f"{topic.name}: {share} events have the ID of an earlier event"))
     if details:
         yield DoctorFinding("reused_event_id", "Different events of a unit have the same eventId.", details)
@@ -79,6 +79,7 @@ def check_sources(flag: FlagSample) -> Iterator[CheckResult]:
 
     One match is enough, because such events may also cover many units that are not in the experiment.
     """
+    # Metrics that read the same events are checked once.
     sources = {(metric.reads, metric.event, metric.unit): metric for metric in flag.metrics if metric.table is None}
     if not flag.exposures:
         return
@@ -106,7 +107,7 @@ def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> CheckRes
             "unknown_units", no_match_summary, [FindingDetail(f"such as {unit}; exposures have {other_form}")]
         )
     exposures = flag.topics.exposures
-    if len(units) >= MIN_FAULTY_RECORDS and exposures.complete and exposures.begins < 0:
+    if len(units) >= MIN_FAULTY_RECORDS and exposures.is_read_whole:
         return DoctorFinding(
             "unknown_units", no_match_summary, [FindingDetail(f"such as {shorten(min(units), _MAX_SHOWN_LENGTH)}")]
         )
@@ -131,5 +132,6 @@ def match_id_variants(units: Collection[str], known: Collection[str]) -> dict[st
 def _normalized_suffixes(unit: str) -> list[str]:
     """Return the ID and its suffixes with uniform case and punctuation: `Conv_1` gives `conv-1` and `1`."""
     parts = re.findall(r"[^\W_]+", unit.lower()) or [unit]
+    # A long ID, such as a UUID, stays unique without punctuation. A short ID does not: `1-23` is not `12-3`.
     separator = "" if len(unit) >= _LONG_ID_LENGTH else "-"
     return [separator.join(parts[start:]) for start in range(len(parts))]

@@ -60,7 +60,7 @@ def check_variations(flag: FlagSample) -> Iterator[CheckResult]:
         yield _check_switches(flag)
     refused_count = sum(refusal.flag == flag.contract.flag_key for refusal in flag.topics.exposures.refused)
     are_exposures_missing = isinstance(exposures_result, DoctorFinding)
-    are_exposures_lost = are_exposures_missing or SampleShare(refused_count, len(flag.exposures)).matters
+    are_exposures_lost = are_exposures_missing or SampleShare(refused_count, len(flag.exposures)).is_substantial
     single_variation_result = None if are_exposures_lost else _check_single_variation(flag)
     if single_variation_result is not None:
         yield single_variation_result
@@ -106,20 +106,23 @@ def _check_exposures(flag: FlagSample) -> CheckResult:
         - {refused.unit for refused in topic.refused}
     )
     # An outcome is assumed to be sent within two metric windows of its exposure.
-    certain_since = topic.begins + 2 * flag.contract.window_us if topic.complete else math.inf
+    certain_since = topic.complete_since + 2 * flag.contract.window_us if topic.is_read_to_end else math.inf
     shares = shares_by_variation(
-        flag, (event for event in flag.outcomes if event.sent >= certain_since), unexposed_units
+        flag, (event for event in flag.outcomes if event.record_time >= certain_since), unexposed_units
     )
     total = _sum_of_shares(shares)
+    are_all_unexposed = 0 < total.part == total.total
+    are_many_unexposed = total.part >= max(10, MIN_UNEXPOSED_SHARE * total.total)
     id_variants = match_id_variants(unexposed_units, flag.first_exposures.keys())
-    likely_since = topic.begins + usual_delay(flag)
+    # After this time an outcome's exposure is probably in the sample. That is enough to compare the variations.
+    likely_since = topic.complete_since + usual_delay(flag)
     likely_shares = shares_by_variation(
-        flag, (event for event in flag.outcomes if event.sent >= likely_since), unexposed_units
+        flag, (event for event in flag.outcomes if event.record_time >= likely_since), unexposed_units
     )
     if len(id_variants) >= max(MIN_RENAMED_UNITS, len(unexposed_units) / 2):
         unit, exposed_id = next(iter(id_variants.items()))
         summary = f"units have other IDs in outcomes than in exposures, such as {unit} and {exposed_id}."
-    elif 0 < total.part == total.total or total.part >= max(10, MIN_UNEXPOSED_SHARE * total.total):
+    elif are_all_unexposed or are_many_unexposed:
         summary = f"{total} units with outcomes have no exposure."
     elif are_uneven(likely_shares):
         shares = likely_shares
@@ -147,15 +150,17 @@ def _check_outcomes(flag: FlagSample) -> CheckResult:
     # As in the readout, a failed request explains a missing outcome; `_check_failures` reports it.
     answered = {event.unit for event in flag.exposures if not event.failed}
     exposures = [
-        event for event in flag.first_exposures.values() if event.sent >= topic.begins and event.unit in answered
+        event
+        for event in flag.first_exposures.values()
+        if event.record_time >= topic.complete_since and event.unit in answered
     ]
     ended_windows = [event for event in exposures if event.time + flag.contract.window_us <= flag.topics.now]
     # Leave out units that were exposed near the end of the sample, since their outcomes may be still to come.
-    settled_until = max((event.sent for event in topic.events), default=0) - usual_delay(flag)
-    settled = [event for event in exposures if event.sent <= settled_until]
+    settled_until = max((event.record_time for event in topic.events), default=0) - usual_delay(flag)
+    settled = [event for event in exposures if event.record_time <= settled_until]
 
     are_all_silent = units_without_outcome.issuperset(event.unit for event in ended_windows)
-    if topic.complete and len(ended_windows) >= MIN_SILENT_UNITS and are_all_silent:
+    if topic.is_read_to_end and len(ended_windows) >= MIN_SILENT_UNITS and are_all_silent:
         shares = shares_by_variation(flag, ended_windows, units_without_outcome)
         summary = f"none of {len(ended_windows):,} exposed units has an outcome."
         return DoctorFinding("exposures_without_outcomes", summary, _share_details(shares))
@@ -173,8 +178,10 @@ def _check_outcomes(flag: FlagSample) -> CheckResult:
 
 def usual_delay(flag: FlagSample) -> float:
     """Return twice the 99th percentile of the time to a unit's first outcome, in µs; infinite without outcomes."""
-    first_outcomes = {event.unit: event.sent for event in reversed(flag.outcomes) if event.unit in flag.first_exposures}
-    delays = sorted(sent - flag.first_exposures[unit].sent for unit, sent in first_outcomes.items())
+    first_outcomes = {
+        event.unit: event.record_time for event in reversed(flag.outcomes) if event.unit in flag.first_exposures
+    }
+    delays = sorted(sent - flag.first_exposures[unit].record_time for unit, sent in first_outcomes.items())
     return 2 * delays[len(delays) * 99 // 100] if delays else math.inf
 
 
@@ -197,7 +204,7 @@ def _check_switches(flag: FlagSample) -> CheckResult:
     crossed = {event.unit: event.position for event in flag.exposures if event.crosses}  # an example by unit
     mismatched = {event.unit: event.position for event in flag.outcomes if event.is_mismatched}
     switched = SampleShare(len(crossed | mismatched), len(flag.first_exposures))
-    if not switched.matters:
+    if not switched.is_substantial:
         return PassedCheck(f"{switched.complement} units keep their variation")
     examples_by_problem = {
         "were exposed to two variations": crossed,
@@ -220,10 +227,11 @@ def _check_single_variation(flag: FlagSample) -> CheckResult | None:
     if len(entry_times) != 1 or not flag.contract.fact_metrics:
         return None
     [(name, times)] = entry_times.items()
+    # Without a declared allocation, assume a 50% split.
     expected_share = flag.allocation.get(name, 0) / sum(flag.allocation.values()) if flag.allocation else 0.5
     if expected_share ** len(times) > SIGNIFICANCE_LEVEL:
         return None
-    if not _has_whole_topic(flag):
+    if not flag.topics.exposures.is_read_whole:
         return NotChecked(f"how its units are split: the sample has only {name}, as after a rollback or a full rollout")
     return DoctorFinding("uneven_split", f"all {len(times):,} units are in {name}.")
 
@@ -239,7 +247,8 @@ def _check_split(flag: FlagSample) -> CheckResult:
     for candidate in candidates:
         names = ControlAndCandidate(control, candidate)
         times = [np.array(sorted(entry_times[name]), np.int64) for name in names]
-        if not all(map(len, times)) and not _has_whole_topic(flag):
+        has_empty_variation = not all(map(len, times))
+        if has_empty_variation and not flag.topics.exposures.is_read_whole:
             continue  # a variation may have been rolled back before the sample begins
 
         periods = period_rows_of_times(times, names, [DeclaredSplit(flag.allocation, ALL_TIME)])
@@ -257,12 +266,6 @@ def _describe_split(flag: FlagSample, units: Mapping[str, int]) -> list[FindingD
         expected = percent(flag.allocation[name] / allocated)
         details.append(FindingDetail(f"{name}: {SampleShare(count, sum(units.values()))} units, {expected} expected"))
     return details
-
-
-def _has_whole_topic(flag: FlagSample) -> bool:
-    """Return whether the sample has all records of the exposures topic, from its beginning."""
-    exposures = flag.topics.exposures
-    return exposures.complete and exposures.begins < 0
 
 
 def _test_entry_times(flag: FlagSample) -> defaultdict[str, list[int]]:

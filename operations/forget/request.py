@@ -147,7 +147,9 @@ class ErasureRequest:
         known_count = len(self._journal.units)
         self._journal.units |= self._requested_ids
         for unit, value in units_with_attributes(self.lake, self._attributes):
-            if not (self.keep_facts and unit.startswith("forgotten-")):
+            # With --keep-facts, a forgotten unit's facts stay under a pseudonym. Do not forget that pseudonym again.
+            is_kept_pseudonym = self.keep_facts and unit.startswith("forgotten-")
+            if not is_kept_pseudonym:
                 self._journal.units.add(unit)
                 self._matched_values.add(value)
         return len(self._journal.units) > known_count

@@ -46,6 +46,7 @@ class MetricChoice:
                 break
             text = rest
         column, _, value = text.partition("=")
+        # Without text on both sides, a `=` is part of the column's name.
         return cls(column, goal, aggregate, value) if column and value else cls(text, goal, aggregate)
 
     @property
@@ -82,6 +83,7 @@ class ImportChoices:
         for column, text in self.where:
             values.setdefault(column, []).append(_LITERALS.get(text, text))
         return [
+            # `a!=1` was split at the `=`, so its column ends in `!`.
             Condition.of(column.removesuffix("!"), {"not": listed} if column.endswith("!") else listed)
             for column, listed in values.items()
         ]
@@ -109,8 +111,10 @@ class ImportChoices:
     def with_answer(self, answer: "ImportAnswer") -> Self:
         """Return the options with an answer added."""
         change = answer.change
+        # Start from the user's --metric options, or without any from the metrics that were detected automatically.
         metrics = {metric.field: metric for metric in self.metrics or answer.assumed_metrics}
         for metric in change.metrics:
+            # An answer may give only the goal or only the aggregate; the other setting is kept.
             previous = metrics.get(metric.field, metric)
             metrics[metric.field] = replace(
                 metric, goal=metric.goal or previous.goal, aggregate=metric.aggregate or previous.aggregate

@@ -28,7 +28,7 @@ _FILE_NAME: Final = r"regexp_replace(parse_filename(file), '\.\w+(\.gz|\.zst)?$'
 class NumericColumn(NamedTuple):
     """A column that metrics can read."""
 
-    reading: ParsedColumn
+    parsed: ParsedColumn
     goal: Goal | None = None
     """The metric goal that the column's values imply. For example, `PASS` and `FAIL` imply `increase`."""
 
@@ -57,12 +57,12 @@ class TableLayout:
     @property
     def other_columns(self) -> list[SheetColumn]:
         """The columns that have no role, and are not ignored."""
-        taken = {*self.ignored, *(reading.column for reading in self.roles.values())}
+        taken = {*self.ignored, *(parsed.column for parsed in self.roles.values())}
         return [column for column in self.sheet.columns if column not in taken]
 
     def variation_counts(self, limit: int) -> Counter[str]:
         """Count rows by variation name, up to `limit` names. Skips rows without a unit or a time, such as totals."""
-        cells = [reading.column.cell for role, reading in self.roles.items() if role in {"unit", "time"}]
+        cells = [parsed.column.cell for role, parsed in self.roles.items() if role in {"unit", "time"}]
         is_complete = " AND ".join(f"{cell} IS NOT NULL" for cell in ("name", *cells))
         clauses = f"WHERE {is_complete} GROUP BY name ORDER BY count(*) DESC, name LIMIT {limit}"
         return Counter(dict(self.sheet.select(f"{self.variation} AS name, count(*)", clauses)))
@@ -115,7 +115,7 @@ def read_number(sheet: DataSheet, title: str) -> ParsedColumn:
     """Read a column of numbers, or of words such as `PASS` and `FAIL`. Any other value is an error."""
     column = sheet.column(title)
     words = None if _mostly_fits(sheet, column, NUMBER) else _read_words(sheet, column)
-    return sheet.read(title, words.reading.meaning if words else NUMBER)
+    return sheet.read(title, words.parsed.meaning if words else NUMBER)
 
 
 def frequent_values(sheet: DataSheet, column: SheetColumn, limit: int) -> list[str]:
@@ -155,7 +155,8 @@ def _role_columns(sheet: DataSheet, columns: Sequence[SheetColumn], role: Column
     """Yield the columns whose name and values both fit a role."""
     for column in _columns_matching(columns, names.CERTAIN_ROLES[role]):
         name = leaf_name(column.title)
-        if role == "time" and name.endswith(("time", "day", "hour", "week")):  # it may be a duration or a weekday
+        if role == "time" and name.endswith(("time", "day", "hour", "week")):
+            # Numbers in such a column may be durations or weekdays. An `hour` or `week` must hold timestamps.
             is_period = name.endswith(("hour", "week"))
             is_fit = _mostly_fits(sheet, column, TIME) or not (is_period or _mostly_fits(sheet, column, NUMBER))
         elif role == "failed":  # a column `error` with fractions is a measurement, not a failure
@@ -200,17 +201,23 @@ def _variation_columns(
     for column in clearly_named or columns:
         values = frequent_values(sheet, column, MAX_VARIATIONS + 1)
         has_known_name = not known_names.isdisjoint(map(snake_case, values))
-        has_control = has_known_name or (candidates == [column] and names.control_of(values))
+        # Names such as `baseline` or `off` count only in the one column whose title suggests a variation.
+        has_likely_control = candidates == [column] and bool(names.control_of(values))
+        has_control = has_known_name or has_likely_control
         if len(values) <= MAX_VARIATIONS and has_control:
             with_control.append(column)
 
     likely = with_control or candidates
+    # Several columns leave no doubt if they split the rows alike, as `variant_id` and `variant_name` do.
     are_all_equivalent = all(_are_equivalent(sheet, likely[0], other) for other in likely[1:])
-    return likely, are_all_equivalent and bool(with_control or clearly_named or variations)
+    # A vague title alone, such as `group`, is not enough unless a flag file lists the variations.
+    has_evidence = bool(with_control or clearly_named or variations)
+    return likely, are_all_equivalent and has_evidence
 
 
 def _are_equivalent(sheet: DataSheet, column: SheetColumn, other: SheetColumn) -> bool:
     """Return whether two columns divide the rows into the same groups, as an ID and a name do."""
+    # The values correspond one to one if there are no more distinct pairs than distinct values in either column.
     [(values, other_values, pairs)] = sheet.select(
         f"count(DISTINCT ({column.text})), count(DISTINCT ({other.text})), "
         f"count(DISTINCT ({column.text}, {other.text}))"
@@ -229,14 +236,15 @@ def _read_role(sheet: DataSheet, column: SheetColumn, role: ColumnRole, choices:
     except UnreadableTable as error:
         if "day first or month first" not in str(error):
             raise
+        # Replace the error's advice by this command's option.
         problem, _, _ = str(error).rpartition("; ")
         raise UnreadableTable(f"{problem}; add --dates day-first or --dates month-first") from None
 
 
 def _read_text(column: SheetColumn) -> ParsedColumn:
     """Read a column as text. 1.0 becomes 1, and a word such as `none` is kept instead of becoming null."""
-    [exact] = ID.notations(column.text, "VARCHAR").values()
-    return ParsedColumn(column, ID, f"coalesce({exact}, {column.text})", 0)
+    [as_id] = ID.notations(column.text, "VARCHAR").values()
+    return ParsedColumn(column, ID, f"coalesce({as_id}, {column.text})", misfits=0)
 
 
 def _numeric_columns(
@@ -250,7 +258,8 @@ def _numeric_columns(
     wanted = {snake_case(name) for name in (*fields, *(metric.column for metric in metrics if metric.value is None))}
     for column in columns:
         name = snake_case(column.title)
-        if name not in wanted and (name in Outcome.model_fields or names.IDENTIFIER.fullmatch(name)):
+        is_standard_field_or_id = name in Outcome.model_fields or names.IDENTIFIER.fullmatch(name)
+        if is_standard_field_or_id and name not in wanted:
             continue
         is_number = _mostly_fits(sheet, column, NUMBER)
         if not is_number and (words := _read_words(sheet, column)):
@@ -259,7 +268,8 @@ def _numeric_columns(
             try:
                 yield column.title, NumericColumn(sheet.interpret(sheet.column(column.title), NUMBER))
             except UnreadableTable:
-                if name in wanted or not wanted:  # without named metrics, any column may become a metric
+                may_be_metric = name in wanted or not wanted  # without named metrics, any column may become a metric
+                if may_be_metric:
                     raise
 
     for metric in metrics:

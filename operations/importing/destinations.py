@@ -73,7 +73,7 @@ class KafkaDestination:
         """Yield a message for each event, and pass those that workers will refuse to `reject` as well."""
         decoder = BatchDecoder(book, self._settings.max_value_bytes, self._settings.max_future)
         for kind, rows in batches:
-            records = _records(rows, 0)
+            records = _records(rows, first_offset=0)
             for refusal in decoder.decode(kind, kind, records, Clock().now()).refused:
                 reject(_bad_row(rows, refusal.record.offset, refusal.message))
             for record in records:
@@ -82,7 +82,8 @@ class KafkaDestination:
     def _is_new_to_workers(self, book: ContractBook) -> bool:
         """Return whether the lake's workers do not know one of the flags yet, and would refuse its events."""
         released = {release.flag_key for release in ContractStore(open_storage(self._settings.lake)).releases()}
-        return bool(released) and not released >= book.flags.keys()
+        has_had_workers = bool(released)
+        return has_had_workers and not released.issuperset(book.flags)
 
 
 class LocalLake:
@@ -94,6 +95,7 @@ class LocalLake:
         self.storage = open_storage(settings.lake)
         manifests = newest_manifests(self.storage) if self.storage.exists(LAKE_FILE) else []
         self.is_empty = not manifests
+        # Imports write a placeholder as the topic ID, so any other ID comes from a worker.
         if any(topic.topic_id != NO_TOPIC.topic_id for manifest in manifests for topic in manifest.topics.values()):
             fix = "leave out --local, or set EVIDENCE_LAKE to a new folder"
             raise WrongLake(f"the lake {settings.lake} is written from Kafka; {fix}")
@@ -130,6 +132,7 @@ class LocalLake:
             worker.read(kind, _records(rows, start))
             for record in dead_letter_records:
                 letter = DeadLetter.from_record(record.key, record.value, record.headers)
+                # Only refusals are bad rows. A letter from a close is about a valid event that found no window.
                 if letter is not None and letter.stage != "close":
                     reject(_bad_row(rows, letter.offset - start, letter.message))
             dead_letter_records.clear()

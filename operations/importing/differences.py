@@ -61,6 +61,7 @@ class ColumnDifferences:
 
     def in_number(self, value: str) -> str | None:
         """Describe how a numeric column differs between the variations; None if the difference is not significant."""
+        # Leave out infinite and huge values, whose variance would overflow.
         finite = f"CASE WHEN abs({value}) < 1e100 THEN {value} END"
         return _describe_difference(
             self._rows,
@@ -81,6 +82,7 @@ class ColumnDifferences:
 
         values = frequent_values(self._sample, column, MAX_VARIATIONS + 1)
         measures = [_share(column, value, is_category=len(values) <= MAX_VARIATIONS) for value in values]
+        # The first number in the text, such as 120 in "120 ms".
         number = rf"try_cast(regexp_extract({column.text}, '\d{{1,15}}(\.\d+)?') AS DOUBLE)"
         length = _Measure(f"avg(length({column.text}))", lambda mean: f"{mean:,.1f} characters")
         return _describe_difference(
@@ -98,6 +100,7 @@ def _describe_difference(sheet: DataSheet, measures: Sequence[_Measure]) -> str 
     units = replace(sheet, rows=f"(SELECT variation, {cells} FROM {sheet.rows} GROUP BY variation, unit)")
     moments = ", ".join(f"[count(m{index}), avg(m{index}), var_pop(m{index})]" for index in range(len(measures)))
     rows = units.select(f"variation, {moments}", "GROUP BY variation ORDER BY variation")
+    # Bonferroni correction: k variations give k - 1 independent tests for each measure.
     test_count = len(measures) * max(len(rows) - 1, 1)
     critical_z = -NormalDist().inv_cdf(FALSE_POSITIVE_RATE / 2 / test_count)
 
@@ -139,6 +142,7 @@ def _max_z_score(variations: Sequence[_VariationMoments]) -> float:
         return 0.0
     z_scores = []
     for variation in variations:
+        # The standard error of the difference between a part's mean and the mean of the whole.
         standard_error = math.sqrt(variance * (1 / variation.units - 1 / units))
         z_scores.append(abs(variation.mean - mean) / standard_error)
     return max(z_scores)

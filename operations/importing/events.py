@@ -74,6 +74,7 @@ class EventReader:
         unflagged = self._profiles.get((None, None), FlagProfile())
         repeated = self._spool.repeated_events()
         for (flag, experiment), partial_profile in self._profiles.items():
+            # An experiment whose flag is unknown lends its key to the flag.
             if flag_key := flag or flag_of.get(experiment or "", experiment):
                 profile = merged[flag_key]
                 profile.variations += partial_profile.variations
@@ -103,7 +104,8 @@ class EventReader:
                 if DELETED_MARKER in fields:  # the time of a deletion does not matter, and is often unknown
                     fields["timestamp"] = latest
                 latest = max(latest, fields["timestamp"])
-                if not fields["timestamp"].timestamp():  # unlike Kafka records, rows have no fallback time
+                # A row without a time got the record time 0 above. Remove it, so that the event is reported as invalid.
+                if fields["timestamp"].timestamp() == 0:
                     del fields["timestamp"]
                 value = msgspec.json.encode(fields)
                 yield self._accept(file, line, kind, msgspec.json.decode(value), value)
@@ -120,7 +122,9 @@ class EventReader:
 
         self._add_to_profile(event)
         flag = event.flag_key or self._flag_of.get(event.experiment_key or "")
+        # As in the join, events without an ID are duplicates if their bytes and times are equal.
         identity = event.event_id or f"{zlib.crc32(value)}@{event.timestamp}"
+        # The changes of a database row share an ID, but are not duplicates.
         if SEQUENCE_MARKER in fields:
             identity += f"@{fields[SEQUENCE_MARKER]}"
         return SpooledEvent(file, line, kind, flag, event.event, event.unit_id, event.timestamp, identity, value)
@@ -162,6 +166,7 @@ def _kind_of(*fields: str) -> Kind:
     names = _normalize_names(*fields)
     if "guardrail" in names:
         return "guardrail"
+    # An outcome may also name a model or an assignment unit, so one such field does not make an exposure.
     if "modelroute" in names and ("assignmentunit" in names or "promptversion" in names):
         return "exposure"
     return "exposure" if "assignmentunit" in names and names <= _EXPOSURE_FIELDS else "outcome"

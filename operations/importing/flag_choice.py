@@ -51,8 +51,9 @@ class FlagChooser:
         flags.
         """
         for record in reversed(self.same_content):
+            # With another --where, the same file holds another test.
             if record.flags and choices_of(record).where == choices.where:
-                return record.flags[-1]
+                return record.flags[-1]  # the flag of an import's tables is listed last
         name = Path(sheets[0].name).name.partition(".")[0]
         filters = [f"not {value}" if column.endswith("!") else value for column, value in choices.where]
         derived_key = snake_case(" ".join([name, *filters])) or "imported"
@@ -88,7 +89,8 @@ class FlagChooser:
             counts = table.layout.variation_counts(_SAMPLE_ROWS)
             matching_rows += sum(count for name, count in counts.items() if name in table.variations)
             all_rows += counts.total()
-        if 2 * matching_rows <= all_rows:
+        do_most_rows_match = 2 * matching_rows > all_rows
+        if not do_most_rows_match:
             return False
         if is_starter(contract):  # another test may well have the same columns and variations
             return not choices.where and any(self._repeats_rows(table) for table in tables)

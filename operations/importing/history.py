@@ -37,7 +37,7 @@ class ImportHistory:
         """Return the newest import of files with these names or this content."""
         for record in reversed(self.records):
             is_same = record.files.keys() == self.files.keys() or record in self.same_content
-            if is_same and flag_key in {None, *record.flags}:
+            if is_same and (flag_key is None or flag_key in record.flags):
                 return record
         return None
 
@@ -61,8 +61,10 @@ class ImportHistory:
             same_name = []
         first, last = record.span
         covered = [earlier for earlier in same_name if first <= earlier.span[0] and earlier.span[1] <= last]
+        # Rows have changed if they have other values now, or if a file of the same name no longer has them.
         has_changed_rows = overlap.restated or bool(same_name and overlap.omitted)
 
+        # A longer export without changed rows can simply be added if the lake cannot be rebuilt.
         if covered and (has_changed_rows or self.rebuild_obstacle(covered) is None):
             return covered
         if has_changed_rows:
@@ -95,7 +97,7 @@ def file_digests(files: Sequence[DataFile]) -> dict[str, str]:
     for file in files:
         digest = hashlib.sha256()
         with file.open() as stream:
-            while piece := stream.read(1 << 22):
+            while piece := stream.read(4 * 2**20):
                 digest.update(piece)
         digests[file.name if file.bucket else str(Path(file.name).absolute())] = digest.hexdigest()
     return digests

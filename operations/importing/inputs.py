@@ -88,6 +88,7 @@ def _load_mapping(path: str) -> SourceMapping:
     file, text = next(iter(read_flag_texts([Path(path)]).items()))
     if isinstance(text, ContractError):
         raise text
+    # The format requires a topic, so add a placeholder if the file names none.
     has_topic = any(line.startswith("topic:") for line in text.splitlines())
     source, errors = read_source_file(text if has_topic else f"{text}\ntopic: none", file)
     if source is None:

@@ -130,6 +130,8 @@ class ImportJob:
             plan = self._resolve_questions(inputs, flag_choice)
 
             flags = self._result.flags
+            # Earlier imports are outdated by other options, by --replace, or by corrected rows. Only the last case
+            # needs the events to be compared.
             outdated = self._history.with_other_options(flags, self._request.choices)
             if self._request.replaces:
                 outdated = self._history.of_flags(flags)
@@ -149,6 +151,7 @@ class ImportJob:
     def _inherit_options(self) -> None:
         """If the user gave no options, use the options of the last import of these files."""
         requested = self._request.choices
+        # --single-look does not change how the data is read, so it is added to the inherited options.
         has_options = replace(requested, single_look=False) != ImportChoices()
         record = self._history.latest_of_same_files(self._request.flag_key)
         if record is None or has_options or self._request.replaces or self._is_rebuild:
@@ -163,6 +166,7 @@ class ImportJob:
     def _resolve_questions(self, inputs: ImportInputs, flag_choice: FlagChooser) -> ImportPlan:
         """Ask questions until the user stops answering. Raises an error if an open question blocks the import."""
         plan = self._plan(inputs, flag_choice)
+        # Each answer may change the remaining questions, so ask only the first, and plan again.
         while plan.questions and plan.questions[0].answers and (answer := self._dialogue.ask(plan.questions[0])):
             self._request = replace(self._request, choices=self._request.choices.with_answer(answer))
             plan = self._plan(inputs, flag_choice)
@@ -227,11 +231,17 @@ class ImportJob:
         contract = self._book.flags.get(flag_key)
         if contract is None:
             return True
-        if not self._request.local or not is_unedited(contract):
+        if not is_unedited(contract):  # the user wrote or edited it
+            return False
+        goes_to_kafka = not self._request.local
+        if goes_to_kafka:  # workers may already use the file, so it changes only to settle its open questions
             return has_guesses(contract)
+
+        # The file was generated from the flag's first import. Other data is added under that file, and leaves it alone.
         earlier = self._history.of_flags([flag_key])
         if earlier and not self._request.replaces:
-            return earlier[0] in self._history.same_content
+            first_import = earlier[0]
+            return first_import in self._history.same_content
         has_options = self._request.choices != ImportChoices()
         return self._is_rebuild or self._request.replaces or has_guesses(contract) or has_options
 
@@ -250,12 +260,13 @@ class ImportJob:
             with replacing.rebuilding(self._settings.lake) as lake:
                 settings = self._settings.model_copy(update={"lake": lake})
                 for record in self._history.records:
-                    if record is outdated[0]:
+                    if record is outdated[0]:  # this import takes its place in the order of imports
                         without_questions = replace(self._dialogue, ask=ImportDialogue().ask)
                         result = ImportJob(settings, request, without_questions, is_rebuild=True).run()
                     elif record not in outdated:
                         ImportJob(settings, _request_of(record), ImportDialogue(), is_rebuild=True).run()
         except BaseException:
+            # The old lake stays, so restore the generated flag files that the rebuild has rewritten.
             for contract in starters:
                 Path(contract.file).write_text(contract.text, encoding="utf-8")
             raise
@@ -341,6 +352,7 @@ class ImportJob:
                 self._dialogue.note(save_starter(starter))
             contracts[flag_key] = starter.contract
 
+        # --control and --metric only shape a generated file. Tell the user if they had no effect.
         has_starter_options = self._request.choices.control or self._request.choices.metrics
         if has_starter_options and plan.tables and not plan.starters:
             file = plan.tables[0].contract.file

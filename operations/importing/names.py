@@ -100,6 +100,7 @@ def metric_defaults(title: str) -> MetricDefaults:
     """
     for words, defaults in _DEFAULTS_BY_NAME.items():
         if match := re.fullmatch(f"{_PREFIXES}(?:{words}){_PER}{_SUFFIXES}", leaf_name(title)):
+            # A name such as `cost_per_call` may already be an average, so it implies no aggregate.
             return MetricDefaults(defaults.goal) if match["per"] else defaults
     return MetricDefaults()
 
@@ -114,7 +115,8 @@ def control_of(variations: Collection[str]) -> str | None:
         return names["control"]
     controls = [*filter(_CONTROL.fullmatch, names)]
     controls += [off for switch in _SWITCHES for off, on in switch.items() if names.keys() == {off, on}]
-    if names.keys() >= {"a", "b"} and names.keys() <= {*"abcdef"}:
+    are_named_by_letters = {"a", "b"} <= names.keys() <= set("abcdef")
+    if are_named_by_letters:
         controls.append("a")
     return names[controls[0]] if len(controls) == 1 else None
 

@@ -69,7 +69,7 @@ def plan_for_flag(sheets: Sequence[DataSheet], contract: Contract, choices: Impo
         if table.has_exposures:
             shape = TableShape(table.layout, table.variation, choices)
             questions += shape.questions()
-            questions += _unused_column_questions(table, shape, None)
+            questions += _unused_column_questions(table, shape, metrics=None)
     return ImportPlan(tables, [], _prioritize(questions))
 
 
@@ -81,10 +81,9 @@ def plan_new_flag(sheets: Sequence[DataSheet], flag_key: str, file: Path, choice
     layouts = [find_layout(sheet, choices, fields=(), variations=()) for sheet in sheets]
     profile = FlagProfile(count_variations(layouts))
     if not profile.variations:
-        titles = ", ".join(
-            cite(reading.column.title) for role, reading in layouts[0].roles.items() if role in _KEY_ROLES
-        )
+        titles = ", ".join(cite(parsed.column.title) for role, parsed in layouts[0].roles.items() if role in _KEY_ROLES)
         raise UnreadableTable(f"no row of {sheets[0].name} has values in all of {titles}; name other columns")
+    # Without a variation column, each file is one variation, so a single file has nothing to compare.
     if len(profile.variations) == 1 and "variation" not in layouts[0].roles:
         raise no_variation_error(layouts[0])
 
@@ -112,7 +111,10 @@ def plan_new_flag(sheets: Sequence[DataSheet], flag_key: str, file: Path, choice
 def _prioritize(questions: Sequence[ImportQuestion]) -> list[ImportQuestion]:
     """Return the distinct questions, the most severe first. If a question blocks the import, return it alone."""
     unfit = [question for question in questions if question.severity == "unfit"]
-    distinct = {question.text: question for question in unfit[:1] or questions}
+    if unfit:
+        return unfit[:1]
+
+    distinct = {question.text: question for question in questions}
     return sorted(distinct.values(), key=lambda question: question.severity == "unused")
 
 
@@ -123,7 +125,7 @@ def _add_to_profile(profile: FlagProfile, shape: TableShape) -> None:
     has_repeated_units = "unit" in layout.roles and bool(rows.select("1", "GROUP BY unit HAVING count(*) > 1 LIMIT 1"))
     differences = ColumnDifferences(rows)
     for name, number in layout.numbers.items():
-        value = number.reading.value
+        value = number.parsed.value
         difference = partial(differences.in_number, value) if shape.variation_count > 1 else None
         field_profile = profile.fields.setdefault(
             (IMPORTED_OUTCOME, name), FieldProfile(goal=number.goal, difference=difference)
@@ -149,10 +151,11 @@ def _unused_column_questions(
     """
     if shape.variation_count <= 1:
         return
-    numbers = {number.reading.column: number.reading.value for number in table.layout.numbers.values()}
+    numbers = {number.parsed.column: number.parsed.value for number in table.layout.numbers.values()}
     differences = ColumnDifferences(shape.rows)
     questions = {}
     for column in table.unused_columns:
+        # A second name for the variation differs between the variations by definition.
         if _NAMES_A_VARIATION.fullmatch(names.leaf_name(column.title)) and shape.is_variation_alias(column):
             continue
         difference = differences.in_number(numbers[column]) if column in numbers else differences.in_text(column)
@@ -188,4 +191,4 @@ def _possible_metrics(layout: TableLayout, column: SheetColumn, *, is_number: bo
     values = frequent_values(layout.sheet, column, _MAX_CATEGORIES + 1)
     if not 1 < len(values) <= _MAX_CATEGORIES:
         return []
-    return [MetricChoice(column.title, goal, None, values[0]) for goal in reversed(goals)]
+    return [MetricChoice(column.title, goal, value=values[0]) for goal in reversed(goals)]

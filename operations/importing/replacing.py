@@ -45,6 +45,7 @@ def finish_replacement(lake: str) -> None:
             for name in _IMPORT_DIRECTORIES:
                 if Path(lake, name).exists():
                     shutil.rmtree(Path(lake, name))
+                # Link the files instead of moving them, so that an interrupted run can start again.
                 if (built / name).exists():
                     shutil.copytree(
                         built / name, Path(lake, name), copy_function=lambda old, new: Path(new).hardlink_to(old)

@@ -41,13 +41,13 @@ class TableShape:
         ):
             for question in check():
                 yield question._replace(severity="unfit")
-                return
+                return  # this question blocks the import, so no further question is needed
         yield from self._check_clusters()
 
     @cached_property
     def rows(self) -> DataSheet:
         """The rows with the added columns `unit` and `variation`."""
-        unit = self.layout.value("unit", "file || line")
+        unit = self.layout.value("unit", otherwise="file || line")  # without a unit column, each row is a unit
         rows = f"SELECT *, {unit} AS unit, {self.variation} AS variation FROM {self.layout.sheet.rows}"
         return replace(self.layout.sheet, rows=f"({rows} WHERE unit IS NOT NULL AND variation IS NOT NULL)")
 
@@ -59,13 +59,13 @@ class TableShape:
     @cached_property
     def _label_columns(self) -> list[SheetColumn]:
         """The columns that may hold IDs or categories: texts, and whole numbers of unknown meaning."""
-        numbers = {number.reading.column: number for number in self.layout.numbers.values()}
+        numbers = {number.parsed.column: number for number in self.layout.numbers.values()}
         metrics = {self.layout.sheet.column(metric.column) for metric in self.choices.metrics}
 
         def may_be_label(column: SheetColumn) -> bool:
             if column not in numbers:
                 return True
-            return not names.looks_like_metric(column.title) and self._is_whole(numbers[column].reading.value)
+            return not names.looks_like_metric(column.title) and self._is_whole(numbers[column].parsed.value)
 
         return [column for column in self.layout.other_columns if column not in metrics and may_be_label(column)]
 
@@ -126,6 +126,7 @@ class TableShape:
             if names.COUNT_OF_UNITS.fullmatch(leaf_name(title)):
                 yield ImportQuestion(f"There is a column {cite(title)}, {advice}", answers)
         time = self.layout.roles.get("time")
+        # Totals per minute, hour or day have times in whole minutes.
         if time and self._is_whole(f"epoch({time.value}) / 60") and self._is_balanced(time.value):
             yield ImportQuestion(
                 f"Each {cite(time.column.title)} has the same few rows for every variation, {advice}", answers
@@ -144,6 +145,8 @@ class TableShape:
 
     def _is_balanced(self, value: str) -> bool:
         """Return whether nearly every value occurs equally often in each variation. Randomization rarely gives that."""
+        # `n` counts the rows of one value in one variation. A value is "even" if all variations have the same small
+        # `n`.
         cells = (
             f"SELECT {value} AS value, count(*) AS n FROM {{rows}} WHERE value IS NOT NULL GROUP BY value, variation"
         )
@@ -186,6 +189,7 @@ class TableShape:
         [(match_probability,)] = self._aggregate(
             "SELECT count(*) / sum(count(*)) OVER () AS share FROM {rows} GROUP BY variation", "sum(share * share)"
         )
+        # The first condition rules out a split in which one variation has nearly all rows.
         return bool(match_probability < _NEARLY_ALL**2 and match_probability**pure_values < FALSE_POSITIVE_RATE)
 
     def _aggregate(self, query: str, columns: str) -> list[tuple[Any, ...]]:

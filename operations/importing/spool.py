@@ -62,9 +62,10 @@ class SkippedRow(NamedTuple):
     def placeholder(self, flag_key: str) -> SpooledEvent:
         """Return an invalid record for this row. Workers refuse it, so the readout counts the row as missing data."""
         file, line, _ = self.row
+        # A row without a unit gets an ID from its file and line, which is the same in every import.
         unit_id = self.unit_id or f"skipped-row-{zlib.crc32(Path(file).name.encode(errors='replace')):08x}-{line}"
         time = self.time if self.time and MIN_TIME <= self.time <= MAX_TIME else None
-        timestamp = time and format_time(time, "microseconds")
+        timestamp = format_time(time, "microseconds") if time else None
         fields = {"flagKey": flag_key, "variation": self.variation, "unitId": unit_id, "timestamp": timestamp}
         return SpooledEvent(file, line, self.kind, flag_key, None, unit_id, time, None, msgspec.json.encode(fields))
 
@@ -126,6 +127,8 @@ class EventSpool:
 
         Most rows of such files match by unit and time, but some of the matching rows have different values.
         """
+        # A moment is an event name, unit and time that several files have. If it has more distinct identities than rows
+        # per file, the files disagree about it.
         query = """
             WITH moments AS (
                 SELECT min(file) AS first, max(file) AS last, count(DISTINCT identity) AS identities,
@@ -149,6 +152,8 @@ class EventSpool:
         """
         sql = self._connection.sql
         first, last = self.span()
+        # `known` gets the lake's events. `omitted` gets those that the spool lacks, although it has events of that
+        # name.
         self._connection.register("lake_events", lake_events)
         sql(f"""
             CREATE TABLE known AS SELECT {_KEY} AS key, kind, flag_key, event, unit_id, time

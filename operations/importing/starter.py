@@ -85,11 +85,12 @@ class _Metric:
         implied = metric_defaults(self.name).aggregate
         if self.choice.aggregate:
             return self.choice.aggregate
+        # A unit whose yes/no values never differ has the same result under `any` as under `all` or `mean`.
         if profile.is_binary and implied != "sum" and (implied == "any" or not profile.varies):
             return "any"
-        if implied == "any":
+        if implied == "any":  # the name suggests yes or no, but the values are other numbers
             implied = None
-        if not profile.repeats:
+        if not profile.repeats:  # each unit has one value, so the aggregate does not matter
             return implied or "mean"
         # If all rows of a unit have the same value, that may already be the unit's total, so do not assume a sum.
         return None if implied == "sum" and not profile.varies else implied
@@ -110,6 +111,7 @@ class _Metric:
         An unknown aggregate is `mean`, and an unknown goal `increase`.
         """
         aggregate = self.aggregate or "mean"
+        # The sum or mean of several yes/no values is no longer yes or no.
         kind = "proportion" if self.profile.is_binary and aggregate not in {"sum", "mean"} else "mean"
         shape = {"kind": kind, "aggregate": aggregate, "window": window, "goal": self.goal or "increase"}
         return {"event": self.event, "field": self.name, **shape}
@@ -228,6 +230,7 @@ def _choose_metrics(profile: FlagProfile, choices: ImportChoices) -> list[_Metri
         raise SettingsError("the data has no numbers to compare; name a column with --metric COLUMN=VALUE:GOAL")
 
     ranks: dict[Goal | None, int] = {"increase": 0, None: 1, "decrease": 2}
+    # Within a rank, yes/no fields come first.
     metrics.sort(key=lambda metric: (ranks[metric.goal], not metric.profile.is_binary))
     if metrics[0].goal is None:  # move the columns without a goal and a difference to the end
         metrics.sort(key=lambda metric: metric.goal is None and not metric.may_differ)
@@ -260,7 +263,8 @@ def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice
 
     A column's goal is not asked for if the column shows no difference and the primary metric measures success.
     """
-    has_success = metrics[0].goal == "increase" or metrics[0].choice.goal is not None
+    primary = metrics[0]
+    has_success = primary.goal == "increase" or primary.choice.goal is not None  # or the user has chosen its goal
     for metric in metrics:
         if metric.goal is None and has_success and not metric.may_differ:
             continue
@@ -298,14 +302,16 @@ def _aggregate_question(metric: _Metric, options: Sequence[MetricChoice]) -> Imp
 
 def _experiment_fields(metrics: Sequence[_Metric], span: int, *, is_settled: bool) -> dict[str, Any]:
     """Return the metrics and rules of the experiment. A metric with an unknown goal does not become a guardrail."""
+    # Use the shortest window that covers `span`, the longest time between a unit's events.
     window = next((window for window in _WINDOWS if parse_duration(window) > span), _WINDOWS[-1])
     definitions: dict[str, object] = {}
     guardrails = []
     for metric in metrics:
         name = snake_case(metric.name)
-        if name in definitions:
+        if name in definitions:  # two events have a field of this name
             name = f"{snake_case(metric.event)}_{name}"
-        if metric.goal and definitions:  # the first metric is the primary metric
+        is_primary = not definitions  # the first metric
+        if metric.goal and not is_primary:
             guardrails.append(name)
         definitions[name] = metric.definition(window)
 

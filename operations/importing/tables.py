@@ -83,14 +83,14 @@ class TableImport:
     @property
     def unused_columns(self) -> list[SheetColumn]:
         """The columns that are neither read by a metric nor an attribute."""
-        used = {self.layout.numbers[name].reading.column for name in self.metric_columns}
+        used = {self.layout.numbers[name].parsed.column for name in self.metric_columns}
         used.update(self.attribute_columns.values())
         return [column for column in self.layout.other_columns if column not in used]
 
     def describe(self) -> Iterator[str]:
         """Yield lines that tell the user how the table is read."""
         roles = self.layout.roles
-        options = ", ".join(f"{role} = {reading.column.title}" for role, reading in roles.items())
+        options = ", ".join(f"{role} = {parsed.column.title}" for role, parsed in roles.items())
         yield f"Reading {self.layout.sheet.name} for the flag {self.contract.flag_key}: {options or 'no known columns'}"
         if "unit" not in roles:
             yield "  no unit column (--unit): each row is a unit of its own"
@@ -109,14 +109,16 @@ class TableImport:
 
     def spool(self, spool: EventSpool, skip: Skip, lose_cell: BadRowHandler) -> None:
         """Add the events. A row is skipped if its unit, variation or time is bad; a bad number only loses its value."""
+        # Rows without a variation are outcomes, which need a unit and a time to find their exposures.
         if not self.has_exposures and not {"unit", "time"} <= self.layout.roles.keys():
             raise no_variation_error(self.layout)
 
-        is_good = " AND ".join(["true", *self._skip_rows(skip)])
+        good_row_conditions = [*self._skip_rows(skip)]
+        is_good = " AND ".join(["true", *good_row_conditions])
         self._report_bad_cells(is_good, lose_cell)
         self._parse_rows(is_good)
         if self.has_exposures:
-            spool.add_query(self._events_query(self._exposure_entry(), "true"))
+            spool.add_query(self._events_query(self._exposure_entry(), condition="true"))
         for event, fields in self._outcome_fields().items():
             entry = self._entry("outcome", event, fields | self._condition_fields(event))
             spool.add_query(self._events_query(entry, self._has_outcome_sql(event, fields)))
@@ -145,13 +147,14 @@ class TableImport:
         )
         kind: Kind = "exposure" if self.has_exposures else "outcome"
         for role in ("unit", "time", "variation"):
-            reading = layout.roles.get(role)
+            parsed = layout.roles.get(role)
             if role == "variation" and self.has_exposures:
                 cell = layout.variation
                 is_bad = f"{self.variation} IS NULL"
-            elif reading is not None:
-                cell = reading.column.cell
-                is_bad = f"{reading.value if reading.misfits else cell} IS NULL"
+            elif parsed is not None:
+                cell = parsed.column.cell
+                # If all cells fit the column's type, only empty cells are bad, and nothing needs parsing.
+                is_bad = f"{parsed.value if parsed.misfits else cell} IS NULL"
             else:
                 continue
             for batch in layout.sheet.batches(f"file, line, {cell}::VARCHAR, {identity_sql}", f"WHERE {is_bad}"):
@@ -162,24 +165,25 @@ class TableImport:
 
     def _explain_bad_value(self, role: ColumnRole, text: Any) -> str:  # noqa: ANN401 - a cell, which may be None
         """Say why a row's unit, time or variation is unusable: it is empty, unknown, or cannot be parsed."""
-        reading = self.layout.roles.get(role)
-        if reading is not None and text is None:
-            return f"the column {cite(reading.column.title)} is empty"
-        if reading is None or role == "variation":
+        parsed = self.layout.roles.get(role)
+        if parsed is not None and text is None:
+            return f"the column {cite(parsed.column.title)} is empty"
+        # Only the variation can be bad without having a column: `text` is then the file's name.
+        if parsed is None or role == "variation":
             return f"the flag {self.contract.flag_key} has no variation {cite(text)}"
-        return reading.explain_misfit(text)
+        return parsed.explain_misfit(text)
 
     def _report_bad_cells(self, is_good: str, lose_cell: BadRowHandler) -> None:
         """Pass each unparsable value of a metric's column to `lose_cell`. `is_good` selects the imported rows."""
         for name in sorted(self.metric_columns):
-            reading = self.layout.numbers[name].reading
-            if not reading.misfits:
+            parsed = self.layout.numbers[name].parsed
+            if not parsed.misfits:
                 continue
-            cell = reading.column.cell
-            is_lost = f"WHERE {is_good} AND {cell} IS NOT NULL AND {reading.value} IS NULL"
+            cell = parsed.column.cell
+            is_lost = f"WHERE {is_good} AND {cell} IS NOT NULL AND {parsed.value} IS NULL"
             for batch in self.layout.sheet.batches(f"file, line, {cell}::VARCHAR", is_lost):
                 for file, line, text in zip(*batch.to_pydict().values(), strict=True):
-                    lose_cell(BadRow(file, line, reading.explain_misfit(text)))
+                    lose_cell(BadRow(file, line, parsed.explain_misfit(text)))
 
     def _parse_rows(self, is_good: str) -> None:
         """Create the table `parsed`, with the typed values and an ID for each row that meets `is_good`.
@@ -191,16 +195,17 @@ class TableImport:
         failed = f"coalesce(NOT regexp_full_match(lower({layout.value('failed')}), '{NO_FAILURE}'), false)"
         columns = [
             f"{layout.value('unit')}::VARCHAR AS unit",
-            f"{layout.variation if self.has_exposures else 'NULL::VARCHAR'} AS named",
+            f"{layout.variation if self.has_exposures else 'NULL::VARCHAR'} AS named",  # as the table spells it
             f"{self.variation} AS variation",
             f"epoch_us({self._time_sql()}) AS time",
-            f"nullif({layout.value('model')}::VARCHAR, {self.variation}) AS model",
+            f"nullif({layout.value('model')}::VARCHAR, {self.variation}) AS model",  # unless it is the variation
             f"{failed} AS failed",
             *(f"{column.text} AS a{index}" for index, column in enumerate(self.attribute_columns.values())),
         ]
         content = ["unit", "named", "time"]
         for name, cell in self._number_columns.items():
-            columns.append(f"nullif(nullif({layout.numbers[name].reading.value}, 'inf'), '-inf') AS {cell}")
+            # An infinite number counts as missing.
+            columns.append(f"nullif(nullif({layout.numbers[name].parsed.value}, 'inf'), '-inf') AS {cell}")
             content.append(f"{literal(snake_case(name))} || '=' || {cell}")
         if "unit" not in layout.roles and not self._has_times_of_day():  # equal rows of two files are different units
             cells = ", ".join(column.cell for column in layout.sheet.columns)
@@ -292,6 +297,7 @@ class TableImport:
         """Return the query that maps rows to the events that `entry` describes, with the columns of `SpooledEvent`."""
         event = str(entry.set["event"])
         flag_key = literal(self.contract.flag_key) if self.has_exposures else "NULL"
+        # One row may give several outcomes. Those that the flag file names get a hash of their name in their ID.
         identity = (
             "row_id" if event in {_EXPOSURE, IMPORTED_OUTCOME} else f"row_id || '-' || left(md5({literal(event)}), 8)"
         )

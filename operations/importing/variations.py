@@ -31,6 +31,7 @@ def count_variations(layouts: Iterable[TableLayout]) -> Counter[str]:
         merged[usual_spelling] += count
     min_rows = min(_STRAY_SHARE * merged.total(), _STRAY_ROWS)
     frequent = Counter({name: count for name, count in merged.items() if count >= min_rows})
+    # A test needs two variations, so keep the rare names if only one name is frequent.
     return frequent if len(frequent) > 1 else merged
 
 
@@ -43,7 +44,7 @@ def match_variations(layout: TableLayout, contract: Contract) -> dict[str, str]:
         by_model = [key for key, route in routes.items() if route.model_pattern and route.accepts_model(name)]
         by_name = [name] if name in routes else []
         matches = by_name or variations_serving(contract, name) or by_spelling or by_model
-        if len(matches) == 1:
+        if len(matches) == 1:  # an ambiguous name stays unmatched
             variations[name] = matches[0]
     return variations
 

@@ -50,6 +50,7 @@ class RetryCorrections:
         """Load the events that were published since a time, in µs, into the temporary database."""
         topics = topic_offsets(settings)
         starts = offsets_since(settings, [*topics], since)
+        # A start at the oldest record of a partition that has lost records may have missed events.
         if any(0 < start <= topics[name].first[number] for (name, number), start in starts.items()):
             log.warning(
                 "some events of that period may have expired in the input topics; expired events cannot be corrected"
@@ -65,6 +66,7 @@ class RetryCorrections:
         matched_rows: set[int] = set()
         for event in events:
             for row_id, event_id, value, is_retried in self._published_versions(event):
+                # Each published event is matched to at most one event of the record.
                 if row_id not in matched_rows:
                     matched_rows.add(row_id)
                     event.fields["eventId"] = event_id
@@ -82,9 +84,10 @@ class RetryCorrections:
         query = "SELECT value FROM published JOIN retried USING (source) WHERE NOT is_retried"
         for (value,) in self._database.execute(query):
             event = MappedEvent("outcome", msgspec.json.decode(value))
-            if event.flag:
+            if event.flag:  # only outcomes without a flag can be deleted
                 self.uncorrected += 1
             elif DELETED_MARKER not in event.fields:
+                # A change of a database row keeps its version, so that later changes of that row still win.
                 version = event.fields[VERSION_MARKER] if SEQUENCE_MARKER in event.fields else self._now
                 yield MappedEvent("outcome", event.fields | {VERSION_MARKER: version, DELETED_MARKER: True})
 
@@ -123,12 +126,14 @@ class RetryCorrections:
         Only outcomes have versions. A change that cannot take effect is counted in `uncorrected`.
         """
         fields = msgspec.to_builtins(event.fields)
-        if SEQUENCE_MARKER in fields or fields == earlier:
+        is_row_change = SEQUENCE_MARKER in fields  # it already has a version, from its source record
+        if is_row_change or fields == earlier:
             return
         if event.kind == "outcome":
             event.fields[VERSION_MARKER] = self._now
         # Events with a flag are deduplicated only within one metric window.
-        if event.kind != "outcome" or (event.flag and fields["timestamp"] != earlier.get("timestamp")):
+        may_change_window = event.flag and fields["timestamp"] != earlier.get("timestamp")
+        if event.kind != "outcome" or may_change_window:
             self.uncorrected += 1
 
 

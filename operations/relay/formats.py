@@ -74,6 +74,7 @@ class SourceDecoders:
                 if format_name != "json":
                     return self._registry.decode(format_name, message, "key")
         if payload is not None:
+            # Without its schema, a key that has a schema ID is readable only if it is a JSON object.
             return printable(payload) if payload.startswith(b"{") else None
         text = printable(key)
         if text and text.startswith('"'):
@@ -133,8 +134,8 @@ def _decode_leniently(value: bytes) -> object:
 
 def _objects(content: Any) -> list[Fields]:  # noqa: ANN401 - whatever a record holds
     """Return decoded content as a list of objects. Raises UnreadableRecord if it has anything else."""
-    # An outbox table stores its payload as JSON text.
-    objects: list[Any] = [None] if content is None else elements_of(content)
+    # `elements_of` also parses JSON text, which is how an outbox table stores its payload.
+    objects: list[Any] = [None] if content is None else elements_of(content)  # `[None]` fails the check below
     if not all(hasattr(element, "keys") for element in objects):
         raise UnreadableRecord("the value is neither an object nor an array of objects")
     return objects

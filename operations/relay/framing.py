@@ -31,6 +31,7 @@ def split_frame(message: Message, part: RecordPart) -> tuple[bytes, bytes]:
     """Return the magic byte with the schema's ID, and the rest. Raises UnreadableRecord."""
     content = with_schema_id(message, part)
     payload = strip_registry_framing(content)
+    # Apicurio's ID has eight bytes. Its first four are zeros, which would pass for Confluent's ID 0.
     if payload is None or len(content) - len(payload) not in _FRAME_LENGTHS or content.startswith(_EIGHT_BYTE_ID):
         refuse_other_framings(message)
         raise UnreadableRecord(f"the {part} has no schema ID; if it is JSON, set format: json")

@@ -60,7 +60,8 @@ class RelayMetrics:
 
         partitions = [*self._relay.partitions.items()]
         for (topic, number), partition in partitions:
-            lag = 0 if partition.is_at_end else self._clock.now() - (partition.through or self._started_at)
+            relayed_through = partition.relayed_through or self._started_at  # 0 means that it is not known yet
+            lag = 0 if partition.is_at_end else self._clock.now() - relayed_through
             yield "evidence_relay_lag_seconds", [topic, str(number)], max(lag, 0) / 1_000_000
         yield "evidence_relay_paused_partitions", [], sum(bool(partition.pause_reason) for _, partition in partitions)
 

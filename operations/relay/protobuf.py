@@ -85,7 +85,8 @@ def protobuf_reader(schema: str, imports: Mapping[str, str]) -> Callable[[bytes]
         for _ in range(count):
             index, start = _varint(payload, start)
             indexes.append(index)
-        return MessageFields(message_class(tuple(indexes) or (0,)).FromString(payload[start:]))
+        message_type = message_class(tuple(indexes) or (0,))  # no indexes stand for the file's first message
+        return MessageFields(message_type.FromString(payload[start:]))
 
     return read
 
@@ -110,6 +111,7 @@ def _repair(message: Any) -> None:  # noqa: ANN401 - a generated class
         if field.proto3_optional and not field.HasField("oneof_index"):
             field.oneof_index = len(message.oneof_decl)
             message.oneof_decl.add(name=f"_{field.name}")
+        # Protobuf represents `map<K, V>` as a repeated nested message with the fields `key` and `value`.
         if types := re.fullmatch(r"map<\s*(\w+)\s*,\s*([\w.]+)\s*>", field.type_name):
             entry = message.nested_type.add(name=f"{field.name.title().replace('_', '')}Entry")
             entry.options.map_entry = True
@@ -130,7 +132,7 @@ def _add_file(pool: Any, name: str, files: Mapping[str, Any], added: set[str]) -
         return
     added.add(name)
     file = files.get(name)
-    if file is None:
+    if file is None:  # a standard file, such as google/protobuf/timestamp.proto
         file = FileDescriptorProto.FromString(descriptor_pool.Default().FindFileByName(name).serialized_pb)
     for imported in file.dependency:
         _add_file(pool, imported, files, added)
@@ -141,6 +143,7 @@ def _varint(data: bytes, start: int) -> tuple[int, int]:
     """Read a zigzag varint that is not negative at `start`. Return its value, and the position after it."""
     number = 0
     for length, byte in enumerate(data[start : start + 5]):
+        # Each byte has 7 bits of the number, the lowest first. Zigzag encoding doubles a number that is not negative.
         number |= (byte & 0x7F) << 7 * length
         if byte < 0x80:  # noqa: PLR2004 - the last byte
             return number >> 1, start + length + 1

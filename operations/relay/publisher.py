@@ -97,6 +97,7 @@ class RelayPublisher:
             problem = mapped.problem
             lost = mapped.lost
             for event in mapped.events:
+                # An outcome with an unreadable value is still published, but its record also gets a dead letter.
                 if event.kind == "outcome" and (fault := mark_unreadable(event)):
                     problem = problem or fault
                     lost += (event.as_lost()._replace(is_published=True),)
@@ -151,6 +152,7 @@ class RelayPublisher:
     def refuse(self, letter: RelayLetter) -> None:
         """Queue a dead letter, and log the first dead letter for each reason."""
         reasons = self.tally(letter.topic).dead_letters
+        # Reasons may quote records, so limit how many distinct reasons are counted.
         reason = letter.reason if letter.reason in reasons or len(reasons) < _MAX_REASONS else "other reasons"
         if reason not in reasons:
             log.warning(

@@ -134,6 +134,7 @@ class SchemaRegistry:
                 return request(_wire_form(format_name))
             except SchemaRegistryError as error:
                 is_internal = error.http_status_code == HTTPStatus.INTERNAL_SERVER_ERROR
+                # Fetch the schema as text, to see whether its references explain the error.
                 if format_name == "protobuf" and is_internal and request(None).references:
                     problem = f"the registry cannot compile the Protobuf {description}, which has references"
                     raise UnreadableRecord(f"{problem}; with Karapace, put all messages into one file") from None

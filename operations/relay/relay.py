@@ -50,9 +50,9 @@ class SourcePartition:
     """A partition that this relay owns."""
 
     next_offset: int
-    through: int
+    relayed_through: int
     """The event time up to which the partition has been relayed; 0 if that is not known yet."""
-    end: int
+    stop_offset: int
     """The offset at which to stop."""
     tally: TopicTally
     is_at_end: bool = False
@@ -67,7 +67,9 @@ class SourcePartition:
 
         The record's Kafka timestamp is used if it is earlier, since the event time may come from a clock that is ahead.
         """
-        self.through = max(self.through, min(to_microseconds(event_time), message.timestamp()[1] * 1000))
+        self.relayed_through = max(
+            self.relayed_through, min(to_microseconds(event_time), message.timestamp()[1] * 1000)
+        )
 
 
 class Relay:
@@ -144,8 +146,8 @@ class Relay:
             source = self.sources.get(topic)
             if partition is None or source is None or partition.pause_reason:
                 continue
-            if (offset := message.offset()) >= partition.end:
-                partition.next_offset = max(partition.next_offset, partition.end)
+            if (offset := message.offset()) >= partition.stop_offset:
+                partition.next_offset = max(partition.next_offset, partition.stop_offset)
                 continue
 
             partition.is_at_end = False
@@ -157,6 +159,7 @@ class Relay:
             records.append((message, mapped, partition.tally))
             partition.next_offset = offset + 1
             events = mapped.events
+            # The time of a deletion is often unknown, so it does not advance the partition.
             if events and DELETED_MARKER not in events[-1].fields:
                 newest[partition_key] = (events[-1].fields["timestamp"], message)
 
@@ -169,8 +172,8 @@ class Relay:
         error = message.error()
         if error.code() == END_OF_PARTITION:
             if partition is not None and not partition.pause_reason:  # the last offset may be a transaction marker
-                partition.next_offset = min(message.offset(), partition.end)
-                partition.is_at_end = message.offset() <= partition.end
+                partition.next_offset = min(message.offset(), partition.stop_offset)
+                partition.is_at_end = message.offset() <= partition.stop_offset
         elif error.code() == _OUT_OF_RANGE and partition is not None:
             self._skip_expired((message.topic(), message.partition()), partition)
         elif error.fatal() or (self._stop_at_end and "AUTHORIZATION" in error.name()):
@@ -220,7 +223,7 @@ class Relay:
         With `stop_at_end`, raises RegistryUnavailable once an outage has lasted for `REGISTRY_TIMEOUT_S`.
         """
         paused = [partition_key for partition_key, partition in self.partitions.items() if partition.pause_reason]
-        outage_s = time.monotonic() - (self._outage_since_s or time.monotonic())
+        outage_s = 0.0 if self._outage_since_s is None else time.monotonic() - self._outage_since_s
         if paused and self._stop_at_end and outage_s > REGISTRY_TIMEOUT_S:
             raise RegistryUnavailable(self.partitions[paused[0]].pause_reason)
 
@@ -228,6 +231,7 @@ class Relay:
             self.partitions[partition_key].pause_reason = ""
             self._consumer.resume([TopicPartition(*partition_key)])
 
+        # The outage ends only when each record for which the registry failed has been relayed.
         is_waiting = any(partition.next_offset <= partition.failed_offset for partition in self.partitions.values())
         if not is_waiting and self._outage_since_s is not None:
             self._outage_since_s = None
@@ -245,10 +249,10 @@ class Relay:
         for partition_key, partition in self.partitions.items():
             topic, number = partition_key
             if partition.is_at_end and not self._is_held(partition_key, partition):
-                partition.through = now
-            elif partition.next_offset >= partition.end and not self._offsets_at_start[topic].held(number):
-                partition.through = max(partition.through, self._started_at)
-            mark = msgspec.json.encode(RelayMark(partition.through, partition.pause_reason[:500])).decode()
+                partition.relayed_through = now
+            elif partition.next_offset >= partition.stop_offset and not self._offsets_at_start[topic].held(number):
+                partition.relayed_through = max(partition.relayed_through, self._started_at)
+            mark = msgspec.json.encode(RelayMark(partition.relayed_through, partition.pause_reason[:500])).decode()
             offsets.append(TopicPartition(*partition_key, partition.next_offset, mark))
         self._send_offsets(offsets)
 
@@ -277,9 +281,10 @@ class Relay:
         for assignment in assigned:
             topic = assignment.topic
             number = assignment.partition
-            commit = commits.get((topic, number), assignment)
+            commit = commits.get((topic, number), assignment)  # without a commit, its offset is negative
             first = topics[topic].first.get(number, 0) if topic in topics else 0
-            if 0 <= commit.offset < first:
+            have_unread_records_expired = 0 <= commit.offset < first
+            if have_unread_records_expired:
                 self._report_expired((topic, number), range(commit.offset, first))
             end = self._offsets_at_start[topic].end.get(number, 0) if self._stop_at_end else sys.maxsize
             through = read_mark(commit.metadata).through
@@ -353,7 +358,9 @@ class Relay:
     def _report(self, progress: Callable[[int, int], None]) -> None:
         """With `stop_at_end`, report the progress. Otherwise warn once about each field that records lack."""
         if self._stop_at_end:
-            remaining = sum(max(partition.end - partition.next_offset, 0) for partition in self.partitions.values())
+            remaining = sum(
+                max(partition.stop_offset - partition.next_offset, 0) for partition in self.partitions.values()
+            )
             done = sum(tally.records for tally in self.publisher.tallies.values())
             progress(done, done + remaining)
             return
@@ -365,7 +372,7 @@ class Relay:
         """Return whether `stop_at_end` is set, and all assigned partitions have reached their end offsets."""
         if not self._stop_at_end or not self._is_assigned:
             return False
-        return all(partition.next_offset >= partition.end for partition in self.partitions.values())
+        return all(partition.next_offset >= partition.stop_offset for partition in self.partitions.values())
 
     def _should_give_up(self) -> bool:
         """Return whether to stop waiting for the brokers, which is `TIMEOUT_S` after the request to stop."""

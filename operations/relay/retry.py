@@ -76,6 +76,7 @@ class RelayRetry:
                     if ranges:  # these records were relayed before, and could count twice
                         raise
                     log.warning("events that were published earlier for these records are not corrected: %s", error)
+            # A letter whose record lies in `ranges` is relayed with those records below.
             letters = (
                 letter
                 for letter in read_letters(self._settings, retried, ends)
@@ -106,6 +107,7 @@ class RelayRetry:
         A letter whose record has expired, or whose topic has no source file, is published again.
         """
         topics = offsets_of(self._admin, self.sources)
+        # In each partition, read one range of offsets, from the first letter to the last.
         ranges: dict[PartitionKey, range] = {}
         for letter in letters.values():
             if letter.topic in topics and letter.offset < topics[letter.topic].end.get(letter.partition, 0):
@@ -115,6 +117,7 @@ class RelayRetry:
 
         for message in read_ranges(self._settings, ranges):
             position = f"{message.topic()}/{message.partition()}/{message.offset()}"
+            # A recreated topic reuses offsets, so the timestamp must match too.
             if position in letters and letters[position].timestamp == message.timestamp()[1]:
                 self._relay(message)
                 del letters[position]

@@ -146,7 +146,8 @@ def _explore(topic: str, messages: Sequence[Message], formats: SourceDecoders) -
                 with_envelope(record, message, formats.key_of(message))
                 for record in formats.decoder(format_name, topic)(message)
             ]
-            trial.format = format_name if message.value() else trial.format
+            if message.value():  # a tombstone does not show the topic's format
+                trial.format = format_name
         except UnreadableRecord as error:
             problem = str(error)
         trial.records.append(TriedRecord(_position(message), [], problem))
@@ -186,12 +187,13 @@ def _try_source(
         except UnicodeError:
             trial.records.append(TriedRecord(_position(message), [], "a mapped text is not valid Unicode"))
         except (UnreadableRecord, ArithmeticError, ValueError):
-            continue
+            continue  # `source.read` has already returned this error as the record's problem
 
     if records:
         trial.warnings += _entry_warnings(source, records)
     trial.warnings += [f"{text} ({count} of the events)" for text, count in unusable.items()]
     for (mapped_field, absence), count in source.mapping.absent.items():
+        # A field may be empty in some records. `_entry_warnings` reports the paths that are empty in all.
         if absence != "no_value":
             trial.warnings.append(f"{mapped_field.describe(absence)}, in {count} of the records")
     return trial
@@ -227,9 +229,8 @@ def _match_warnings(
             similar_paths = get_close_matches(
                 paths[0], [path for path in known_paths if path not in paths], n=1, cutoff=0.75
             )
-            yield f"{setting}: {' or '.join(paths)} matches nothing" + (
-                f"; did you mean {similar_paths[0]}?" if similar_paths else ""
-            )
+            hint = f"; did you mean {similar_paths[0]}?" if similar_paths else ""
+            yield f"{setting}: {' or '.join(paths)} matches nothing{hint}"
 
 
 def _counting_warnings(entry: EventEntry, matching: Sequence[Fields]) -> Iterator[str]:

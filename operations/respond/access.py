@@ -59,17 +59,17 @@ class AccessChecks:
         if contract is None or self._next_check_at(contract) > now:
             return
 
-        self._due_at[contract.version] = now + _RETRY_INTERVAL
+        self._due_at[contract.version] = now + _RETRY_INTERVAL  # unless the check passes
         try:
             roll_back(self.service, _dry_run_request(contract, now))
-        except DryRun as dry_run:
+        except DryRun as dry_run:  # a successful dry run ends with this exception
             log.info("flag %s can be rolled back: users would get %s", contract.flag_key, dry_run.served)
             self.results[contract.flag_key] = True
             self._due_at[contract.version] = now + DAY
         except (FlagServiceUnavailable, RollbackRefused) as error:
             log.warning("flag %s cannot be rolled back: %s", contract.flag_key, error)
             self.results[contract.flag_key] = False
-            if isinstance(error, RollbackRefused):
+            if isinstance(error, RollbackRefused):  # an outage may pass, but a refusal needs a person
                 self._notify(contract.flag_key, str(error), now)
 
     def _next_check_at(self, contract: Contract) -> int:

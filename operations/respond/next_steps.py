@@ -120,6 +120,7 @@ class NextStepWatcher:
             if computed.readout is not None:
                 self._announce_if_changed(flag_key, computed.readout, clock())
                 self._inputs[flag_key] = inputs
+        # A flag's inputs are stored above only if its readout has succeeded.
         self.failing = frozenset(key for key, inputs in due.items() if self._inputs.get(key) is not inputs)
         interval = max(MINUTE, round(cpu / MAX_CPU_SHARE))  # 30 s of CPU time give a round every 5 minutes
         return max(began + interval - clock(), MINUTE if self.failing else 0)
@@ -155,7 +156,8 @@ class NextStepWatcher:
 
         self._announced[flag_key] = announced
 
-        differs_since = None if step == announced.steps[-1] else announced.differs_since or now
+        is_last_announced = step == announced.steps[-1]
+        differs_since = None if is_last_announced else (announced.differs_since or now)
         is_new = step not in announced.steps
         if is_new or (differs_since is not None and now - differs_since >= _RENOTIFY_AFTER):
             earlier_steps = [other for other in announced.steps if other != step]
@@ -223,7 +225,8 @@ def _is_reported_by_release(readout: Mapping[str, Any]) -> bool:
         return False
     progress = msgspec.convert(readout["release"], ReleaseProgress)
     is_busy = progress.ready or progress.pending or progress.is_stopped or not progress.is_current
-    return bool(is_busy) or readout["next_step"] not in {*_URGENT, "resume"}
+    needs_own_notification = readout["next_step"] in {*_URGENT, "resume"}
+    return bool(is_busy) or not needs_own_notification
 
 
 def _describe_verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:

@@ -95,7 +95,7 @@ class TopicAdoption:
 
         It works from the state of the lake and the topics at this time. After any error, call it again.
         """
-        self._newest_manifests()
+        self._newest_manifests()  # raises if a manifest belongs to another lake
         topics = self.topic_offsets()
         gaps = []
         for lineage in lineages(self.storage):
@@ -128,6 +128,7 @@ class TopicAdoption:
 
     def _topic_changes(self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> Iterator[str]:
         """Yield the reasons for a new generation."""
+        # `apply` seals the manifests before it starts the next generation.
         if any(manifest.sealed for manifest in manifests):
             yield "An earlier run of this command did not finish."
 
@@ -183,7 +184,7 @@ class TopicAdoption:
         gaps: list[Gap] = []
         while True:
             base = take_over(self.storage, partition, version=VERSION, clock=self.clock, new_id=self.new_id)
-            if base is None or not base.topics:
+            if base is None or not base.topics:  # the current generation does not use this partition
                 return gaps
             # If a worker commits first, the loop starts again from that worker's manifest.
             with suppress(Fenced), detect_fencing(self.storage, base):
@@ -231,7 +232,7 @@ class TopicAdoption:
             retained = spans.get(manifest.partition)
             if retained is not None and retained.end > next_offset:
                 yield self._gap(manifest, kind, "topic_replaced", retained.end, self.clock())
-            elif retained is None and next_offset > 0:
+            elif retained is None and next_offset > 0:  # the old topic is gone, so the size of the loss is unknown
                 yield self._gap(manifest, kind, "topic_replaced", None, self.clock())
 
     def _gap(self, manifest: Manifest, kind: Kind, reason: GapReason, end: int | None, until: int) -> Gap:
@@ -247,7 +248,7 @@ class TopicAdoption:
             first_offset=committed.next_offset,
             next_offset=end,
             records=None if end is None else end - committed.next_offset,
-            since=manifest.watermark and min(manifest.watermark, until),
+            since=manifest.watermark and min(manifest.watermark, until),  # None without a watermark
             until=until,
             recorded_at=self.clock(),
         )
@@ -276,6 +277,7 @@ class TopicAdoption:
         replaced = self._replaced_kinds(manifests, topics)
         count = partition_count(topics)
         is_resized = count != manifests[0].topics["exposure"].partitions
+        # A backlog is the unread records that may have been placed under another partition count.
         has_backlog = is_resized or any(manifest.awaits_backlog for manifest in manifests)
         previous = {manifest.partition: manifest for manifest in manifests}
 

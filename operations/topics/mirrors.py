@@ -158,6 +158,7 @@ class MirrorSearch:
         kinds = {(span.generation, span.topic): span.kind for peer in self._manifests for span in peer.logs()}
         longest_window = max((horizon.longest_window for horizon in manifest.horizons.values()), default=0)
         for file in table_files(self._storage, manifest):
+            # Facts are not records, and older files cannot hold any record of the new topics.
             if file.table == "facts" or day_of(file) + DAY + longest_window < self._oldest_time:
                 continue
             table = "refused" if file.table == "refused" else "known"

@@ -383,7 +383,7 @@ def test_expired_dead_letters_are_not_reported_as_missing(lab: Lab) -> None:
     reader.logs["guardrails.dlq"], reader.first["guardrails.dlq", 0] = {0: []}, 2
     report = audit(lab.storage, AuditedTopics(reader))
     assert report.clean
-    assert [*check_of(report, "dead letters").undone] == [
+    assert [*check_of(report, "dead letters").incomplete_reasons] == [
         "guardrails.dlq [0] begins at offset 2: earlier dead letters were deleted"
     ]
 
@@ -405,7 +405,7 @@ def test_units_with_records_that_retention_deleted_are_left_out(lab: Lab) -> Non
     report = audit(lab.storage, AuditedTopics(reader))
     assert report.clean
     facts = check_of(report, "facts")
-    assert "outcomes [0] was read from offset 2 on, not from 0" in "".join(facts.undone)
+    assert "outcomes [0] was read from offset 2 on, not from 0" in "".join(facts.incomplete_reasons)
     assert facts.counts == {"units left out": 2, "compared": 1}
     assert "nothing wrong; not fully checked: input, refused, facts" in [*report.lines()][-1]
 
@@ -428,7 +428,7 @@ def test_an_undamaged_lake_passes_the_audit_from_any_start_offset(lab: Lab, star
     assert report.clean
     assert calls == sorted(calls)
     assert calls[-1] == (14, 14)
-    assert [check.name for check in report.checks if check.undone] == (
+    assert [check.name for check in report.checks if check.incomplete_reasons] == (
         ["input", "refused", "facts", "events", "unjoined", "open", "unit events", "copies"] if start else []
     )
 
@@ -492,7 +492,7 @@ def test_a_partition_whose_files_are_replaced_again_and_again_is_reported(lab: L
     lab.storage.on_call = commit_meanwhile
     report = audited(lab)
     assert report.clean
-    assert "workers replaced files of partition 0 5 times" in "".join(check_of(report, "facts").undone)
+    assert "workers replaced files of partition 0 5 times" in "".join(check_of(report, "facts").incomplete_reasons)
 
 
 # The report

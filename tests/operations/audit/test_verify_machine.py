@@ -153,7 +153,7 @@ def test_a_randomly_generated_lake_passes_the_audit(seed: int) -> None:
     lab = Story(random.Random(seed)).run()  # noqa: S311 - a random history
     found = audited(lab)
     assert found.clean, [*found.lines()]
-    assert [check.undone for check in found.checks if check.undone] == []
+    assert [check.incomplete_reasons for check in found.checks if check.incomplete_reasons] == []
 
 
 @HALF_AS_OFTEN
