@@ -121,7 +121,7 @@ def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
     `home` must not exist yet; it gets the flag file, the logs and the lake. The default is a new directory in ./build,
     and ./build/demo links to the newest such directory.
     """
-    broker_program()
+    broker_program()  # raises if the broker is not installed, before anything is created
     now = time.time()
     home = home or Path("build") / f"demo-{datetime.fromtimestamp(now, UTC):%Y%m%d-%H%M%S}"
     try:

@@ -160,7 +160,7 @@ class _Script:
             body = self.factory.exposure(conversation.unit, conversation.variation, next_at)
             self.send("exposure", conversation.unit, body | fallback | changes, next_at)
             at = min(next_at, self.end)
-            changes = {}
+            changes = {}  # they apply only to the first exposure
             if self.rng.random() > _FOLLOW_UP_SHARE:
                 break
             next_at = at + self.time_between(30 * _SECOND, 10 * MINUTE)
@@ -229,6 +229,7 @@ class _Script:
         ordered = sorted(self.sent, key=lambda sent: sent.arrival)
         records: Counter[tuple[str, str]] = Counter()
         for sent in ordered:
+            # A rerouted record counts twice: its copy is joined, and the original is refused.
             if sent.fate in {"joined", "rerouted"}:
                 records["joined", sent.message.kind] += 1
             elif sent.fate == "by_unit":

@@ -235,9 +235,8 @@ class LiveTraffic:
         self._rng = rng
         self._factories = [EventFactory(rng, contract) for contract in contracts]
         self._harm = harm
-        self._planned_follow_ups: list[
-            tuple[int, int, EventFactory, str, str]
-        ] = []  # time, tie-breaker, factory, unit, variation
+        # A heap of (due time, tie-breaker, factory, unit, variation).
+        self._planned_follow_ups: list[tuple[int, int, EventFactory, str, str]] = []
         self._count = 0
 
     def messages_at(self, now_us: int) -> Iterator[SyntheticMessage]:
@@ -247,7 +246,8 @@ class LiveTraffic:
         reopened ticket.
         """
         self._count += 1
-        if self._planned_follow_ups and self._planned_follow_ups[0][0] <= now_us:
+        next_due_at = self._planned_follow_ups[0][0] if self._planned_follow_ups else math.inf
+        if next_due_at <= now_us:
             _, _, factory, unit, variation = heapq.heappop(self._planned_follow_ups)
             kind, body = self._follow_up_event(factory, unit, variation, now_us)
         else:
@@ -327,7 +327,7 @@ class LiveTraffic:
             {"variation": self._rng.choice(factory.assigned)},  # may differ from the assigned variation
             {"promptVersion": "next"} if "promptVersion" in body else {"value": "much"},
             {"fallbackUsed": True} if "fallbackUsed" in body else {"unitId": ""},
-            {},
+            {},  # stands for JSON that is cut off
         )
         fault = self._rng.choice(faults)
         value = encode(body | fault)

@@ -81,7 +81,8 @@ class SampleRelease:
             yield from itertools.repeat(False, HEALTHY_TEST_S * _REQUESTS_PER_S)  # noqa: FBT003 - a value
 
         show(f"The outage begins: every request of {candidates} now fails.")
-        while self._contract.plan is None or self._candidate_share():
+        # With a release plan, the outage ends with the rollback. Without a plan, it never ends.
+        while self._contract.plan is None or self._candidate_share() > 0:
             yield True
         show(f"The outage is over: {candidates} is repaired, and works again once you restart the release.")
         yield from itertools.repeat(False)  # noqa: FBT003 - a value
@@ -119,6 +120,7 @@ class SampleRelease:
         """
         flag = json.loads(self.flagd_file.read_bytes())["flags"][self._contract.flag_key]
         targeting = flag.get("targeting") or {"fractional": [(flag["defaultVariant"], 1)]}
+        # `if` has the form [condition, variation, …, split]. Without rules, the targeting is just the split.
         *rules, split = targeting.get("if", [targeting])
         for condition, variation in zip(rules[::2], rules[1::2], strict=True):
             variable, values = condition["in"]

@@ -124,6 +124,7 @@ class DevSession:
 
     def _keeps_running(self) -> bool:
         """Pause briefly, and return whether the session goes on. Raises EvidenceError if a command has ended."""
+        # Look before the pause: Ctrl-C also ends the commands, and must not be reported as their failure.
         ended = [command for command, output in self._outputs.items() if output.done()]
         if self.stop.wait(WAIT_S):
             return False

@@ -130,6 +130,7 @@ class ErasureRequest:
             if not removed["refused.rerouted"]:  # copies of rerouted records may still be unread
                 break
 
+        # A relay may publish old events later, with new Kafka timestamps. Their event time must then be cut off too.
         cutoff = TombstoneCutoff(began, began) if self.has_sources else TombstoneCutoff(record_time=began)
         cutoffs = dict.fromkeys(self._journal.units, cutoff)
         # A tombstone for an attribute makes workers drop the records that have it. While records are unread, add no
@@ -234,6 +235,7 @@ class ErasureRequest:
         requests.
         """
         used = {version for manifest in self._manifests for version in manifest.contracts}
+        # A flag file with a list of attributes stores only these attributes.
         restricted = [
             contract for contract in self._contracts if contract.version in used and contract.attributes is not None
         ]

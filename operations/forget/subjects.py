@@ -50,6 +50,7 @@ def units_with_attributes(lake: str, attributes: Collection[Attribute]) -> set[t
 def _attributes_in(text: str) -> Iterator[Attribute]:
     """Yield the attributes in the JSON of a record, as the worker reads them; the event may be in an envelope."""
     with suppress(ValueError, RecursionError):
+        # Search every nested object, since any of them may be the event.
         pending = [msgspec.json.decode(replace_half_pairs(text.encode()))]
         while pending:
             if isinstance(body := pending.pop(), dict):

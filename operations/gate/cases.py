@@ -38,7 +38,8 @@ def merge_runs(files: Sequence[Sequence[EvaluationAnswer]]) -> AnswersByCase:
     for case, answers in _by_case(answer for file in files for answer in file).items():
         scored = [answer for answer in answers if answer.is_scored]
         unscored = [answer for answer in answers if not answer.is_scored]
-        merged[case] = scored + unscored[: max(repeats - len(scored), 0)]
+        missing_scores = max(repeats - len(scored), 0)
+        merged[case] = scored + unscored[:missing_scores]
     return merged
 
 

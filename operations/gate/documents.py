@@ -26,7 +26,7 @@ def read_rows(file: DataFile, columns: EvaluationColumns, labels: VariationLabel
     If no row has a case column, each row's key in the enclosing JSON object is used as its case name.
     """
     document = parse_json("".join(read_pieces(file)))
-    if document is None:
+    if document is None:  # not one JSON value, so read it as JSON Lines
         document = [row.fields for row in read_objects(file, refuse)]
 
     case = columns.case[0]
@@ -38,7 +38,8 @@ def read_rows(file: DataFile, columns: EvaluationColumns, labels: VariationLabel
     # If some rows name their case, keep only the parts of the document that have such rows.
     if sections := {row.cells.get("$path") for row in rows if _has_column(row.cells, case)}:
         return [row.cells | {"$key": row.key} for row in rows if row.cells.get("$path") in sections]
-    if sum(row.key is None for row in rows) * 2 > len(rows):  # a list has no keys, so the user must pass --case
+    are_most_in_lists = 2 * sum(row.key is None for row in rows) > len(rows)
+    if are_most_in_lists:  # a list has no keys, so the user must pass --case
         return [row.cells for row in rows if row.key is None]
     return [row.cells | {case: row.key} for row in rows if row.key is not None]
 
@@ -83,7 +84,8 @@ class _RowFinder:
             scored_count += is_scored
             if isinstance(value, dict):
                 rows.append(_Row(member_fields | cells | {"$path": path}, key))
-            if not (is_scored and _has_column(cells, self._case)):
+            is_complete_row = is_scored and _has_column(cells, self._case)
+            if not is_complete_row:
                 rows_below = self.find(value, member_fields, f"{path}.{key}".lstrip(".") if key else path)
                 # A summary with a score may itself contain the rows.
                 if not is_scored or any(_has_column(row.cells, self._case) for row in rows_below):

@@ -67,7 +67,7 @@ def _read_runs(
     """Yield the variation and the rows for each label of each file. The variation is None for an unknown label."""
     for argument in arguments:
         stated_variation, _, path = argument.partition("=")
-        if not (path and stated_variation in labels.contract.variations):
+        if not (path and stated_variation in labels.contract.variations):  # any `=` is part of the path
             stated_variation = ""
             path = argument
 

@@ -75,6 +75,7 @@ def _answers(file: str, task: Json, logged: list[_Sample], columns: EvaluationCo
             raise UnreadableTable(f"{file} has no score {cite(source)}; {fix}")
 
     titles = sorted({title for sample in samples for title in sample.cells})
+    # If the log lacks the columns of --case or --variation, use Inspect's own: task and ID, and the model.
     case_titles = columns.case if {*columns.case} <= {*titles} else ("task", "id")
     label_title = columns.variation if columns.variation in titles else "model"
     conditions = [(titles[find_column(file, condition.field, titles)], condition) for condition in columns.where]
@@ -93,6 +94,7 @@ def _with_planned_samples(task: Json, logged: list[_Sample]) -> list[_Sample]:
     for case in task.get("dataset", {}).get("sample_ids") or ():
         samples += [_read_sample(task, {"id": case, "epoch": epoch}) for epoch in range(1, epoch_count + 1)]
     samples += logged
+    # A logged sample comes later in the list, and so replaces its planned sample.
     last_by_key = {(sample.cells["id"], sample.cells["epoch"]): sample for sample in samples}
     return list(last_by_key.values())
 
@@ -135,6 +137,7 @@ def _usage_in_totals(task: Json, sample: Json, field: str) -> float | None:
         return None
     for role, usage in (sample.get("role_usage") or {}).items():
         model = (task.get("model_roles") or {}).get(role, {}).get("model")
+        # `amount` includes this role's usage if the role runs the evaluated model, or if only one model ran.
         is_in_total = model == task["model"] or len(sample["model_usage"]) == 1
         is_judge = _JUDGE_ROLE.search(role)
         if is_judge and is_in_total:

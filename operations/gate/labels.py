@@ -68,6 +68,7 @@ class VariationLabels:
         named = [
             name
             for name in self.contract.variations
+            # The name must have no letter or digit next to it. An underscore separates words.
             if re.search(rf"(?i)(?<![^\W_]){re.escape(name)}(?![^\W_])", path.name)
         ]
         return named or self.matching(path.stem)

@@ -39,8 +39,8 @@ def read_table(
             selected = filter_rows(sheet, columns.where)
             by_label = _columns_by_label(sheet, columns, labels)
             for label, own_columns in by_label.items():
-                answers += [answer._replace(label=label) for answer in _answers(selected, own_columns, "NULL")]
-            if not by_label:
+                answers += [answer._replace(label=label) for answer in _answers(selected, own_columns, label="NULL")]
+            if not by_label:  # each row is one variation's
                 answers += _answers(selected, columns, _label_sql(selected, columns, has_variation=has_variation))
         return answers
 
@@ -74,9 +74,10 @@ def _columns_by_label(
     for title in sorted(titles, key=len):
         for name, source in columns.scores.items():
             label = labels.in_title(title, source)
+            # A title that is only a label, such as `control`, is a score only if there is just one score.
             if label and (label != title or len(columns.scores) == 1):
                 scores[label][name] = title
-        if (label := labels.in_title(title, columns.error or "error")) != title:
+        if (label := labels.in_title(title, columns.error or "error")) != title:  # such as `control_error`
             errors[label] = title
     return {
         label: columns._replace(scores={**columns.scores, **own_scores}, error=errors.get(label, columns.error))
@@ -94,7 +95,7 @@ def _label_sql(sheet: DataSheet, columns: EvaluationColumns, *, has_variation: b
     for column in sheet.columns:
         if normalise_title(column.title) == "model":
             models = frequent_values(sheet, column, 2)
-            if len(models) == 1:
+            if len(models) == 1:  # rows with an empty cell get that model too
                 return f"max({column.text}) OVER ()"
             return "NULL" if has_variation else column.text
     return "NULL"

@@ -49,6 +49,7 @@ def new_step(  # noqa: PLR0913 - the parts of an approval
 
 def step_to_advance(progress: ReleaseProgress, stage: Stage | None, why: str | None) -> ProposedStep:
     """Return the step that the readout proposes, or else the named stage. Raises StepNotPossible."""
+    # An earlier step is not applied yet, or the readout does not reflect the last step or edit.
     if progress.pending or not progress.is_current:
         raise StepNotPossible(f"wait, and try again. {words.describe_next(progress)}")
     step = progress.next_stage if stage else progress.next
@@ -60,7 +61,7 @@ def step_to_advance(progress: ReleaseProgress, stage: Stage | None, why: str | N
     action = words.ACTIONS[step.kind]
     if step.status == "blocked":
         raise StepNotPossible(f"{action}: not possible now. {step.waits_for}")
-    if step.status == "early" and not why:
+    if step.status == "early" and not why:  # the readout does not propose it yet, but a person may overrule that
         raise StepNotPossible(f"{action}: not proposed yet. {step.waits_for} To go ahead anyway, add --why REASON")
     return step
 

@@ -88,6 +88,7 @@ class ReleaseConductor:
         key = flag.file.flag_key
         inputs = (flag, self.readouts.newest.get(key))
         last_visit = self._visits.get(key)
+        # It waits for a step to be applied, for a step that overlapped a rollback to be checked, or after an error.
         is_waiting = flag.history.pending or flag.history.raced_step or _log_subject(flag) in self._problems
         is_unchanged = last_visit is not None and last_visit.inputs == inputs
         is_retry_due = last_visit is not None and is_waiting and now - last_visit.time >= _RETRY_AFTER
@@ -117,6 +118,8 @@ class ReleaseConductor:
         key = flag.file.flag_key
         history = flag.history
         split = refusal = None
+        # After a rollback, the flag service is not read until a new step is approved, unless a step overlapped the
+        # rollback and may have undone it.
         is_rolled_back = history.stop is not None and history.stop is history.last and not history.raced_step
         if self.service and not is_rolled_back:
             try:
@@ -140,14 +143,14 @@ class ReleaseConductor:
         step = flag.records[-1]
         try:
             with malformed_answers_as_outage():
-                service.set_split(flag, step, situation.service)
+                service.set_split(flag, step, situation.service_split)
         except RollbackRefused as error:
             self._append(flag, refused_record(step, str(error), to_datetime(clock())))
             return
 
         with malformed_answers_as_outage():
             result = service.read_split(flag)
-        if result is None or result.serves(step.split):
+        if result is None or result.serves(step.split):  # None: the service cannot be read, like a webhook
             self._append(flag, applied_record(step, result, to_datetime(clock())))
 
     def _append(self, flag: PlannedFlag, step: Step) -> bool:
@@ -163,6 +166,7 @@ class ReleaseConductor:
         directory = "responses/releases" if self.service else "responses/dry-run/releases"
         for notice in notices(situation):
             name = f"{directory}/{log_id(file.flag_key)}/{log_id(file.experiment_key or '')}-{notice.key}"
+            # Only the responder that creates the notice's file sends the notice.
             if self.storage.exists(name) or not self.storage.create_once(name, uuid4().bytes):
                 continue
             link = self._link(file.flag_key)

@@ -48,8 +48,8 @@ class ReleaseSituation:
     """The newest readout. It is ignored if it was computed before the last step or edit."""
     sets_splits: bool = False
     """Whether this responder may and can change the split."""
-    service: ServiceSplit | None = None
-    """None if the service cannot be read."""
+    service_split: ServiceSplit | None = None
+    """The split that the flag service has now; None if the service cannot be read."""
     refusal: str | None = None
     """Why the service or its flag cannot be used."""
     has_open_signal: bool = False
@@ -97,10 +97,13 @@ def describe_takeover(flag: PlannedFlag, service: ServiceSplit, step: Step | Non
         return _obstacle_to_start(flag, service, first_split)
 
     has_expected_exclusions = {*before.excluded} <= {*actual.excluded} <= {*after.excluded}
-    if not has_expected_exclusions or not service.serves(Split.of(before.share, before.included, actual.excluded)):
+    is_otherwise_unchanged = service.serves(Split.of(before.share, before.included, actual.excluded))
+    if not (has_expected_exclusions and is_otherwise_unchanged):
         return f"the release serves the candidate to {before}, but {service}"
-    is_accepted = step is not None and step.why is not None  # a step keeps such rules, so it overwrites nothing
-    if history.current and history.current.other_rules not in {None, service.other_rules} and not is_accepted:
+    # With --why, a person accepts changes to the other rules. A step keeps these rules, so it overwrites nothing.
+    is_accepted = step is not None and step.why is not None
+    have_other_rules_changed = history.current and history.current.other_rules not in {None, service.other_rules}
+    if have_other_rules_changed and not is_accepted:
         return "somebody has changed the flag's other targeting rules; to go on with them, approve a step with --why"
     return None
 
@@ -112,7 +115,8 @@ def _obstacle_to_start(flag: PlannedFlag, service: ServiceSplit, first_split: Sp
     """
     actual = service.split
     has_other_share = service.targeting.is_on and actual.share not in {0, first_split.share}
-    if has_other_share or not {*actual.included} <= {*first_split.included}:
+    includes_other_users = not {*actual.included} <= {*first_split.included}
+    if has_other_share or includes_other_users:
         return f"the release has given the candidate to nobody, but the flag's targeting gives it to {actual}"
     if unknown_exclusions := [
         segment for segment in actual.excluded if segment not in {*first_split.excluded, *flag.plan.internal_users}
@@ -141,16 +145,16 @@ def _continue_pending_step(situation: ReleaseSituation, step: Step) -> Step | No
     """
     now = situation.now
     progress = situation.progress
-    if (
-        situation.service is None
-        and progress
-        and (verified := verify_by_traffic(situation.flag.history, progress, now))
-    ):
-        return verified
+    # If the flag service cannot be read, only the traffic can show that a person has applied the step.
+    if situation.service_split is None and progress:
+        verified = verify_by_traffic(situation.flag.history, progress, now)
+        if verified:
+            return verified
     if step.kind == "stop":
         return None
     if situation.sets_splits:
         return _compare_with_service(situation, step)
+    # This responder cannot apply the step. It waits for another responder or a person, unless harm has appeared.
     is_cancelled_by_signal = situation.has_open_signal and step.status == "approved" and step.kind != "exclude"
     return step.settled("dropped", now, _RULE_HAS_FIRED) if is_cancelled_by_signal else None
 
@@ -162,7 +166,7 @@ def _compare_with_service(situation: ReleaseSituation, step: Step) -> Step | Non
     over, `dropped` if its approval no longer holds, and `applying` once an up-to-date readout agrees.
     """
     now = situation.now
-    service = situation.service
+    service = situation.service_split
     if service and service.serves(step.split):
         return applied_record(step, service, now)
     if step.begun_at and now < step.begun_at + WRITE_TIME:
@@ -194,6 +198,7 @@ def _objection(situation: ReleaseSituation, step: Step) -> str | None:
         return "It is no longer the next step."
     next_step = _recommended_step(situation)
     has_new_harm = next_step in STOP_STEPS and next_step != step.readout  # --why covers only known harm
+    # A person may take a stage before the readout proposes it, by giving a reason.
     is_overruled = stage.status == "early" and step.why and not has_new_harm
     return None if stage.status == "ready" or is_overruled else f"The readout no longer agrees: {stage.waits_for}"
 
@@ -235,6 +240,7 @@ def _may_have_undone_rollback(situation: ReleaseSituation) -> bool:
     step = situation.flag.history.raced_step
     if step is None or step.begun_at is None or not situation.sets_splits:
         return False
-    if situation.service:
-        return situation.service.targeting.is_on and situation.service.split.serves_candidate
+    if situation.service_split:
+        return situation.service_split.targeting.is_on and situation.service_split.split.serves_candidate
+    # Wait until the step's write has certainly ended, so that the second rollback comes after it.
     return situation.now >= (step.settled_at or step.begun_at + WRITE_TIME)

@@ -24,7 +24,7 @@ class ReleaseDesk:
 
     def read(self) -> PlannedFlag:
         """Return the flag file that workers use, with its steps. Raises EvidenceError if it has no plan."""
-        read_lake_id(self.storage)
+        read_lake_id(self.storage)  # raises if there is no lake
         releases = releases_of(self.storage, self.flag_key)
         if not releases:
             raise UnknownFlag(f"the lake has no flag {self.flag_key}; check its key, and that a worker has its file")
@@ -37,6 +37,7 @@ class ReleaseDesk:
     def record(self, flag: PlannedFlag, step: Step) -> None:
         """Add a step to the release's log. Raises StepNotPossible if another step came after `flag` was read."""
         while not StepStore(self.storage).append(step, flag.records):
+            # Another writer was first. Try again if its record has not added, taken or abandoned a step.
             known_steps = flag.history.steps
             flag = self.read()
             if not flag.history.has_same_outcomes(known_steps):

@@ -41,6 +41,7 @@ class LakeProgress:
         for time, end_offsets in self._marks.items():
             if all(lake_offsets.get(partition, 0) >= end for partition, end in end_offsets.items()):
                 self._read_through = max(self._read_through, time)
+        # Drop the marks that the lake has passed, and those that are too old.
         oldest = max(self._read_through, now - _MAX_MARK_AGE)
         self._marks = {time: end_offsets for time, end_offsets in self._marks.items() if time > oldest}
         return self._read_through

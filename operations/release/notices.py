@@ -41,7 +41,10 @@ def notices(situation: ReleaseSituation) -> Iterator[ReleaseNotice]:
     if history.pending or (is_complete and not (progress and progress.ready)):
         return
 
-    problem = situation.refusal or (describe_takeover(flag, situation.service) if situation.service else None)
+    problem = situation.refusal or (
+        describe_takeover(flag, situation.service_split) if situation.service_split else None
+    )
+    # During harm or after a stop, the change of the flag is expected: it may be the rollback.
     if problem and not situation.has_open_signal and not history.stop:
         yield _halt_notice(situation, f"{problem[0].upper()}{problem[1:]}.")
     elif progress and (step := progress.ready) and not step.is_automatic:
@@ -59,13 +62,14 @@ def _step_notice(situation: ReleaseSituation, step: Step) -> ReleaseNotice | Non
         return ReleaseNotice(key, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines)
     if step.status == "refused":
         return _halt_notice(situation, step.detail)
-    if step.status == "dropped" and step.by != BY_PLAN:
+    if step.status == "dropped" and step.by != BY_PLAN:  # only a person's approval is worth a notice
         return ReleaseNotice(
             f"{key}-dropped", f"Step not taken: {step.flag_key}", [f"{action}: {step.detail}"], needs_action=True
         )
 
     progress = situation.progress
-    if step.is_pending and step.by == BY_PLAN and progress and not (situation.sets_splits or progress.has_responder):
+    must_be_applied_by_hand = progress and not (situation.sets_splits or progress.has_responder)
+    if step.is_pending and step.by == BY_PLAN and must_be_applied_by_hand:
         return ReleaseNotice(key, f"{action}: {step.flag_key}", [words.instruction(step.split)], needs_action=True)
     return None
 

@@ -78,6 +78,7 @@ class ReleaseReadouts:
         self._request = None
         key = request.flag_key
         readout, cpu = request.result.result()
+        # If all flags take this much CPU time, they stay within `MAX_CPU_SHARE` together.
         default_interval = max(MINUTE, round(flag_count * cpu / MAX_CPU_SHARE))
         self._due_at[key] = now + (self._interval or default_interval)
         if readout is None or readout["release"] is None:
@@ -117,7 +118,8 @@ class ReleaseReadouts:
 
         inputs = self._inputs_reader.read([flag.contract()], now)[key]
         is_unverified = history.pending or (history.current and history.current.status != "verified")
-        if progress and progress.is_current and not is_unverified and not inputs.outdate(self._inputs.get(key)):
+        is_still_right = progress and progress.is_current and not inputs.outdate(self._inputs.get(key))
+        if is_still_right and not is_unverified:
             self._due_at[key] = now + (self._interval or MINUTE)
             return None
         return _Request(key, read_through, inputs, self._executor.submit(self._compute, key))

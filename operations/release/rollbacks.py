@@ -54,7 +54,7 @@ class ReleaseRollbacks:
                 yield to_microseconds(step.approved_at), now
             elif step.is_taken and step.settled_at and not is_restart:
                 yield to_microseconds(step.approved_at), to_microseconds(step.settled_at)
-            elif step.begun_at and not is_restart:
+            elif step.begun_at and not is_restart:  # it was abandoned, but its write may have reached the service
                 yield to_microseconds(step.begun_at), to_microseconds(step.begun_at + WRITE_TIME)
 
     def restarted_at(self, flag_key: str) -> int:

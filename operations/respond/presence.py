@@ -39,7 +39,8 @@ class PresenceRecorder:
         seen_at = self.responder.succeeded_at
         access = dict(self.access.results) if self.access else {}
         state = (seen_at // MINUTE, access)
-        if not seen_at or state == self._last_written_state:
+        has_read_signals = seen_at != 0
+        if not has_read_signals or state == self._last_written_state:
             return
 
         self._last_written_state = state

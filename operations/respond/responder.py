@@ -171,7 +171,7 @@ class Responder:
             self._record_release_steps()
             self._verify_all(clock())
             self.succeeded_at = clock()
-        finally:
+        finally:  # even while Kafka is unavailable, report and record what was done
             self._report_unverified(clock())
             self._record_rollbacks(clock())
             self._journal.save()
@@ -185,7 +185,8 @@ class Responder:
             stops = [stop for stop in self._releases.requested_stops(clock()) if stop.id not in self._seen_signal_ids]
             self._assign_to_incidents(stops, clock())
             for incident in self._incidents:
-                if not incident.change and not incident.closed_at and clock() >= incident.retry_at:
+                awaits_rollback = not incident.change and not incident.closed_at
+                if awaits_rollback and clock() >= incident.retry_at:
                     self._attempt_rollback(incident, clock)
 
     def _assign_to_incidents(self, signals: list[Signal], now: int) -> None:
@@ -212,7 +213,7 @@ class Responder:
         The journal says what was done before a restart of the responder. A flag that was changed then is only verified.
         """
         earlier_change = self._journal.read(signal, "changed")
-        if earlier_change:
+        if earlier_change:  # its rollback must still be verified, unless the release has restarted since
             is_over = signal.time < self._releases.restarted_at(signal.flag_key)
         else:
             is_over = signal.id in self._ended_signal_ids
@@ -227,7 +228,7 @@ class Responder:
         elif incident.closed_at:
             self._journal.write(signal, "closed", "rolled_back")
             self._show(IncidentUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
-        elif incident.change:
+        elif incident.change:  # the incident's rollback is being verified, and covers this signal too
             self._journal.write(signal, "changed", incident.change)
 
     def _incident_of(self, signal: Signal, now: int) -> _Incident:
@@ -303,7 +304,7 @@ class Responder:
         except (FlagServiceUnavailable, RollbackRefused) as error:
             if self._policy.apply:
                 self.failed_at[signal.flag_key] = now
-            if isinstance(error, ChangeUnconfirmed):
+            if isinstance(error, ChangeUnconfirmed):  # it may have been applied, and must not block the retry
                 own_changes.append((now, clock()))
             raise
         own_changes.append((now, clock()))
@@ -314,6 +315,7 @@ class Responder:
         """Read new exposures and heartbeats, and verify each rollback. The topics are followed only while needed."""
         self._incidents = [incident for incident in self._incidents if _is_watched(incident, now)]
         changed = [incident for incident in self._incidents if incident.change]
+        # Heartbeats are needed only until the rollbacks are verified. Exposures also show a later restart.
         if all(incident.closed_at for incident in changed):
             self._heartbeats = None
         else:
@@ -365,6 +367,8 @@ class Responder:
         incident.last_exposed_at = last_harm_at
         required_pause = max(self._policy.quiet, _significant_pause(evidence.harmful_arrivals))
         if now - last_harm_at >= required_pause:
+            # Silence alone may be an outage of the service. A harmless route must have answered well after the last
+            # harm.
             if evidence.harmless_answer_at > last_harm_at + self._policy.quiet // 2:
                 incident.closed_at = now
                 self._report(
@@ -403,6 +407,7 @@ class Responder:
         if status in ("rolled_back", "unverified", "still_exposed"):
             incident.progress = (status, detail)
         signals = [*incident.signals]
+        # The journal knows what was reported before a restart. All final statuses share the entry `closed`.
         step = "closed" if incident.closed_at else status
         if all(self._journal.read(signal, step) for signal in signals):
             return
@@ -437,7 +442,9 @@ class Responder:
         """Record each rollback of a release as a step, so that no later step is taken without a new approval."""
         for incident in self._incidents:
             is_verified = "rolled_back" in incident.reported
-            if incident.change and (is_verified or incident.change != _LEFT_TO_A_PERSON):
+            # A rollback that was left to a person has happened only once the traffic shows it.
+            is_rolled_back = incident.change and (is_verified or incident.change != _LEFT_TO_A_PERSON)
+            if is_rolled_back:
                 rollback = DoneRollback(incident.signals[0], incident.changed_at, incident.change, is_verified)
                 if self._releases.missing_record(rollback):
                     with suppress(EvidenceError):  # the next iteration tries again
@@ -453,18 +460,21 @@ class Responder:
             self.book = self._released.with_files(self._settings.flags).contracts
         except EvidenceError as error:
             self.book = self._released.book
-            if not self._flags_read_at:
+            is_first_read = not self._flags_read_at
+            if is_first_read:
                 log.warning("flags that the lake does not know roll back to the variation 'fallback': %s", error)
 
 
 def _incident_key(signal: Signal) -> tuple[str | None, ...]:
     """Return what the signals of one incident share. Each stop by hand is an incident of its own."""
-    return signal.flag_key, signal.variation, signal.segment, signal.severity, signal.id if is_stop(signal) else None
+    stop_id = signal.id if is_stop(signal) else None
+    return signal.flag_key, signal.variation, signal.segment, signal.severity, stop_id
 
 
 def _harmful_variations(incident: _Incident, variations: set[str | None], contract: Contract | None) -> set[str | None]:
     """Return the incident's variation. A signal without a variation concerns all candidates."""
     if variation := incident.signals[0].variation:
+        # The rollback target is served after a rollback, so its exposures are not expected to stop.
         return set() if variation == incident.target else {variation}
     return variations - {incident.target, contract.control if contract else None}
 
@@ -493,6 +503,7 @@ def _significant_pause(exposure_times: list[int]) -> int:
 
 def _notification(signals: list[Signal], status: IncidentStatus, detail: str, pages_url: str) -> Notification:
     """Return the message about an incident: its signals, what was done, the flag file's advice, and a link."""
+    # The first signal that a rollback helps, or else the first signal, gives the advice and the link.
     main_signal = max(signals, key=lambda signal: signal.rollback_helps)
     lines = []
     for signal in signals:

@@ -108,7 +108,7 @@ def interpret_targeting(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit
             included += rule.segments
         elif not rule.segments:
             other_rules.append(rule.native)
-        elif included:
+        elif included:  # the first matching rule wins, so this exclusion would miss the included users
             raise TargetingNotUnderstood(f"rule {number} comes after a rule that serves {flag.candidate}; move it up")
         else:
             excluded += rule.segments
@@ -160,8 +160,10 @@ def name_variations(flag: PlannedFlag, variations: Sequence[Mapping[str, Any]], 
     for name, variation in zip(service_names, variations, strict=True):
         value = variation.get("value")
         by_value = variations_serving(flag.file, value if isinstance(value, str) else json.dumps(value))
+        # A name that another of the service's variations already has cannot be matched by value.
         unclaimed = [file_name for file_name in by_value if file_name not in service_names]
-        names.append(unclaimed[0] if unclaimed and name not in flag.file.variations else name)
+        is_matched_by_value = unclaimed and name not in flag.file.variations
+        names.append(unclaimed[0] if is_matched_by_value else name)
 
     for required in (flag.control, flag.candidate):
         if names.count(required) != 1:
@@ -188,10 +190,12 @@ def _candidate_share(flag: PlannedFlag, weights: Sequence[tuple[str, float]]) ->
     candidate.
     """
     served = [name for name, weight in weights if weight]
+    # After a rollback, the rollback target stands in the candidate's place.
     expected = {flag.control, flag.candidate if flag.candidate in served else rollback_target(flag.file)}
     if others := sorted({*served} - expected):
         raise TargetingNotUnderstood(f"its split also serves {others[0]}; a release compares only two variations")
-    if not served or (flag.candidate in served and len(served) > len({*served})):
+    has_repeated_variation = len(served) > len({*served})
+    if not served or (flag.candidate in served and has_repeated_variation):
         raise TargetingNotUnderstood("its split must give each variation one range; simplify it")
     candidate_weight = sum(weight for name, weight in weights if name == flag.candidate)
     return candidate_weight / sum(weight for _, weight in weights)

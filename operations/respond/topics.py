@@ -64,11 +64,13 @@ class RecentExposures:
         """Read to the end of the topic. New records are timed by our clock, since a producer's clock may be wrong."""
         for _, records in self._tail.read():
             for exposure in self._decode(records, now):
+                # The first call reads past records, for which only their own timestamps are known.
                 self._add(exposure, now if self._is_following else min(exposure.published_at, now))
         self._is_following = True
 
     def of(self, signal: Signal) -> dict[str | None, VariationTraffic]:
         """Return the traffic of the signal's flag, by variation."""
+        # Refused exposures of an unknown flag may be listed under their experiment key.
         by_experiment = self._traffic[signal.experiment_key] if signal.experiment_key else {}
         return by_experiment | self._traffic[signal.flag_key]
 

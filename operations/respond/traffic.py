@@ -52,7 +52,7 @@ def weigh_traffic(
     matches no variation, because it then comes from another feature.
     """
     routes = _known_routes(exposures, contract)
-    harmful_heartbeats = [0]
+    harmful_heartbeats = [0]  # the time 0 stands for "never"
     harmless_answers = [0, *(exposures[name].last_answered_at for name in harmless if name in exposures)]
     for reported, seen_at in heartbeats.items():
         matching_variations = {name for name, route in routes.items() if _matches_route(reported, route)}

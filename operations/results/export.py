@@ -152,7 +152,7 @@ class FlagExport:
         """Upload the new files. Delete earlier files of calls, since they may have forgotten units or expired days."""
         folder = _folder_of(self.flag_key)
         for name, file in results.new_files.items():
-            if name == _METRICS:
+            if name == _METRICS:  # it comes last, and shows readers that the export is complete
                 self.destination.storage.delete(*(f"{folder}/{old_name}" for old_name in sorted(obsolete)))
             self.destination.storage.replace(f"{folder}/{name}", file)
 

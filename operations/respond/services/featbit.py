@@ -101,6 +101,7 @@ class FeatBit(HttpService):
         """Replace the flag's rules and percentage rollout by the step's split. Fails if the revision has changed."""
         definition = current.targeting.native
         identifiers = _variation_ids(flag, definition)
+        # FeatBit gives each variation a range of the users between 0 and 1.
         (first, first_weight), (second, _) = weights_for(flag, step.split, current.targeting, _TOTAL_WEIGHT)
         boundary = first_weight / _TOTAL_WEIGHT
         shares = [_rollout_entry(identifiers[first], 0, boundary), _rollout_entry(identifiers[second], boundary, 1)]
@@ -132,9 +133,10 @@ class FeatBit(HttpService):
         to their audit log.
         """
         changed_at = parse_timestamp(flag["updatedAt"])
+        # While the revision is unchanged, keep the time at which it was first seen.
         if revision := flag.get("revision"):
             changed_at = self._revised_at.setdefault((rollback.signal.flag_key, revision), changed_at)
-        if rollback.may_undo_restart(changed_at):
+        if rollback.may_undo_restart(changed_at):  # before that blocks the rollback, ask the more exact audit log
             with suppress(RollbackRefused, FlagServiceUnavailable), malformed_answers_as_outage():
                 path = url_path("/api/v1/envs/{}/audit-logs?refType=FeatureFlag&refId={}", self.environment, flag["id"])
                 return max(parse_timestamp(entry["createdAt"]) for entry in self.api.get(path)["data"]["items"])

@@ -139,6 +139,7 @@ class FlagdFile:
             flag.pop("targeting", None)
 
         self._write(document, yaml)
+        # Keep the earlier edit time, so that our own change does not count as someone else's restart.
         self._versions[key] = _FlagVersion(_canonical_definition(flag, document), edited_at)
         if serves_only_target:
             return f"Set the flag to {rollback.target} in {self._path.name}"

@@ -53,6 +53,7 @@ def read_targeting(flag: PlannedFlag, definition: Json, names: Mapping[str, str]
     buckets: list[Rule] = [[remaining_logic, 1]]  # a single variant is a split with one bucket
     if isinstance(remaining_logic, dict) and remaining_logic.keys() == {"fractional"}:
         buckets = remaining_logic["fractional"]
+    # An argument of `fractional` that is not a list is the expression to hash, and not a bucket.
     weighted_buckets = [bucket for bucket in buckets if isinstance(bucket, list)]
     weights = []
     for bucket in weighted_buckets:
@@ -72,6 +73,7 @@ def read_targeting(flag: PlannedFlag, definition: Json, names: Mapping[str, str]
 def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> Rule:
     """Return the JsonLogic for a split: an `if` with the rules, which ends in a `fractional` with the weights."""
     variants, bucket_by = current.native
+    # Weights must be whole numbers: percent where that is exact, and otherwise tenths of a percent.
     is_whole_percent = round(split.share * 1000) % 10 == 0
     total = 100 if is_whole_percent else 1000
     buckets = [[variants[name], weight] for name, weight in weights_for(flag, split, current, total)]
@@ -79,6 +81,7 @@ def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> Rule
 
     arguments: list[Rule] = []
     for rule in rules_for(flag, split, current):
+        # An existing rule keeps its JsonLogic. A new rule has none yet.
         arguments += rule.native or [{"in": [{"var": rule.attribute}, rule.values]}, variants[rule.variation]]
     return {"if": [*arguments, fractional]} if arguments else fractional
 

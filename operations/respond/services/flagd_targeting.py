@@ -47,7 +47,9 @@ def _branches(rule: Rule) -> Iterator[tuple[list[Rule], int]]:
     """
     arguments = rule.get("if", [])
     for index in range(len(arguments)):
-        if index % 2 or index == len(arguments) - 1:
+        follows_condition = index % 2 == 1
+        is_otherwise = index == len(arguments) - 1
+        if follows_condition or is_otherwise:
             yield arguments, index
     for bucket in rule.get("fractional", []):
         if isinstance(bucket, list):

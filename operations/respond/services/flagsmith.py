@@ -106,6 +106,7 @@ def _target_value(rollback: RollbackRequest, feature: Json, states: Sequence[Jso
 def _keeps_other_value(rollback: RollbackRequest, state: Json, target: Json) -> bool:
     """Return whether some users get a base value that is neither harmful nor the target, such as `off`."""
     base = (state.get("value") or {}).get("value")
+    # The base value goes to the users that the variants' weights leave over.
     is_served = sum(variant["weight"] for variant in state.get("variants") or ()) < _TOTAL_WEIGHT
     return is_served and base != target["value"] and not rollback.is_harmful(None, base)
 

@@ -49,7 +49,8 @@ class LaunchDarkly(HttpService):
             _, current_state = self._read(key)
             if current_state != state:
                 raise FlagServiceUnavailable("the flag in LaunchDarkly has just been changed") from None
-            if served - {*harmful, target}:
+            serves_third_variation = bool(served - {*harmful, target})
+            if serves_third_variation:  # turning the flag off would take it from its users
                 raise
             return self._turn_off(rollback, flag, target)  # a running experiment of LaunchDarkly locks its rule
         return f"Replaced the variation in LaunchDarkly, so its users get {rollback.target}{warning}"
@@ -116,6 +117,7 @@ def _rollout_entries(rule: Json) -> list[Json]:
 
 def _served_variations(state: Json) -> set[int | None]:
     """Return the indexes of the variations that an environment serves."""
+    # Users also get the off variation if they fail a prerequisite.
     serves_off_variation = state.get("on") is False or state.get("prerequisites")
     served = {state.get("offVariation")} if serves_off_variation else set()
     for _, rule in _rules(state):

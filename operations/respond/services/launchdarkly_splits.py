@@ -27,7 +27,8 @@ def read_targeting(flag: PlannedFlag, variations: Sequence[Json], state: Json) -
     rollout = state["fallthrough"].get("rollout") or {}
     if rollout.get("kind") == "experiment" or rollout.get("experimentAllocation") or rollout.get("seed"):
         raise TargetingNotUnderstood("its split belongs to an experiment or a rollout of LaunchDarkly; end that first")
-    if state.get("offVariation") == names.index(flag.candidate) and (state.get("prerequisites") or not state["on"]):
+    serves_off_variation = not state["on"] or state.get("prerequisites")  # users who fail a prerequisite get it
+    if serves_off_variation and state.get("offVariation") == names.index(flag.candidate):
         raise TargetingNotUnderstood(f"its off variation is {flag.candidate}; make it {flag.control}")
 
     rules = []

@@ -23,7 +23,7 @@ class Optimizely(HttpService):
         flag_path = url_path("/flags/v1/projects/{}/flags/{}", self.project, rollback.signal.flag_key)
         path = flag_path + url_path("/environments/{}/ruleset", self.environment)
         ruleset = self.api.get(path)
-        if not ruleset.get("update_url"):
+        if not ruleset.get("update_url"):  # Optimizely lists only the links that the token may use
             raise RollbackRefused("the token may not change this flag in Optimizely; give its user that permission")
 
         served_keys = {ruleset["default_variation_key"]}.union(*map(_served_by, ruleset["rules"].values()))

@@ -68,6 +68,7 @@ def _harmful_groups(rollback: RollbackRequest, groups: Sequence[Json]) -> list[s
         if name.lower() != "control" and rollback.target not in variations_by_group[name]
     ]
     is_only_other_group = len(non_control_groups) == 1 and len(groups) - len(non_control_groups) == 1
+    # A group that matches some other variation of the flag file is known not to be the harmful one.
     if is_only_other_group and not variations_by_group[non_control_groups[0]]:
         return non_control_groups
     raise RollbackRefused(

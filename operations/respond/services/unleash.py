@@ -90,6 +90,7 @@ class Unleash(HttpService):
         for rule in targeting.rules:
             if rule not in rules:
                 self.api.send("DELETE", self._path(key, "strategies", rule.native["id"]))
+        # The split matches everyone, so move it behind the new strategies first.
         if any(strategy["sortOrder"] >= split_strategy["sortOrder"] for strategy in new_strategies):
             moved = [{"id": split_strategy["id"], "sortOrder": after_rules + 1}]
             self.api.send("POST", self._path(key, "strategies", "set-sort-order"), moved)
@@ -117,9 +118,8 @@ class Unleash(HttpService):
 
         changed_at = 0
         for event in events:
-            if event.get("environment") in {None, self.environment} and not self._IRRELEVANT_EVENTS.search(
-                event["type"]
-            ):
+            affects_environment = event.get("environment") in {None, self.environment}  # None: all environments
+            if affects_environment and not self._IRRELEVANT_EVENTS.search(event["type"]):
                 changed_at = max(changed_at, parse_timestamp(event["createdAt"]))
         return changed_at
 
@@ -134,6 +134,7 @@ def _replacement_variants(rollback: RollbackRequest, strategies: Sequence[Json])
     target = next(
         (variant for variant in variants if rollback.is_target(variant["name"], variant_value(variant))), None
     )
+    # A strategy without variants of its own cannot be changed this way.
     if target is None or not all(strategy.get("variants") for strategy in strategies):
         return {}
 

@@ -67,6 +67,7 @@ def read_targeting(flag: PlannedFlag, environment: Json) -> Targeting:
 def weighted_variants(flag: PlannedFlag, split: Split, current: Targeting) -> list[Json]:
     """Return the variants of the last strategy for a split. The server keeps them in the order of their names."""
     weight = round(split.share * TOTAL_WEIGHT)
+    # Unleash keeps a `fix` weight as it is, and gives the remainder to the `variable` variant.
     weights = {flag.candidate: (weight, "fix"), flag.control: (TOTAL_WEIGHT - weight, "variable")}
     variants = []
     for variant, (name, _) in zip(current.native["variants"], current.weights, strict=True):
