@@ -89,11 +89,11 @@ def test_the_export_and_the_scripts_on_the_results_page_work(demo: tuple[Termina
     rehearse(terminal, exchanges("Exporting Parquet files", page))
     scripts = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     (terminal.directory / "analyse.py").write_text("\nprint('====')\n".join(scripts))
-    metrics, *units, calls, api = terminal.type("python analyse.py").split("====")
+    metrics, units, calls, api = terminal.type("python analyse.py").split("====")
 
     [shown] = re.findall(r"```text\n(.*?)```", page, re.DOTALL)
     means = r"(candidate|control)\W+([\d.]+)"
-    assert [re.findall(means, printed) for printed in units] == [re.findall(means, shown)] * 3
+    assert re.findall(means, units) == re.findall(means, shown)
     control, candidate = re.findall(r"resolved +([\d.]+) +([\d.]+)", metrics)[0]
     assert re.findall(means, shown) == [("candidate", f"{float(candidate):.3f}"), ("control", f"{float(control):.3f}")]
     assert "support_model_b" in calls

@@ -54,7 +54,7 @@ def test_each_change_is_a_line_and_each_effect_is_explained(diff: Run) -> None:
     assert ended.code == ExitCode.FINE
     assert ended.out.splitlines() == [
         'new/route.yaml:12: new epoch: flag.variations.candidate.modelRoute: "support_model_b" became "other"',
-        "1 new epoch: do not pool facts from before and after the change",
+        "1 new epoch: your own queries must not pool facts from before and after the change",
         "a comparison restarts, and its units so far stop counting: flag.variations.candidate.modelRoute",
     ]
 
