@@ -36,10 +36,12 @@ def answer_calls(parent: Connection) -> None:
             with releasing_memory():
                 reply = _call(parent.recv())
                 gc.collect()
-            parent.send((tuple(reply), time.process_time()))  # this module has another name in the parent
+            # Send a plain tuple: here the class is `__main__.Reply`, which the parent could not unpickle.
+            parent.send((tuple(reply), time.process_time()))
 
 
 def _call(function: Callable[[], object]) -> Reply:
+    """Return a function's result, or whatever it raises as an EvidenceError that the parent can show."""
     try:
         return Reply(function())
     except EvidenceError as error:

@@ -48,7 +48,10 @@ class ReadoutProcesses:
     def __init__(
         self, count: int, disk_limit: int | None, *, has_low_priority: bool = False, container: Path = CONTAINER
     ) -> None:
-        """`disk_limit` is in bytes per readout. On a busy machine, a low priority is ten times slower."""
+        """Prepare `count` places for children, without starting any.
+
+        `disk_limit` is in bytes per readout. On a busy machine, a readout with a low priority is ten times slower.
+        """
         self._count = count
         self._disk_limit = disk_limit
         self._niceness = _LOW_PRIORITY if has_low_priority else 0
@@ -76,29 +79,31 @@ class ReadoutProcesses:
 
         problem = str(reply.error)
         if problem != self._problems.get(flag_key) and not self._is_stopped:
-            log.warning(
-                "%s has no new readout, and will be retried: %s", flag_key, f"{problem}\n{reply.traceback}".strip()
-            )
+            details = f"{problem}\n{reply.traceback}".strip()
+            log.warning("%s has no new readout, and will be retried: %s", flag_key, details)
         self._problems[flag_key] = problem
         raise reply.error
 
     def stop(self) -> None:
         """Abort the running readouts, end all children, and start no other."""
         self._is_stopped = True
-        for child in [self._idle.get() for _ in range(self._count)]:
+        # Taking all places waits for the running calls, which abort at their next check of the limits.
+        places = [self._idle.get() for _ in range(self._count)]
+        for child in places:
             if child:
                 self._end(child)
-            self._idle.put(None)
+            self._idle.put(None)  # a later call gets this empty place, and fails instead of waiting
 
     def _call(self, function: Callable[[], object]) -> Reply:
         """Call a function in an idle or a new child. Keep the child for the next call, unless it is dead or large."""
-        child = self._idle.get()
+        child = self._idle.get()  # None is a free place without a child
         reusable = None
         try:
             if child and not child.is_usable():
                 self._end(child)
                 child = None
-            child = child or self._start()
+            if child is None:
+                child = self._start()
             reply = self._await_reply(child, function)
             if not isinstance(reply.error, ReadoutAborted) and memory_of(child.id) <= MAX_IDLE_MEMORY:
                 reusable = child
@@ -127,12 +132,12 @@ class ReadoutProcesses:
             fields, cpu_s = child.connection.recv()
         except (EOFError, OSError):
             raise ReadoutAborted(child.describe_death()) from None
-        self.cpu_s += cpu_s - child.cpu_s
+        self.cpu_s += cpu_s - child.cpu_s  # a child reports its total since it started
         child.cpu_s = cpu_s
         return Reply(*fields)
 
     def _check_limits(self, child: "_Child", deadline: float) -> None:
-        """Raise ReadoutAborted if a child must be killed. When memory is short, only the largest child is."""
+        """Raise ReadoutAborted if a child must be killed. When memory is short, only the largest child is killed."""
         if self._is_stopped:
             raise ReadoutAborted(_STOPPING)
         if memory_left_in(self._container) < MEMORY_RESERVE:
@@ -182,13 +187,15 @@ class _Child:
         """Its CPU time up to its last reply."""
         self._cpu_s_at_exit = 0.0
         with suppress(OSError):
-            Path(f"/proc/{self.id}/oom_score_adj").write_text("1000")  # the kernel's first choice
+            Path(f"/proc/{self.id}/oom_score_adj").write_text("1000")  # the kernel kills it first if memory runs out
         with suppress(OSError):
-            os.setpriority(os.PRIO_PROCESS, self.id, max(niceness, os.nice(0)))
+            own_niceness = os.nice(0)  # going below it would need privileges
+            os.setpriority(os.PRIO_PROCESS, self.id, max(niceness, own_niceness))
 
     def is_usable(self) -> bool:
         """Return whether an idle child is alive and still has its directory. Some systems clean TMPDIR."""
-        return not self.connection.poll() and self.directory.is_dir()
+        has_died = self.connection.poll()  # an idle child sends nothing, so only a closed connection is readable
+        return not has_died and self.directory.is_dir()
 
     def describe_death(self) -> str:
         """Return why the process has closed its connection."""

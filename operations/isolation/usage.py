@@ -11,11 +11,12 @@ CONTAINER: Final = Path("/sys/fs/cgroup")
 
 
 def memory_of(process_id: int) -> int:
-    """Return the memory of a process that no file backs."""
+    """Return a process's anonymous memory in bytes, which excludes mapped files; 0 if it cannot be read."""
     with suppress(OSError, KeyError):
         status = Path(f"/proc/{process_id}/status").read_text(errors="replace")
         fields = dict(line.split(":", 1) for line in status.splitlines())
-        return int(fields["RssAnon"].split()[0]) * 1024
+        kibibytes, _unit = fields["RssAnon"].split()
+        return int(kibibytes) * 1024
     return 0
 
 
@@ -28,7 +29,8 @@ def memory_left_in(container: Path) -> int:
         limit = int((container / "memory.max").read_text())
         fields = dict(line.split() for line in (container / "memory.stat").read_text().splitlines())
         cached = int(fields["active_file"]) + int(fields["inactive_file"])
-        return limit - int((container / "memory.current").read_text()) + cached
+        used = int((container / "memory.current").read_text())
+        return limit - used + cached
     return sys.maxsize
 
 

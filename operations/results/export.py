@@ -62,6 +62,7 @@ class ExportDestination:
         try:
             self.storage: Storage = open_storage(self.place)
         except SettingsError as error:
+            # The storage's errors name the lake's setting, but this location comes from `--to`.
             raise SettingsError(str(error).replace("EVIDENCE_LAKE=", "--to ")) from None
 
 
@@ -100,10 +101,13 @@ class FlagExport:
         """
         fingerprint = ReadoutFingerprint.read(self.lake, self.flag_key, to_microseconds(now))
         existing = self._list_files()
-        if self._last and fingerprint.matches(self._fingerprint) and existing == self._last.names:
+        is_lake_unchanged = fingerprint.matches(self._fingerprint)
+        if self._last and is_lake_unchanged and existing == self._last.names:
             return self._describe(self._last, written=[])
 
-        layout = self.layout or ("daily" if any(map(_DAY_OF_CALLS.fullmatch, existing)) else "file")
+        has_daily_files = any(map(_DAY_OF_CALLS.fullmatch, existing))
+        layout = self.layout or ("daily" if has_daily_files else "file")
+        # A file of calls need not be written again if it still exists, and its digest is unchanged.
         last_digests = self._last.call_digests if self._last else {}
         published = {name: digest for name, digest in last_digests.items() if name in existing}
         with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
@@ -133,7 +137,7 @@ class FlagExport:
         with translate_temporary_file_errors():
             directory = Path(tempfile.mkdtemp(dir=scratch))  # a compaction may cause a second attempt
         unit_count, metric_count = _write_readout(reader, history, now, directory)
-        results = _Results({"units": unit_count}, {_UNITS: directory / _UNITS}, {})
+        results = _Results(rows={"units": unit_count}, new_files={_UNITS: directory / _UNITS}, call_digests={})
 
         if layout != "none":
             calls = CallFiles(history.survey.reader_for(reader, None), history.contract, directory)

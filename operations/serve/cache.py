@@ -87,7 +87,7 @@ class CachedResult(Generic[_T]):
         try:
             began, value = await asyncio.get_running_loop().run_in_executor(executor, self._attempt)
         except (StorageUnavailable, FilesReplaced, OutOfMemory, ReadoutAborted) as error:
-            self.error = error
+            self.error = error  # these errors may pass, and do not make the old value wrong
         except EvidenceError as error:
             self.value = None
             self.error = error
@@ -97,7 +97,7 @@ class CachedResult(Generic[_T]):
             self.error = EvidenceError("an internal error occurred; see the server's log")
         else:
             self.error = None
-            if value is self.value:
+            if value is self.value:  # this is how `compute` says that nothing has changed
                 self._unchanged_at = began
             else:
                 self.value = value

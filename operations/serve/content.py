@@ -65,7 +65,7 @@ class CatalogReader:
 
     def read(self) -> SiteCatalog:
         """Return the current catalog. Raises LakeError, DamagedFile or StorageUnavailable."""
-        read_lake_id(self._storage)
+        read_lake_id(self._storage)  # raises if there is no lake
         experiments: dict[str, set[str | None]] = {}
         current: dict[str, Contract] = {}
         for contract in map(self._contracts.load, self._contracts.versions()):

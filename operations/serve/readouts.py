@@ -54,18 +54,22 @@ class CachedReadout(CachedResult[RenderedReadout]):
 
     def is_due(self, inputs: ReadoutInputs | None, fresh_s: float) -> bool:
         """Return whether the readout needs a refresh although nobody has opened it."""
-        if self.inputs and inputs and self.inputs.state != inputs.state:
+        if self.inputs and inputs and self.inputs.state != inputs.state:  # such as a new signal, which must not wait
             return True
-        is_outdated = self.error is not None or self.value is None or inputs is None or inputs.outdate(self.inputs)
-        return is_outdated and self.is_stale(fresh_s)
+        lacks_result = self.error is not None or self.value is None
+        may_have_changed = inputs is None or inputs.outdate(self.inputs)
+        return (lacks_result or may_have_changed) and self.is_stale(fresh_s)
 
     def _render_if_changed(self) -> RenderedReadout:
+        """Return the cached readout if nothing that it reads has changed. Otherwise compute and time it."""
         fingerprint = ReadoutFingerprint.read(self._lake, self.flag_key, Clock().now())
-        used = self._fingerprint
-        if self.value and used and fingerprint.matches(used):
-            self.inputs = self.inputs and replace(self.inputs, at=used.at)  # its hour counts from the computation
+        previous = self._fingerprint
+        if self.value and previous and fingerprint.matches(previous):
+            if self.inputs:  # a readout expires an hour after its computation, not after this check
+                self.inputs = replace(self.inputs, at=previous.at)
             self._inputs_of_value = self.inputs
             return self.value
+
         began = time.monotonic()
         try:
             rendered = self._render()
@@ -108,7 +112,8 @@ class ReadoutCache:
         if entry.is_stale(self._fresh_s):
             refreshed = self._refresh(entry)
             if entry.value is None:
-                await asyncio.wait([refreshed], timeout=timeout_s and max(timeout_s - entry.refreshing_s, 0))
+                remaining_s = None if timeout_s is None else max(timeout_s - entry.refreshing_s, 0)
+                await asyncio.wait([refreshed], timeout=remaining_s)
         return entry
 
     def background_work(self) -> list[Coroutine[Any, Any, None]]:
@@ -129,7 +134,10 @@ class ReadoutCache:
         return entry.refresh(self._threads_for(entry))
 
     def _threads_for(self, entry: CachedReadout) -> ThreadPoolExecutor:
-        """Choose by the flag's last computation. An earlier experiment reads the same files as the current one."""
+        """Return the threads for slow or for quick readouts, depending on how long the flag's last readout took.
+
+        The current experiment counts for earlier experiments too, because they read the same files.
+        """
         current = self.entry(entry.flag_key)
         is_slow = max(entry.duration_s, current.duration_s, current.refreshing_s) > SLOW_READOUT_S
         return self._slow_threads if is_slow else self._quick_threads

@@ -107,7 +107,9 @@ class SiteRoutes:
         if (root := self._link_to_root(request)) != "./":  # the page's links are relative to the root
             flag_key = flag_key.strip("/")
             await self._site.check_known(flag_key)
-            raise web.HTTPFound(f"{root}{path_segment(flag_key)}?{request.rel_url.raw_query_string}".rstrip("?"))
+            location = f"{root}{path_segment(flag_key)}?{request.rel_url.raw_query_string}"
+            raise web.HTTPFound(location.rstrip("?"))
+
         experiment = request.query.get("experiment") or None
         entry = await self._site.readout(flag_key, experiment, _FIRST_READOUT_S)
         activity = await self._site.recent_activity(flag_key)
@@ -122,8 +124,12 @@ class SiteRoutes:
         page = rendered.html
         if activity:
             page = replace_right_now(page, right_now_section(activity, now, rendered.variations))
-        is_live = page != rendered.html and (now - entry.computed_at).total_seconds() > self._site.fresh_s
-        has_old_state = entry.has_old_state((await self._site.current_catalog()).inputs.get(flag_key))
+
+        # The page says if its last hour is newer than the rest, and if the flag's state has changed since the readout.
+        is_readout_old = (now - entry.computed_at).total_seconds() > self._site.fresh_s
+        is_live = is_readout_old and page != rendered.html
+        catalog = await self._site.current_catalog()
+        has_old_state = entry.has_old_state(catalog.inputs.get(flag_key))
         return self._live_html(page, entry.age._replace(has_live_section=is_live, has_old_state=has_old_state))
 
     async def _readout_json(self, request: web.Request) -> web.Response:
@@ -142,7 +148,7 @@ class SiteRoutes:
         id_prefix = request.match_info["id"]
         catalog = await self._site.current_catalog()
         if _SIGNAL_ID.fullmatch(id_prefix) and not any(key.startswith(id_prefix) for key in catalog.signals):
-            catalog = await self._site.newest_catalog()
+            catalog = await self._site.newest_catalog()  # the signal may have been raised just now
         matches = [signal for key, signal in catalog.signals.items() if key.startswith(id_prefix)]
         if len(matches) != 1:
             return self._error_response(request, HTTPStatus.NOT_FOUND, "No signal has this ID.")

@@ -47,8 +47,13 @@ async def serve(site: AbstractAsyncContextManager[str], on_start: Callable[[str]
     """Keep a server open until SIGTERM or SIGINT. `site` comes from `serving`; `on_start` gets its address."""
     stopped = asyncio.Event()
     loop = asyncio.get_running_loop()
+
+    def request_stop(*_: object) -> None:
+        if not loop.is_closed():  # a second signal may come during the shutdown
+            loop.call_soon_threadsafe(stopped.set)
+
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(stopped.set))
+        signal.signal(number, request_stop)
     async with site as address:
         on_start(address)
         await stopped.wait()

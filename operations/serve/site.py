@@ -129,6 +129,8 @@ class SiteContent:
         while True:
             await self.catalog.refresh(self._threads["catalog"])
             for key, entry in [*self._details.items()]:
-                if _DETAIL_TTL_S < entry.staleness < math.inf:  # a cached page may show a unit that was forgotten since
+                is_first_attempt = entry.staleness == math.inf
+                # Pages expire because they may show a unit that has been forgotten since.
+                if entry.staleness > _DETAIL_TTL_S and not is_first_attempt:
                     del self._details[key]
             await asyncio.sleep(self.live_s)

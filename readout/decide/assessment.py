@@ -129,8 +129,10 @@ class CandidateAssessment:
     @property
     def has_final_analysis(self) -> bool:
         """Whether the final analysis has taken place, with enough units."""
-        final = self.stats.metrics[self.primary.name].final if self.primary else None
-        if self.primary is None or final is None:
+        if self.primary is None:
+            return False
+        final = self.stats.metrics[self.primary.name].final
+        if final is None:
             return False
         has_values = all(has_enough_values(sample, self.primary) for sample in final)
         return has_values and min(sample.units for sample in final) >= self._minimum_units
@@ -157,7 +159,7 @@ class CandidateAssessment:
         now = self.observed.as_of
         first_value_at = (self.observed.first_entry or now) + timedelta(microseconds=self.primary.window.minimum)
         remaining = timedelta(days=self._minimum_days - covered_days)
-        return to_second(max(now, first_value_at) + remaining)
+        return to_second(max(now, first_value_at) + remaining)  # no day counts before the first window has ended
 
     def has_minimum_days(self, days: float) -> bool:
         """Return whether this many days of traffic satisfy the flag file's `minimumDays`."""
@@ -268,7 +270,7 @@ class CandidateAssessment:
         comparison = verdict.comparison
         is_open = verdict.name in {"open", "too_few"}
         needs_remedy = verdict.is_inconclusive and self.observed.phase == "ab"
-        needs_sample_size = is_open and self.observed.imported is not None
+        needs_sample_size = is_open and self.observed.imported is not None  # an import gains no units, so has no date
         ready_at = self._forecast.ready_at(metric, stats, comparison) if is_open else None
         units_needed = self._forecast.units_needed(metric, stats, comparison) if needs_sample_size else None
 
@@ -290,11 +292,13 @@ class CandidateAssessment:
 
     @property
     def _minimum_days(self) -> float:
-        return (self.contract.experiment.minimum_days if self.contract.experiment else None) or 0
+        experiment = self.contract.experiment
+        return experiment.minimum_days if experiment and experiment.minimum_days else 0
 
     @property
     def _minimum_units(self) -> int:
-        return (self.contract.experiment.minimum_units if self.contract.experiment else None) or 0
+        experiment = self.contract.experiment
+        return experiment.minimum_units if experiment and experiment.minimum_units else 0
 
 
 def state_of(contract: Contract, observed: ObservedRelease) -> State | None:

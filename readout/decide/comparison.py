@@ -87,7 +87,7 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
 
     Without a margin in the flag file, any significant harm counts as worse.
     """
-    if margin_problem(metric):
+    if margin_problem(metric):  # a margin that any candidate would pass is ignored
         metric = replace(metric, margin=None)
     pair = among_respondents(pair, metric)
     missing_data = find_missing_data(pair, metric, criteria.level.alpha, criteria.exposed)
@@ -98,7 +98,7 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
 
     strict_effect = _estimate_effect(pair, metric, criteria.level)
     effect = _effect_for_margin_test(pair, metric, criteria.limit, strict_effect)
-    if margin.is_relative and not effect.relative:
+    if margin.is_relative and not effect.relative:  # control may be 0, so there is no relative interval
         margin = Margin(margin.in_unit_of(control.value), is_relative=False)
 
     analysis = _WorstCaseAnalysis(pair, metric, criteria, margin, missing_data, effect, strict_effect)
@@ -136,12 +136,14 @@ def falls_behind(subgroup: MetricComparison, metric: Metric | RatioMetric, overa
     """
     if subgroup.effect is None:
         return False
-    scale = abs(_summary(subgroup.pair.control).value)
-    if overall is None or overall.effect is None or (overall.margin.is_relative and not scale):
+    control_value = abs(_summary(subgroup.pair.control).value)
+    # Compare with 0 also if the subgroup's effect cannot be made relative, because its control is 0.
+    if overall is None or overall.effect is None or (overall.margin.is_relative and control_value == 0):
         return subgroup.effect.absolute.towards(metric.goal).high < 0
 
     margin = overall.margin
-    best_case = _improvement(subgroup.effect, metric, margin, scale if margin.is_relative else 1).high
+    scale = control_value if margin.is_relative else 1
+    best_case = _improvement(subgroup.effect, metric, margin, scale).high
     return best_case < _improvement(overall.effect, metric, margin).estimate
 
 
@@ -158,7 +160,8 @@ def has_enough_values(sample: MetricSample, metric: Metric | RatioMetric) -> boo
     if metric.per_call and units >= units_needed("quantile"):
         return True
 
-    needed_for_tail = round(MIN_VALUES_IN_TAIL / min(metric.quantile, 1 - metric.quantile))
+    tail_share = min(metric.quantile, 1 - metric.quantile)  # 5% for a p95
+    needed_for_tail = round(MIN_VALUES_IN_TAIL / tail_share)
     return units >= units_needed("mean") and max(units, sample.effective_calls) >= needed_for_tail
 
 
@@ -181,7 +184,8 @@ class _WorstCaseAnalysis:
         """What the interval shows, however the missing values would have turned out."""
         if self._is_worse:
             return "worse"
-        if self.strict_effect.absolute.towards(self.metric.goal).low > self._favourable_bias:
+        least_gain = self.strict_effect.absolute.towards(self.metric.goal).low
+        if least_gain > self._favourable_bias:  # more than the missing data could explain
             return "better"
 
         is_within_margin = has_margin(self.metric) and self.possible_loss < self.margin.amount
@@ -194,7 +198,7 @@ class _WorstCaseAnalysis:
         Calls of other routes dilute a loss. If the contrast is 0.5, an observed loss of 2 points may really be 4.
         """
         bias = self._favourable_bias / self._margin_scale
-        if self._undiluted_effect:
+        if self._undiluted_effect:  # a quantile, whose worst case already allows for the other routes
             return bias - _improvement(self._undiluted_effect, self.metric, self.margin, self._margin_scale).low
 
         loss = bias - _improvement(self.effect, self.metric, self.margin).low
@@ -255,6 +259,7 @@ def _estimate_effect(pair: SamplePair, metric: Metric | RatioMetric, level: Conf
     if pair.control.quantile_limits and pair.candidate.quantile_limits:
         return effect_of(*(quantile_bounds(sample.quantile_limits, standard_errors) for sample in pair))
 
+    # A sample may lack a rare event by chance, so the interval is widened by one such event.
     rare_event_size = max(_typical_reading(sample, metric) for sample in pair)
     return effect_of(*mean_bounds(control, candidate, standard_errors, rare_event_size))
 
@@ -316,7 +321,8 @@ def _clip_to_possible_range(effect: CandidateEffect, pair: SamplePair, metric: M
             interval.estimate, max(interval.low, lowest / scale), min(interval.high, highest / scale)
         )
 
-    return CandidateEffect(cut(effect.absolute, 1), cut(effect.relative, abs(control)) if effect.relative else None)
+    relative = cut(effect.relative, abs(control)) if effect.relative else None
+    return CandidateEffect(cut(effect.absolute, 1), relative)
 
 
 def _typical_reading(sample: MetricSample, metric: Metric | RatioMetric) -> float:

@@ -70,7 +70,7 @@ def advise(assessment: CandidateAssessment, proofs: Sequence[Proof]) -> Candidat
 
     In every state, stopping harm takes priority, unless the test is over and the candidate is no longer in use.
     """
-    if assessment.subgroup_context.is_guessed:
+    if assessment.subgroup_context.is_guessed:  # an import has guessed control, or what a metric means
         return CandidateAdvice(None, [])
 
     adviser = _Adviser(assessment, proofs, STATE_POLICIES[assessment.state])
@@ -146,7 +146,7 @@ class _Adviser:
     def before_test(self) -> CandidateAdvice:
         """Return the next step in the states `internal` and `canary`, in which control need not get traffic."""
         assessment = self.assessment
-        if self.policy.good is None:
+        if self.policy.good is None:  # this state has no step to advance to
             return CandidateAdvice(None, [])
         halt = find_halt(assessment)
         if halt and (assessment.is_decided or not assessment.stats.calls.is_running.candidate):
@@ -212,7 +212,9 @@ class _Adviser:
         quiet_days = self.assessment.stats.calls.quiet_days
         if quiet_days.control:
             return True
-        return bool(quiet_days.candidate and (is_harmful or self._blockers()))
+        if not quiet_days.candidate:
+            return False
+        return is_harmful or bool(self._blockers())  # the unused candidate must also have lost
 
     def after_cleanup(self) -> CandidateAdvice:
         """Return the step `remove_route`, for the variation that has been unused for longer."""
@@ -259,7 +261,9 @@ class _Adviser:
             for metric in assessment.deciding_metrics
             if metric is not primary and assessment.verdict(metric) not in GOOD_VERDICTS
         ]
-        blockers += self._verdict_reasons(undecided if self._has_gain else [primary, *undecided])
+        if not self._has_gain:
+            undecided.insert(0, primary)
+        blockers += self._verdict_reasons(undecided)
         return [*blockers, *self._unmet_minimums(primary)]
 
     def _unmet_minimums(self, primary: Metric | RatioMetric) -> Iterator[ReasonRow]:
@@ -289,8 +293,8 @@ class _Adviser:
             yield from self._objections_to(["assignment"])
 
         planned_time = observed.plan.canary_time if observed.plan else None
-        elapsed = observed.last_entry - observed.first_entry if observed.first_entry and observed.last_entry else None
-        if elapsed is not None and elapsed < (planned_time or MIN_CANARY_TIME):
+        required_time = planned_time or MIN_CANARY_TIME
+        if observed.first_entry and observed.last_entry and observed.last_entry - observed.first_entry < required_time:
             length = duration(planned_time / timedelta(microseconds=1)) if planned_time else "a whole day"
             yield from self._explain("short_canary", length=length)
 

@@ -39,7 +39,8 @@ class SampleSizeForecast:
         last_entry = self._time_of_last_entry(stats, needed) if waits_for_units else None
 
         planned_end = self.observed.planned_end
-        if planned_end and metric.role != "other" and (last_entry is None or last_entry > planned_end):
+        is_deciding = metric.role != "other"  # only these metrics get a final analysis
+        if planned_end and is_deciding and (last_entry is None or last_entry > planned_end):
             final_level = self.budget.deciding(metric.role, is_final=True)
             needed_for_final = self._values_needed(metric, stats, comparison, final_level)
             last_entry_for_final = self._time_of_last_entry(stats, needed_for_final)
@@ -63,7 +64,8 @@ class SampleSizeForecast:
         Returns None if no units are entering, or if it would take more than a year.
         """
         stats = self.observed.candidates[self.names.candidate]
-        if not self.gains_units or not stats.periods or max(stats.calls.quiet_days) >= MAX_HOLIDAY.days:
+        is_idle = max(stats.calls.quiet_days) >= MAX_HOLIDAY.days  # no calls for longer than a holiday would explain
+        if not self.gains_units or not stats.periods or is_idle:
             return None
 
         latest = stats.periods[-1]  # assume that its split continues
@@ -81,7 +83,9 @@ class SampleSizeForecast:
     def _time_of_last_entry(self, stats: MetricStats, values_needed: int | None) -> datetime | None:
         """Return when enough units will have entered to give a metric this number of values."""
         value_share = stats.overall.control.value_share
-        values_per_unit = value_share * (1 if stats.new_customers_per_unit is None else stats.new_customers_per_unit)
+        values_per_unit = value_share
+        if stats.new_customers_per_unit is not None:  # a metric per customer gains values only from new customers
+            values_per_unit *= stats.new_customers_per_unit
         if values_needed is None or not values_per_unit:
             return None
 

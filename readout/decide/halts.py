@@ -20,9 +20,8 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
     """Return why a comparison gets no new units; None if it still gets new units."""
     calls = assessment.stats.calls
     if assessment.is_decided:
-        return EnrolmentHalt(
-            assessment.objection("test_ended" if assessment.observed.phase == "ab" else "never_tested")
-        )
+        cause = "test_ended" if assessment.observed.phase == "ab" else "never_tested"
+        return EnrolmentHalt(assessment.objection(cause))
     if assessment.observed.imported is not None:
         return EnrolmentHalt(assessment.objection("imported"))
     days_without_calls = min(calls.quiet_days)  # of either variation

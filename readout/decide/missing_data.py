@@ -155,8 +155,8 @@ class _CompletenessCheck:
 
     def check_exposures(self, exposed: DataShares) -> Iterator[MissingData]:
         """Look for units that are outside the test because this variation did not publish their exposures."""
-        unexplained_gap = exposed.gap - self._shared_loss
-        if exposed.gap > MAX_EXPOSURE_GAP:
+        unexplained_gap = exposed.gap - self._shared_loss  # random losses in both variations explain the rest
+        if exposed.gap > MAX_EXPOSURE_GAP:  # too many units are missing to bound their effect
             yield self._report("exposures", exposed, _UNBOUNDED)
         elif unexplained_gap > 0:
             yield self._report("exposures", exposed, self._bound_missing_units(unexplained_gap / exposed.expected))
@@ -179,7 +179,7 @@ class _CompletenessCheck:
 
         shares = DataShares(self.sample.value_share, self.reference.value_share)
         excused = 0 if self.is_candidate else self._extra_failures
-        gap = shares.gap - excused - self._shared_loss
+        gap = shares.gap - excused - self._shared_loss  # also excused: random losses that hit both variations
         unit_counts = [units, reference_units]
         if gap > _ROUNDING_ERROR and proportions_differ([values, reference_values], unit_counts, self.alpha):
             missing = self._report("values", shares, self._bound_missing_units(gap / shares.expected))
@@ -197,6 +197,7 @@ class _CompletenessCheck:
         if control.value_share + control.unserved_share < COMPLETE_SHARE:  # control also lacks values without a failure
             return
 
+        # Control's units whose requests all failed (`unserved_share`) would have had a value in the candidate.
         avoided_failures = max(control.unserved_share - self.sample.failed_share, 0)
         shares = DataShares(self.sample.value_share, control.value_share + avoided_failures)
         gap = shares.gap - self._shared_loss
@@ -233,6 +234,7 @@ class _CompletenessCheck:
             and proportions_differ(with_events, units, self.alpha)
         ):
             worst_value = 1.0 if self.metric.kind == "proportion" else self._worst_case_total / shares.expected
+            # The units without a report count as unharmed, so the true value can only be higher.
             yield self._report("reports", shares, _Bounds(up=gap * worst_value, down=0))
 
     def _check_fields(self) -> Iterator[MissingData]:
@@ -240,9 +242,8 @@ class _CompletenessCheck:
 
         Fields that control lacks because of failed calls are excused. A cost or a time is never optional.
         """
-        excused = (
-            0 if self.is_candidate else max(self.sample.excused_field_share - self.reference.excused_field_share, 0)
-        )
+        extra_failures = max(self.sample.excused_field_share - self.reference.excused_field_share, 0)
+        excused = 0 if self.is_candidate else extra_failures
         shares = DataShares(1 - self.sample.missing_field_share + excused, 1 - self.reference.missing_field_share)
         expects_field = not self._has_default_value or shares.expected >= EXPECTED_SHARE
 
@@ -284,10 +285,8 @@ class _CompletenessCheck:
         """Look for a cost or a time that is always 0. Gateways report 0 for a model that they have no price for."""
         is_amount = isinstance(self.metric, Metric) and self.metric.kind != "proportion" and not self.metric.where
         zero_looks_good = self.is_candidate and self.metric.goal == "decrease" and not self._has_default_value
-        if (
-            not (is_amount and zero_looks_good)
-            or min(self.sample.units_with_rows, self.reference.units_with_rows) < MIN_UNITS_FOR_ABSENCE
-        ):
+        has_enough_units = min(self.sample.units_with_rows, self.reference.units_with_rows) >= MIN_UNITS_FOR_ABSENCE
+        if not (is_amount and zero_looks_good and has_enough_units):
             return
 
         is_always_zero = self.sample.units_with_zero == self.sample.units_with_rows
@@ -306,6 +305,7 @@ class _CompletenessCheck:
 
         parts = zip(self.metric.parts, self.sample.parts, self.reference.parts, strict=False)
         for index, (part, sample, reference) in enumerate(parts):
+            # A ratio divides the units' totals, so each part is checked as a mean per unit.
             per_unit = replace(part, kind="mean", quantile=None) if part.per_call or part.quantile else part
             check = replace(self, metric=per_unit, sample=sample, reference=reference)
             for missing in check.check_metric():
@@ -351,7 +351,7 @@ class _CompletenessCheck:
             return _Bounds(up, down)
 
         max_rise = max(WORST_CASE_DEVIATIONS * deviation, abs(value), abs(self.reference.summary.value))
-        max_fall = max_rise if self.sample.may_be_negative else value
+        max_fall = max_rise if self.sample.may_be_negative else value  # otherwise the lowest possible value is 0
         return _Bounds(missing_share * max_rise, missing_share * max_fall)
 
     def _bound_missing_readings(self, missing_share: float) -> _Bounds:
@@ -359,6 +359,7 @@ class _CompletenessCheck:
         bounds = self._bound_missing_units(missing_share)
         if self.metric.kind in {"proportion", "quantile"}:
             return bounds
+        # The missing readings could add to a unit's total, so assume that they are extremely high.
         return _Bounds(up=missing_share * self._worst_case_total, down=bounds.down)
 
     def _bound_ratio(self, missing: MissingData, *, is_numerator: bool) -> _Bounds:
@@ -369,6 +370,7 @@ class _CompletenessCheck:
         if is_numerator:
             return _Bounds(missing.up / denominator, missing.down / denominator)
 
+        # A smaller denominator raises the ratio, without limit if the denominator may be 0.
         value = numerator / denominator
         highest = numerator / (denominator - missing.down) if missing.down < denominator else math.inf
         lowest = numerator / (denominator + missing.up)

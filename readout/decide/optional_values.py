@@ -17,7 +17,10 @@ def is_optional(metric: Metric | RatioMetric, rates: ControlAndCandidate[float])
     """
     is_check = any(part.reads == "guardrail" for part in metric.parts)
     is_required_expense = rates.candidate >= NEARLY_ALL_SHARE and any(map(is_expense, metric.parts))
-    return all(rates) and rates.control < EXPECTED_SHARE and not (is_check or is_required_expense)
+    if is_check or is_required_expense:
+        return False
+    both_have_values = all(rates)
+    return both_have_values and rates.control < EXPECTED_SHARE
 
 
 def response_rates(pair: SamplePair) -> ControlAndCandidate[float]:

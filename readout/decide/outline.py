@@ -127,7 +127,7 @@ def _why_no_units(contract: Contract, observed: ObservedRelease, state: State | 
         return f"The test is over: in the state {state}, new units are not compared."
     if state in {None, "offline"}:
         return "The release has not begun." if observed.plan else _describe_start(contract, observed.as_of)
-    if observed.notes:
+    if observed.notes:  # without units, the notes say where the flag's records went
         return f"No unit counts in the state {state} yet."
     return "No exposures have come yet; see evidence status."
 

@@ -154,7 +154,8 @@ def units_to_show(control: SummaryStats, change: float, design: IntervalDesign) 
     if not is_shown(_MAX_UNITS):
         return None
     min_units = math.ceil(units_needed(design.kind) / min(design.share, 1 - design.share))
-    return min_units + bisect_left(range(min_units, _MAX_UNITS), x=True, key=is_shown)
+    extra_units = bisect_left(range(min_units, _MAX_UNITS), x=True, key=is_shown)  # the first size that shows it
+    return min_units + extra_units
 
 
 def minimum_detectable_effect(control: SummaryStats, units: int, design: IntervalDesign) -> float:
@@ -170,7 +171,7 @@ def minimum_detectable_effect(control: SummaryStats, units: int, design: Interva
         SummaryStats(control_units, control.value, control.variance),
         SummaryStats(candidate_units, control.value, candidate_variance),
         errors=design.level.critical_value(control_units + candidate_units),
-        rare=1.0 if design.kind == "proportion" else 0.0,
+        rare=1.0 if design.kind == "proportion" else 0.0,  # widens a proportion's interval by one unseen event
     )
     return math.sqrt(sum(squared_margins))
 
@@ -183,10 +184,11 @@ def plan(contract: Contract, inputs: PlanningInputs, change: Margin | None = Non
     """
     shares = _shares(contract, inputs)
     metrics = tuple(_plan_metric(metric, contract, shares, inputs, change) for metric in contract.all_metrics)
-    feasible = [metric for metric in metrics if metric.units]
+    feasible = [metric for metric in metrics if metric.units]  # the others lack values, or need too many units
     slowest = max(feasible, key=lambda metric: (metric.days or 0, metric.units), default=None)
     max_units = max((metric.units or 0 for metric in feasible), default=0)
-    minimum_units = math.ceil(max_units * min(shares.values())) if slowest else None
+    smallest_share = min(shares.values())  # `minimumUnits` is per variation, so the smallest variation sets it
+    minimum_units = math.ceil(max_units * smallest_share) if slowest else None
 
     return SampleSizePlan(
         flag_key=contract.flag_key,
@@ -195,7 +197,7 @@ def plan(contract: Contract, inputs: PlanningInputs, change: Margin | None = Non
         metrics=metrics,
         slowest=slowest.name if slowest else None,
         minimum_units=minimum_units,
-        bottleneck=_find_bottleneck(contract, metrics, inputs, min(shares.values())),
+        bottleneck=_find_bottleneck(contract, metrics, inputs, smallest_share),
     )
 
 
@@ -238,7 +240,7 @@ def _plan_metric(
     compared_share = shares[control_name] + candidate_share
     budget = ErrorBudget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract), inputs.has_planned_end)
     design = IntervalDesign(metric.kind, budget.deciding(metric.role), candidate_share / compared_share)
-    scale = abs(control.value) if target.is_relative else 1.0
+    scale = abs(control.value) if target.is_relative else 1.0  # converts the target to the metric's own unit
 
     units = None
     if values_needed := units_to_show(control, target.amount * scale, design):
@@ -265,7 +267,11 @@ def _units_for(values: float, values_per_unit: ValuesPerUnit, units_so_far: int)
     missing_values = values - units_so_far * values_per_unit.so_far
     if missing_values <= 0:
         return math.ceil(values / values_per_unit.so_far)
-    return math.ceil(units_so_far + missing_values / values_per_unit.lately) if values_per_unit.lately else None
+
+    values_per_new_unit = values_per_unit.lately
+    if not values_per_new_unit:
+        return None
+    return math.ceil(units_so_far + missing_values / values_per_new_unit)
 
 
 def _shares(contract: Contract, inputs: PlanningInputs) -> dict[str, float]:
@@ -273,6 +279,7 @@ def _shares(contract: Contract, inputs: PlanningInputs) -> dict[str, float]:
     shares = dict(contract.allocation)
     if contract.control not in shares or len(shares) == 1:
         running = [name for name in contract.variations if inputs.units.get(name) or name == contract.control]
-        shares = dict.fromkeys(running if len(running) > 1 else contract.variations, 1.0)
+        has_running_candidate = len(running) > 1
+        shares = dict.fromkeys(running if has_running_candidate else contract.variations, 1.0)
     total = sum(shares.values())
     return {name: share / total for name, share in shares.items()}

@@ -106,7 +106,9 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     advice = choose_winner(assessments, advice)
 
     # A dropped candidate keeps its result, but the headline is about the candidates that still run.
-    running = [assessment for assessment in assessments if assessment.stats.calls.is_running.candidate] or assessments
+    running = [assessment for assessment in assessments if assessment.stats.calls.is_running.candidate]
+    if not running:
+        running = [*assessments]
     next_steps = {name: advice[name].step for name in advice}
     next_step = most_urgent(next_steps[assessment.names.candidate] for assessment in running)
     deficits = [assessment.unit_deficit for assessment in running if assessment.unit_deficit]

@@ -28,7 +28,9 @@ def suggest_remedy(metric: Metric | RatioMetric, usage: UnitUsage) -> str | None
 
 def _suggest_mean_per_unit(metric: Metric, usage: UnitUsage) -> str | None:
     """Suggest `aggregate: mean` for a cost or a time, if a few heavy users cause most of its variance."""
-    if usage.unevenness < _MIN_UNEVENNESS or not is_expense(metric) or metric.missing is not None:
+    has_heavy_users = usage.unevenness >= _MIN_UNEVENNESS
+    has_default_value = metric.missing is not None
+    if not has_heavy_users or not is_expense(metric) or has_default_value:
         return None
     advice = "Heavy users dominate this metric. With aggregate: mean, each unit has the same weight"
     if metric.aggregate == "sum":
@@ -39,7 +41,8 @@ def _suggest_mean_per_unit(metric: Metric, usage: UnitUsage) -> str | None:
 def _suggest_later_visits(metric: Metric, usage: UnitUsage) -> str | None:
     """Suggest a longer window for an average, if its present window misses at least half of the requests."""
     is_average = metric.aggregate in {"mean", "last"} and not metric.quantile
-    if not is_average or metric.minimum_window_us or metric.window_us >= _SUGGESTED_WINDOW:
+    has_minimum_window = bool(metric.minimum_window_us)  # then it already counts later visits
+    if not is_average or has_minimum_window or metric.window_us >= _SUGGESTED_WINDOW:
         return None
     if usage.counted_share > _MAX_COUNTED_SHARE:
         return None

@@ -37,6 +37,7 @@ def metric_row(
     coverage = stats.coverage
     control, candidate = comparison.pair
     has_lost_field = coverage.has_open_gap and coverage.lacks_field
+    field_lost_at = to_second(coverage.gaps[-1][0]) if has_lost_field else None  # the start of the open gap
     return MetricRow(
         **_effect_fields(metric, variation, verdict),
         **outlook,
@@ -51,7 +52,7 @@ def metric_row(
         window=metric.window.minimum / 1_000_000,
         max_window=metric.window_us / 1_000_000 if metric.window.counts_later_visits else None,
         unit=metric.unit,
-        stopped_at=to_second(coverage.gaps[-1][0]) if has_lost_field else None,
+        stopped_at=field_lost_at,
         problem=coverage.problem,
         contrast=stats.contrast,
         uncovered_units=coverage.uncovered_units,

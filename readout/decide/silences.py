@@ -39,7 +39,8 @@ def _parts(pair: SamplePair) -> Iterator[SamplePair]:
 def _gains_from_lost_events(metric: Metric, overall: SamplePair) -> bool:
     """Return whether lost events of the candidate would make this metric look better than it is."""
     reports_zeros = any(sample.units_with_zero for sample in overall)
-    return metric.missing is not None and silence_counts_as_gap(metric, has_cleared=reports_zeros).candidate
+    has_default_value = metric.missing is not None  # a unit without events then still counts
+    return has_default_value and silence_counts_as_gap(metric, has_cleared=reports_zeros).candidate
 
 
 def _is_silent(overall: SamplePair, subgroup: SamplePair) -> bool:

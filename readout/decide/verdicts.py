@@ -112,6 +112,7 @@ def judge(
     if stats.coverage.problem or sequential.name in {"better", "worse"}:
         return sequential
 
+    # The final samples already leave out periods with an undeclared split, so that check is not repeated.
     final = _Analysis(metric, replace(stats, declared=None), stats.final, final_criteria, context).judge()
     is_more_conclusive = sequential.name == "open" or final.name in {"better", "worse"}
     return final._replace(is_final=True) if is_more_conclusive else sequential
@@ -171,7 +172,7 @@ class _Analysis:
     def _check_values(self) -> MetricVerdict | None:
         """Return `unfit` if all variations lack values: the field was lost, never arrived, or is only ever yes."""
         coverage = self.stats.coverage
-        if coverage.lacks_field:
+        if coverage.lacks_field:  # events arrive, but without the metric's field
             return self._verdict("unfit", "lost_field" if coverage.has_open_gap else "no_values")
 
         summaries = [sample.summary for sample in self.pair if sample.summary]
@@ -205,6 +206,7 @@ class _Analysis:
         for missing in sorted(comparison.missing_data, key=lambda missing: -missing.gap):
             may_flatter_candidate = missing.max_favourable_bias(self.metric.goal) > tolerated_bias
             may_wrong_candidate = missing.max_adverse_bias(self.metric.goal) > tolerated_bias
+            # A large gap in control's data matters only if it could make the candidate look worse than it is.
             is_large_gap = missing.gap > MAX_VALUE_GAP and (missing.is_of_candidate or may_wrong_candidate)
             if may_flatter_candidate or is_large_gap:
                 return MetricVerdict("unfit", "shortfall", comparison, missing_data=missing)

@@ -41,7 +41,7 @@ def choose_winner(
 
     # A winner that was taken out of use is not brought back.
     running = [winner for winner in ranking if winner.stats.calls.is_running.candidate]
-    best = (running or ranking)[0]
+    best = running[0] if running else ranking[0]
     best_name = best.names.candidate
     ranking.remove(best)
 
@@ -52,7 +52,7 @@ def choose_winner(
         if lead.size >= 0:
             leads[name] = lead
             reason = rival.objection("runner_up", best=best_name, metric=metric.name)
-        else:
+        else:  # a rival that is ahead was passed over because it no longer gets traffic
             reason = rival.objection("stopped")
 
         if advice[name].step == "make_default":

@@ -43,14 +43,14 @@ def _aggregate(metric: Metric | RatioMetric, *columns: str, before: int | None =
         return column if before is None else f"if(entered_at < '{format_time(before)}', {column}, NULL)"
 
     value, *denominators = map(if_entered_in_time, columns)
-    if denominators:
+    if denominators:  # a ratio, over the units that have both of its parts
         return (
             f"sum(weight * {value}) FILTER ({denominators[0]} IS NOT NULL) "
             f"/ sum(weight * {denominators[0]}) FILTER ({value} IS NOT NULL)"
         )
     calls = if_entered_in_time(f"{CALLS}.{columns[0]}")
     if metric.per_call and metric.quantile:
-        weights = f"flatten(list([weight FOR _ IN {calls}]))"
+        weights = f"flatten(list([weight FOR _ IN {calls}]))"  # each call has the weight of its unit
         return f"weighted_quantile(flatten(list({calls})), {weights}, {metric.quantile})"
     if metric.per_call:
         return f"weighted_avg({value}, weight * len({calls}))"

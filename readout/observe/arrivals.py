@@ -19,7 +19,9 @@ def units_per_day(units: UnitSet, enrolment: TimeSpan) -> float:
     in_window, in_last_third = units.summarise(count_members, [entered_in(window), entered_in(_last_third(enrolment))])
     if not in_last_third:  # all recent traffic is from returning units
         return 0.0
-    return in_window * DAY / window.length if window.length > 1 else 0.0
+    if window.length <= 1:  # a single instant, in µs, has no rate
+        return 0.0
+    return in_window * DAY / window.length
 
 
 def new_customers_per_unit(customers: Cohort, assigned: Cohort) -> float | None:

@@ -132,7 +132,8 @@ def _is_running(population: ExperimentPopulation, variation: str, stops: Sequenc
     """Return whether a variation still gets traffic. `stops` are the spans in which it got none."""
     allocation = population.history.contract.allocation if population.phase == "ab" else None
     has_stopped = bool(stops) and stops[-1].until == ALL_TIME.until
-    return not has_stopped and (not allocation or variation in allocation)
+    is_allocated = not allocation or variation in allocation  # without an allocation, any variation may get units
+    return is_allocated and not has_stopped
 
 
 def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
@@ -142,9 +143,13 @@ def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
 
     def runs_route(assigned: str, report: tuple[str, str, str, str]) -> bool:
         accepting = [name for name, route in routes.items() if not route.drift(*report)]
-        return variation in accepting if accepting and assigned not in accepting else assigned == variation
+        ran_route_of_other_variation = bool(accepting) and assigned not in accepting
+        if ran_route_of_other_variation:
+            return variation in accepting
+        return assigned == variation
 
     ran_route = traffic.variation.zip_with(traffic.route).where(runs_route)
+    # If the route never ran, count from the flag's last call.
     used = traffic.extent(ran_route) or traffic.extent(traffic.calls > 0)
     return max(population.horizon.watermark - used.until, 0) // DAY if used else 0
 

@@ -57,6 +57,7 @@ class CandidateReader:
     """The planned end of the test in µs, if it has come and qualifies for a final analysis."""
 
     def read(self) -> CandidateStats:
+        """Return the candidate's statistics against control: its metrics, its calls, and the checks of its split."""
         population = self.population
         contract = population.history.contract
         cohort = self._cohort()
@@ -108,7 +109,8 @@ class CandidateReader:
             stats = self._with_days(stats, metric, measured)
         if is_deciding:
             stats = replace(stats, final=self._sample_final_analysis(sampler, metric, stats.coverage))
-        if is_deciding or metric is metrics_by_role(cohort.history.contract)[0]:
+        is_first_metric = metric is metrics_by_role(cohort.history.contract)[0]
+        if is_deciding or is_first_metric:
             stats = replace(stats, segments=self._sample_segments(sampler, PHASE_SCOPE, metric.unit))
         if is_deciding and not _is_slow_conversion(metric):
             stats = self._with_recent_traffic(stats, metric)
@@ -122,7 +124,8 @@ class CandidateReader:
 
         known_until = min(population.horizon.complete_until(part) for part in metric.parts)
         due_entries = phase.intersection(TimeSpan(0, known_until - metric.window.minimum))
-        unread_time = 0 if phase.until == ALL_TIME.until else phase.length - due_entries.length
+        has_phase_ended = phase.until != ALL_TIME.until
+        unread_time = phase.length - due_entries.length if has_phase_ended else 0
         days = days_with_values(self._cohort(unit=metric.unit), measured.due, due_entries)
         return replace(stats, days=days, unread_days=unread_time / DAY)
 
@@ -131,7 +134,7 @@ class CandidateReader:
         recent = {}
         segments = []
         for scope, cohort in self._recent_cohorts(metric.unit).items():
-            if not cohort.is_concurrent:
+            if not cohort.is_concurrent:  # the variations never got units at the same time
                 continue
             sampler = MetricSampler(cohort, measure(cohort, metric, so_far=True).values, metric.quantile)
             recent[scope] = sampler.pair()
@@ -156,11 +159,12 @@ class CandidateReader:
             return None
         if coverage.has_open_gap:
             gap_start, _ = coverage.gaps[-1]
-            if to_microseconds(gap_start) < self.final_at:
+            if to_microseconds(gap_start) < self.final_at:  # the source has yet to deliver for some of these units
                 return None
         return sampler.without([*self._undeclared_spans, TimeSpan(self.final_at, ALL_TIME.until)]).pair()
 
     def _sample_segments(self, sampler: MetricSampler, scope: str, unit: str | None) -> list[SegmentSamples]:
+        """Return a metric's samples in each segment of the cohort with this scope and kind of unit."""
         segments = self._find_segments(scope, unit)
         pairs = sampler.pairs([segment.members for segment in segments])
         return [

@@ -74,7 +74,8 @@ def add_comparison(
 
     history = population.history
     planned_end = _planned_end(population, metadata, entered)
-    final_at = planned_end if planned_end and planned_end <= to_microseconds(observed.as_of) else None
+    has_reached_planned_end = planned_end and planned_end <= to_microseconds(observed.as_of)
+    final_at = planned_end if has_reached_planned_end else None
     enrolment = _enrolment(population, entered)
     observed = replace(
         observed,
@@ -111,7 +112,7 @@ def count_units(reader: SnapshotReader, history: ExperimentHistory) -> dict[str,
 
 def _planned_end(population: ExperimentPopulation, metadata: FlagMetadata, entered: TimeSpan) -> int | None:
     """Return the time before which units must enter to count in the final analysis; None if there will be none."""
-    if metadata.imported and metadata.imported.single_look:
+    if metadata.imported and metadata.imported.single_look:  # an imported test that is analysed once, with all units
         return entered.until
     if population.phase != "ab":
         return None

@@ -37,6 +37,8 @@ def days_with_values(cohort: Cohort, due: ControlAndCandidate[DueUnits], phase: 
 
     busy_hours = np.union1d(entry_hours, active_hours)
     counted_hours = np.unique(np.concatenate([hours_with_values, *_idle_hours(busy_hours, phase, hours_with_values)]))
+
+    # Outages do not count. The first and the last hour with values always stay, because the duration runs between them.
     is_first_or_last = np.isin(counted_hours, hours_with_values[[0, -1]])
     is_offline = np.zeros(len(counted_hours), bool)
     for outage in cohort.history.spans_of_states(["offline"]):
@@ -51,8 +53,12 @@ def _total_hours(counted_hours: Integers, hours_with_values: Integers) -> float:
     """
     usual_step = min(float(np.median(np.diff(hours_with_values))), _HOURS_PER_DAY)
     steps = np.diff(counted_hours)
-    last_step = max(hours_with_values[-1] + usual_step - counted_hours[-1], 1)
-    return float(np.where(steps <= _HOURS_PER_DAY, steps, usual_step).sum() + last_step)
+    counted_steps = np.where(steps <= _HOURS_PER_DAY, steps, usual_step)
+
+    # The last hour with values stands for a whole step: seven daily batches cover seven days, not six.
+    end = hours_with_values[-1] + usual_step
+    last_step = max(end - counted_hours[-1], 1)
+    return float(counted_steps.sum() + last_step)
 
 
 def _distinct_hours(times: Iterable[Integers]) -> Integers:
@@ -74,16 +80,17 @@ def _hours_of_both(cohort: Cohort) -> Integers:
 def _idle_hours(busy: Integers, phase: TimeSpan, hours_with_values: Integers) -> Iterator[Integers]:
     """Yield the hours of each pause in the traffic. `busy` has the hours that have traffic.
 
-    Pauses that are more than a day away from any metric value are skipped.
+    A pause is skipped if it is longer than a holiday, or more than a day away from any metric value.
     """
     since = phase.since // HOUR if phase.since else busy[0]
     until = phase.until // HOUR
+    # A pause lies between two of these hours that are not consecutive.
     limits = np.concatenate([[since - 1], busy[(busy >= since) & (busy < until)], [until]])
 
     for gap in np.flatnonzero(np.diff(limits) > 1):
         before, after = limits[gap : gap + 2]
-        nearby = np.searchsorted(hours_with_values, [before - _HOURS_PER_DAY, after + _HOURS_PER_DAY])
-        is_near = nearby[0] < nearby[1]
+        first, end = np.searchsorted(hours_with_values, [before - _HOURS_PER_DAY, after + _HOURS_PER_DAY])
+        has_values_nearby = first < end
         # Allow one extra day, because the pause also includes the nights before and after the holiday.
-        if is_near and after - before <= (MAX_HOLIDAY.days + 1) * _HOURS_PER_DAY:
+        if has_values_nearby and after - before <= (MAX_HOLIDAY.days + 1) * _HOURS_PER_DAY:
             yield np.arange(before + 1, after)

@@ -57,6 +57,7 @@ def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:
         contracts = stored_contracts(storage, newest_manifests(storage), flag_key)
         if not contracts:
             return []
-        letters = [letter for letter in letters if any(may_affect_flag(lost, contracts[-1]) for lost in letter.lost)]
+        newest = contracts[-1]
+        letters = [letter for letter in letters if any(may_affect_flag(event, newest) for event in letter.lost)]
     merged = merge_letters(letters, attrgetter("topic", "reason"))
     return sorted(merged, key=attrgetter("timestamp"), reverse=True)

@@ -25,12 +25,14 @@ def read_difference(population: ExperimentPopulation, candidate: str) -> RouteDi
 
     # The candidate may use the same models as control under another route name. That difference can be checked only if
     # exposures report the route name.
-    is_named = bool(differing_parts or new_models)
+    can_tell_routes_apart = bool(differing_parts or new_models)
     differs_only_in_name = differing_parts == ["model_route"] and bool(route.models) and not new_models
     if differs_only_in_name and not _share_of(route.model_route, answers):
         control_models = control.models or [control.model_route or ""]
-        is_named = not all(map(route.accepts_model, control_models))
-    return RouteDifference(is_named, [ROUTE_DIMENSIONS.get(part, part) for part in unreported_parts], new_models)
+        can_tell_routes_apart = not all(map(route.accepts_model, control_models))
+
+    unreported_names = [ROUTE_DIMENSIONS.get(part, part) for part in unreported_parts]
+    return RouteDifference(can_tell_routes_apart, unreported_names, new_models)
 
 
 def _count_answers(population: ExperimentPopulation, variation: str) -> Counter[RouteReport]:
@@ -54,7 +56,7 @@ def _share_of(model: str | None, answers: Counter[RouteReport]) -> float:
         return 0.0
     count = 0
     for (answered_by, _, _, settings), exposures in answers.items():
-        ran = filter(None, [answered_by, *step_models(settings), *helper_models(settings)])
-        if any(map(Route(model).accepts_model, ran)):
+        reported_models = [answered_by, *step_models(settings), *helper_models(settings)]
+        if any(Route(model).accepts_model(reported) for reported in reported_models if reported):
             count += exposures
     return count / max(answers.total(), 1)

@@ -45,7 +45,7 @@ def measure_dilution(sampler: MetricSampler, metric: Metric | RatioMetric) -> Di
         _sum_routes, sampler.values, cohort.weights, cohort.names.candidate, metric.window
     )
     if not control.due_units or not candidate.due_units:
-        return Dilution(1.0)
+        return Dilution(contrast=1.0)  # no dilution is known
 
     contrast = round(candidate.candidate_route.share - control.candidate_route.share, 6)
     if metric.quantile is None or contrast == 1:
@@ -69,6 +69,8 @@ def _bound_quantiles(
     candidate_below = 1.0 if low_is_good else 0.0
     control_below = 1 - candidate_below
 
+    # Control's foreign values ran the candidate's route. So estimate from the candidate's own values how many of them
+    # are below control's quantile.
     if foreign.control and foreign.candidate < 1:
         control, candidate = (sums.distribution for [sums] in sampler.sums([all_units]))
         if control and candidate:
@@ -94,6 +96,10 @@ def _quantile_in_mixture(quantile: float, foreign: float, below: float) -> float
 def _sum_routes(
     group: UnitGroup, read_values: ReadValues, unit_weights: UnitWeights, candidate: str, window: MetricWindow
 ) -> _RouteSums:
+    """Sum how much of a block's calls ran the candidate's route, and how much of its values came from a foreign route.
+
+    A route is foreign to control if it is the candidate's, and foreign to the candidate if it is any other route.
+    """
     values = read_values(group)
     weights = unit_weights.of_requesting_units(group) * values.is_due
     ran_candidate = group.route_percentages(candidate, window)

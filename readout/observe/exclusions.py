@@ -37,6 +37,7 @@ def describe_exclusions(reader: SnapshotReader, history: ExperimentHistory) -> I
     parameters = {"flag_key": history.contract.flag_key, "events_since": history.traffic.events_since}
     columns = ", ".join(f"bool_or({matches_sql([exclusion])})" for exclusion in exclusions)
     matches_by_part = reader.query(f"{_EXPOSURES} SELECT {columns} FROM exposures", parameters)
+    # Each part of the lake returns one row, which says for each exclusion whether an exposure matches it.
     matched = [exclusion for exclusion, *matches in zip(exclusions, *matches_by_part, strict=True) if any(matches)]
     unmatched = [exclusion for exclusion in exclusions if exclusion not in matched]
 

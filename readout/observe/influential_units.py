@@ -84,16 +84,19 @@ class InfluenceFinder:
     def _influential_groups(self, sampler: MetricSampler) -> Iterator[InfluentialUnit]:
         """Yield an attribute's large customers as one group, if they cause most of the effect.
 
-        The group must have under half of the units. Without a larger group, even an effect that all units share would
-        often lose its significance.
+        The group must have under half of the units. If more units were left out, even an effect that all units share
+        would often lose its significance.
         """
         for column, of_column in groupby(self._large_customers, lambda customer: customer.column):
             customers = [*of_column]
             keys = [key for customer in customers for key in customer.keys]
             share = self._unit_shares.combined_share(column, keys)
-            if len(customers) > 1 and 2 * share < 1:
+            is_minority = 2 * share < 1
+            if len(customers) > 1 and is_minority:
                 everyone, others = sampler.pairs([all_units, without_ids(column, keys)])
-                if _effect(everyone) and 2 * _effect(others) / _effect(everyone) < 1:
+                whole_effect = _effect(everyone)
+                causes_most_of_effect = whole_effect != 0 and 2 * _effect(others) / whole_effect < 1
+                if causes_most_of_effect:
                     yield _as_influential(customers[0]._replace(share=share, keys=keys), others)
 
     @cached_property
@@ -119,20 +122,20 @@ class InfluenceFinder:
         """Yield the largest influential values of each ID attribute."""
         for column in self._id_columns:
             for key in shares.influential_keys(column)[:_MAX_VALUES_PER_ATTRIBUTE]:
+                # An integer is the hash of an ID. None stands for the units that lack the attribute.
                 name = self._look_up_id(column.attribute, key) if isinstance(key, int) else key
                 if name is not None:
-                    yield _Contributor(
-                        column.attribute, name, shares.combined_share(column, [key]), whole, column, [key]
-                    )
+                    share = shares.combined_share(column, [key])
+                    yield _Contributor(column.attribute, name, share, whole, column, [key])
 
     def _heavy_units(self, whole: _Whole, shares: LargeShares) -> Iterator[_Contributor]:
         """Yield the heaviest unit, grouped with all other influential units, because there may be several bots."""
         if keys := shares.influential_keys(_UNIT_COLUMN):
             attribute = self.cohort.query.unit
-            name = self._look_up_id(attribute, int(keys[0] or 0))
-            yield _Contributor(
-                attribute, name or "", shares.combined_share(_UNIT_COLUMN, keys), whole, _UNIT_COLUMN, keys
-            )
+            heaviest_hash = int(keys[0] or 0)  # all keys of this column are hashes
+            name = self._look_up_id(attribute, heaviest_hash) or ""
+            share = shares.combined_share(_UNIT_COLUMN, keys)
+            yield _Contributor(attribute, name, share, whole, _UNIT_COLUMN, keys)
 
     def _look_up_id(self, attribute: str | None, hashed: int) -> str | None:
         """Look up the ID that has this hash; None for 0, which stands for no ID. Entries store only hashes."""
@@ -146,7 +149,11 @@ class InfluenceFinder:
 
 
 def _amounts_of(metric: Metric | RatioMetric, values: ReadValues) -> Iterator[tuple[_Whole, ReadAmounts]]:
-    """Yield what each unit adds to the sums of a metric. One value cannot dominate a proportion or a quantile."""
+    """Yield each sum of a metric that one unit could dominate: its label, and a function for each unit's amount.
+
+    A unit's size is its number of calls, or its part of a ratio's denominator. One value cannot dominate a proportion
+    or a quantile.
+    """
     sizes = partial(_due_amounts, read_values=values, of_sizes=True)
     if metric.per_call:
         yield "calls", sizes

@@ -47,7 +47,8 @@ class IdColumn(NamedTuple):
             column = group.attribute(self.attribute)
             is_large = np.bincount(column.codes, amounts) >= minimum
             return [*compress(column.values, is_large)]
-        coded = pa.array(self._hashes(group)).dictionary_encode()
+
+        coded = pa.array(self._hashes(group)).dictionary_encode()  # numbers the distinct IDs, as `bincount` needs
         is_large = np.bincount(coded.indices.to_numpy(), amounts) >= minimum
         return [*coded.dictionary.to_numpy()[is_large].tolist()]
 
@@ -76,6 +77,7 @@ class LargeShares:
         """Return a column's IDs that have at least `DOMINANT_SHARE` of either variation's sum, the largest first."""
         shares = {key: max(pair) for (id_column, key), pair in self.by_id.items() if id_column == column}
         keys = [key for key, share in shares.items() if share >= DOMINANT_SHARE]
+        # Rounding keeps equal shares in the same order, in whichever order the tasks have added them up.
         return sorted(keys, key=lambda key: (-round(shares[key], 12), str(key)))
 
     def combined_share(self, column: IdColumn, keys: Sequence[IdKey]) -> float:
@@ -90,6 +92,7 @@ def find_large_shares(cohort: Cohort, amounts: ReadAmounts, columns: Sequence[Id
     If only a few units of a variation contribute, large shares are normal. All its shares then count as 0.
     """
     nominations = cohort.summarise(_nominate, amounts, columns)
+    # An infinite total turns all shares of a variation into 0.
     totals = [side.total if side.contributing_units >= MIN_UNITS_FOR_ABSENCE else np.inf for side in nominations]
     nominees = [*(nominations.control.nominees | nominations.candidate.nominees)]
     if not nominees or min(totals) == np.inf:
@@ -108,6 +111,7 @@ def without_ids(column: IdColumn, keys: Sequence[IdKey]) -> Subset:
 
 
 def _nominate(group: UnitGroup, read_amounts: ReadAmounts, columns: Sequence[IdColumn]) -> _Nomination:
+    """Return a block's total amount, and the IDs that have at least `DOMINANT_SHARE` of that total."""
     amounts = read_amounts(group)
     total = float(amounts.sum())
     if not total:

@@ -16,7 +16,10 @@ from unit_metrics.tasks.summaries import TimeCounts
 
 
 def current_split(cohort: Cohort) -> CurrentSplit | None:
-    """Return how the units are split whose last call came after the last change of the split; None without units."""
+    """Return since when the split has been constant, and the units with a call since then; None without units.
+
+    Each unit counts for the variation of its last call.
+    """
     control, candidate = cohort.summarise_both(_count_last_calls, cohort.names)
     if not control.total and not candidate.total:
         return None
@@ -38,6 +41,7 @@ def _count_last_calls(group: UnitGroup, variations: Sequence[str]) -> list[TimeC
 
 
 def _count_moved(group: UnitGroup, names: ControlAndCandidate[str], stops: Sequence[TimeSpan]) -> int:
+    """Count a block's crossover units whose last call was on the other variation, and not during one of `stops`."""
     other_variation = names.candidate if group.variation == names.control else names.control
     has_moved = group["crossover"] & group.was_last_in(other_variation)
     for stop in stops:

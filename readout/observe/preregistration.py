@@ -55,7 +55,9 @@ def _contracts_since(history: ExperimentHistory, releases: Sequence[ContractRele
     earlier_positions = [position for position, release in enumerate(own_releases) if release.changed_at <= time]
     if not earlier_positions:
         return []
-    return [*(by_version[release.version] for release in own_releases[earlier_positions[-1] :]), history.contract]
+    in_force = earlier_positions[-1]
+    contracts = [by_version[release.version] for release in own_releases[in_force:]]
+    return [*contracts, history.contract]
 
 
 def _is_same_metric(metric: Metric, other: Metric) -> bool:

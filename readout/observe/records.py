@@ -105,6 +105,7 @@ def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> t
             lost_time_by_kind[kind] += overlap.length // partitions
             gaps.append((overlap, records or 0))
 
+    # The share of the entry time that gaps cover, for the kind of event that has lost the most.
     expired_share = max(lost_time_by_kind.values(), default=0) / entered.length
     return replace(losses, expired=min(expired_share, 1.0)), [*_describe_gaps(gaps)]
 
@@ -148,7 +149,9 @@ def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> I
     """Say until when a readout uses facts in place of events: those were deleted, or stored in an early lake format."""
     traffic = population.history.traffic
     early_format = traffic.extent(traffic.unit.where(lambda name: name is None))  # it did not store assignment units
-    until = max(early_format.until if early_format else 0, population.horizon.events_since)
+    early_format_until = early_format.until if early_format else 0
+    deleted_until = population.horizon.events_since
+    until = max(early_format_until, deleted_until)
     if until > entered.since:
         yield (
             f"Until {day(to_datetime(min(until, entered.until)))}, the lake lacks the exposures' segments. "
@@ -159,7 +162,8 @@ def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> I
 def _count_dead_letters(population: ExperimentPopulation) -> RecordLosses:
     """Return the losses of the compared phase that are dead letters."""
     history = population.history
-    spans = history.spans_of_states([population.phase], min(population.candidates.values(), default=0))
+    first_comparison_start = min(population.candidates.values(), default=0)
+    spans = history.spans_of_states([population.phase], first_comparison_start)
     refused = Counter[str]()
     without_variation = 0
     units_without_exposure = {}
@@ -180,5 +184,6 @@ def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:
     since = to_datetime(min(span.since for span, _ in gaps))
     until = to_datetime(max(span.until for span, _ in gaps))
     records = sum(count for _, count in gaps)
-    lost = f"{records:,} {'record' if records == 1 else 'records'} of all flags" if records else "Records"
+    noun = "record" if records == 1 else "records"
+    lost = f"{records:,} {noun} of all flags" if records else "Records"  # 0 means that the number is unknown
     yield f"Gap: {lost} lost between {moment(since)} and {moment(until)} UTC. See the SQL view gaps."

@@ -49,6 +49,7 @@ def with_relay_losses(
         lost_events = _events_lost_in_test(letter, contract, entered.since, until)
         if lost_events:
             records += letter.records
+        # An event of unknown kind may have been an exposure.
         if any(event.kind in {None, "exposure"} for event in lost_events):
             exposures += letter.records
         for metric in metrics:
@@ -68,8 +69,9 @@ def with_relay_losses(
 
 
 def may_affect_flag(event: LostEvent, contract: Contract) -> bool:
-    """Return whether a flag may have used a lost event. What the relay could not read of the event is None."""
-    if event.flag not in {None, contract.flag_key, contract.experiment and contract.experiment.key}:
+    """Return whether a flag may have used a lost event. A field that the relay could not read is None."""
+    experiment_key = contract.experiment.key if contract.experiment else None
+    if event.flag not in {None, contract.flag_key, experiment_key}:
         return False
     return event.kind in {None, "exposure"} or any(_may_read(metric, event) for metric in _metrics_of_events(contract))
 
@@ -82,6 +84,7 @@ def _events_lost_in_test(letter: RelayLetter, contract: Contract, since: int, un
     if letter.timestamp * 1000 < since:  # an event happens before its record is written
         return []
     events = [event for event in letter.lost if may_affect_flag(event, contract) and not event.is_published]
+    # Only the start of the hour of a lost event is known, so the hour that contains `since` counts too.
     return [event for event in events if event.hour is None or since - HOUR < event.hour <= until]
 
 

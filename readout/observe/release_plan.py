@@ -90,6 +90,7 @@ def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_ca
     since = max(to_microseconds(step.since or step.approved_at), last_call - look_back)
 
     cases = "".join(f"WHEN {matches_sql([segment])} THEN {number} " for number, segment in enumerate(segments, 1))
+    # Units of the counted segments must be read even if the flag file excludes them.
     outside_split = tuple(exclusion for exclusion in flag.file.exclusions if exclusion not in segments)
     query = _UNITS.format(
         candidate=literal(flag.candidate),

@@ -92,8 +92,12 @@ class MetricSampler:
         """Turn each variation's sums of the subsets into a pair of samples per subset."""
         samples = self._sample_at(ControlAndCandidate(self.quantile, self.quantile), subsets, sums)
         if self.undiluted:
+            # Some calls ran another route, so also sample the quantiles that bound those of the pure routes.
             bounds = self._sample_at(ControlAndCandidate(*self.undiluted), subsets, sums)
-            samples = [[*map(_with_undiluted_limits, *lists)] for lists in zip(samples, bounds, strict=True)]
+            samples = [
+                [*map(_with_undiluted_limits, variation_samples, variation_bounds)]
+                for variation_samples, variation_bounds in zip(samples, bounds, strict=True)
+            ]
 
         control, candidate = (
             [replace(sample, identified=identified) for sample in variation_samples]
@@ -107,22 +111,25 @@ class MetricSampler:
         subsets: Sequence[Subset],
         sums: ControlAndCandidate[list[SampleSums]],
     ) -> list[list[MetricSample]]:
-        """Return each variation's samples at its quantile.
+        """Return for each variation a sample per subset: at the variation's quantile, or the mean if that is None.
 
-        A quantile of calls takes a second round of tasks, which counts each unit's calls up to the estimate.
+        The interval of a per-call quantile depends on how alike a unit's calls are. To measure that, a second round of
+        tasks counts each unit's calls whose value is at most the estimated quantile.
         """
         estimates = {
             name: [estimate(subset, quantile) if subset.has_calls else None for subset in variation_sums]
             for name, variation_sums, quantile in zip(self.cohort.names, sums, quantiles, strict=True)
         }
         calls_up_to: Sequence[Sequence[RatioSums | None]] = [[None] * len(subsets)] * len(sums)
-        if any(estimate is not None for of_variation in estimates.values() for estimate in of_variation):
+        is_per_call_quantile = any(value is not None for values in estimates.values() for value in values)
+        if is_per_call_quantile:
             calls_up_to = self.cohort.summarise(_sum_calls_up_to, self.values, self._weights, subsets, estimates)
 
-        return [
-            [sample_from(subset_sums, quantile, up_to) for subset_sums, up_to in zip(*lists, strict=True)]
-            for quantile, *lists in zip(quantiles, sums, calls_up_to, strict=True)
-        ]
+        samples = []
+        for quantile, variation_sums, variation_calls in zip(quantiles, sums, calls_up_to, strict=True):
+            by_subset = zip(variation_sums, variation_calls, strict=True)
+            samples.append([sample_from(subset_sums, quantile, calls) for subset_sums, calls in by_subset])
+        return samples
 
 
 def sample_from(sums: SampleSums, quantile: float | None = None, calls_up_to: RatioSums | None = None) -> MetricSample:
@@ -219,12 +226,13 @@ def _effective_calls(calls_up_to: RatioSums, distribution: WeightedDistribution)
     if share is None or not share.variance:
         return calls_up_to.effective_size
     squared_error = share.variance / share.count
-    return min(share.value * (1 - share.value) / squared_error, distribution.effective_size)
+    independent_calls = share.value * (1 - share.value) / squared_error  # n independent calls give p(1 - p) / n
+    return min(independent_calls, distribution.effective_size)
 
 
 def _quantile_stats(limits: Sequence[float], count: int) -> SummaryStats:
     """Return a quantile with an approximate variance, so that its sample size can be planned like that of a mean."""
-    bounds = quantile_bounds(limits, 2)
+    bounds = quantile_bounds(limits, 2)  # two standard errors to each side
     standard_error = max(bounds.down, bounds.up) / 2
     return SummaryStats(count, bounds.value, float(np.nan_to_num(count * standard_error * standard_error)))
 

@@ -150,6 +150,7 @@ class _Format2:
         names = contract.allocation or [name for name in contract.variations if name in self.units]
         control = contract.control
         candidates = [name for name in names if name != control]
+        # `lately` has the number of units of the last seven days.
         recent_days = min(self._days, 7)
 
         units = {name: self.units.get(name, 0) for name in (control, *candidates) if name}
@@ -197,11 +198,12 @@ class _Format2:
             until=self.last or self.as_of,
             control_units=units.control,
             units=units.candidate,
-            weight=float(all(units)),
+            weight=1.0 if all(units) else 0.0,  # a comparison needs units of both variations
             is_declared=is_declared,
         )
         metrics = {metric.name: self._metric(metric.name, names) for metric in metrics_by_role(contract)}
-        for name in [*metrics][:1]:  # format 2 has segments only for the first metric
+        if metrics:
+            name = next(iter(metrics))  # format 2 has segments only for the first metric
             segments = [
                 SegmentSamples(segment.attribute, segment.value, _pair(segment.samples, names))
                 for segment in self.segments

@@ -83,7 +83,7 @@ def choose_segment_names(reader: SnapshotReader, history: ExperimentHistory, att
         "flag_key": contract.flag_key,
         "attributes": [*attributes, ""],  # an empty list would have no type
         "left_out": [*contract.excluded_segments, contract.eligible_segment or ""],
-        "one_in": max(int(history.traffic.calls.sum()) // _SAMPLE_SIZE, 1),
+        "one_in": max(int(history.traffic.calls.sum()) // _SAMPLE_SIZE, 1),  # reads every nth unit
     }
     return most_frequent(reader.query(_NAMES, parameters))[:_MAX_SEGMENT_NAMES]
 

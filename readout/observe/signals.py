@@ -30,7 +30,7 @@ def observe_signals(
 ) -> Iterator[ObservedSignal]:
     """Yield the flag's signals as they were at a time, the newest first. `signals` has the oldest first.
 
-    A signal from before the experiment is left out, unless it still holds the release.
+    A signal from before the experiment is left out, unless it still holds the release, that is, blocks its next step.
     """
     for signal in reversed(signals):
         if signal.time > min(now, history.span.until):

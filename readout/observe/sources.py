@@ -80,6 +80,8 @@ def coverage_of(
     due_units = sum(side.minutes.total for side in measured.due)
     units_without_rows = sum(side.without_rows.total for side in measured.due)
     is_silent = due_units >= MIN_UNITS_FOR_ABSENCE and units_without_rows == due_units
+
+    # Look for the cause among the units of the open gap, or else among all units whose value is due.
     suspect_entries = TimeSpan(int(due_entries.low), int(due_entries.high))
     if coverage.has_open_gap:
         suspect_entries = measured.uncovered[-1]
@@ -87,6 +89,7 @@ def coverage_of(
     for part in metric.parts:
         if problem := population.horizon.table_errors.get(part.name) or _unit_problem(population, cohort, part):
             return replace(coverage, problem=problem)
+        # Guardrail events may be rare, so their absence needs no explanation.
         if part.reads != "guardrail" and (coverage.has_open_gap or is_silent):
             delivered = _read_delivered(population, part, suspect_entries)
             coverage = _with_delivered_rows(coverage, part, delivered)
@@ -155,7 +158,8 @@ def _unit_problem(population: ExperimentPopulation, cohort: Cohort, metric: Metr
         return None
     members = cohort.summarise_both(_count_members)
     if members is None:
-        if not any(map(len, population.cohort(cohort.names.candidate).units)):
+        assigned_units = population.cohort(cohort.names.candidate).units
+        if not any(map(len, assigned_units)):  # no exposure yet that could have had the attribute
             return None
         others = ", ".join(read_attribute_names(population.reader, population.history.contract.flag_key)[:10])
         return f"no exposure has the attribute {metric.unit}" + (f"; exposures have: {others}" if others else "")
@@ -171,6 +175,7 @@ def _unit_problem(population: ExperimentPopulation, cohort: Cohort, metric: Metr
 
 
 def _count_members(group: UnitGroup) -> _Members | None:
+    """Count the assigned units (`members`) of a block's customers, and find the customer that has the most."""
     if not len(group):
         return None
     members = group["members"]

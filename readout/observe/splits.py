@@ -55,7 +55,8 @@ def period_rows(
             splits = [*_declared_splits(period, names, allocations)]
             unit_counts = _unit_counts(period, count_seconds)
             p_values = (split_p_value(units, split) for units in unit_counts for split in splits)
-            is_declared = any(p_value >= SPLIT_LEVEL / len(periods) for p_value in p_values)
+            level = SPLIT_LEVEL / len(periods)  # Bonferroni correction
+            is_declared = any(p_value >= level for p_value in p_values)  # one matching split is enough
         yield PeriodRow(
             variation=names.candidate,
             from_=to_datetime(period.since),
@@ -88,10 +89,12 @@ def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> CovariateImbala
     if not evidence:
         return None
 
+    # Report the most imbalanced value of the most imbalanced attribute. Rounding makes ties reproducible.
     attribute = max(evidence, key=lambda name: round(evidence[name], 6))
     value = max(factors[attribute], key=lambda name: (round(factors[attribute][name], 6), str(name)))
     shares = MetricSampler(cohort, partial(_is_member, attribute=attribute, value=value)).pair()
-    p_value = min(len(evidence) * math.exp(-max(evidence[attribute], 0)), 1)
+    attribute_p_value = math.exp(-max(evidence[attribute], 0))  # the inverse of the Bayes factor
+    p_value = min(len(evidence) * attribute_p_value, 1)  # Bonferroni correction
     return CovariateImbalance(attribute, value, shares, p_value)
 
 
@@ -110,12 +113,16 @@ def _unit_counts(period: Period, count_seconds: CountSeconds) -> Iterator[list[i
     """
     yield [period.control, period.candidate]
 
+    # `counts` has a row per variation, and a column per second.
     _, counts = align_counts(*count_seconds(TimeSpan(period.since, period.until)))
-    interruptions = [run for units in counts for run in find_silences(counts.sum(axis=0), units)]
-    for run in interruptions:
-        counts[:, run] = 0
-    if counts.sum(axis=1).all():
-        yield counts.sum(axis=1).tolist()
+    units_of_both = counts.sum(axis=0)
+    interruptions = [seconds for units in counts for seconds in find_silences(units_of_both, units)]
+    for seconds in interruptions:
+        counts[:, seconds] = 0
+
+    remaining_units = counts.sum(axis=1)
+    if remaining_units.all():
+        yield remaining_units.tolist()
 
 
 def _declared_splits(
@@ -123,7 +130,8 @@ def _declared_splits(
 ) -> Iterator[list[float]]:
     """Yield the acceptable splits of a period: the allocations in force, and the previous and next allocation.
 
-    The flag file and the flag service are never changed at the same instant. A rollback declares no split.
+    Those two are acceptable because the flag file and the flag service are never changed at the same instant.
+    Allocations that give either variation no units, as in a rollback, are ignored.
     """
     allocations = [split for split in allocations if all(split.shares.get(name) for name in names)]
     spans = {number: allocation.used for number, allocation in enumerate(allocations) if allocation.used}

@@ -69,6 +69,7 @@ def _rename(value: Any, type_: inspect.Type, new_names: Mapping[type, Mapping[st
             renamed = {}
             for name, item in value.items():
                 new_name = names.get(name, name)
+                # `field_types` has the code's names: the old name when saving, and the new name when loading.
                 item_type = field_types.get(name) or field_types.get(new_name, inspect.AnyType())
                 renamed[new_name] = _rename(item, item_type, new_names)
             value = renamed

@@ -61,6 +61,7 @@ class RatioSums:
         )
 
     def __add__(self, other: "RatioSums") -> "RatioSums":
+        """Merge the sums of two sets of units. Residuals can be added only once both refer to the merged ratio."""
         total = self.total + other.total
         size = self.size + other.size
         squares, products = self._residual_sums_around(_ratio(total, size))
@@ -99,15 +100,18 @@ class RatioSums:
             return SummaryStats(self.effective_count, float(np.nan_to_num(self.totals.low)), 0.0)
 
         bessel_correction = self.count / max(self.count - 1, 1)
-        squared_error = max(self.squared_residuals, 0) / self.size / self.size * bessel_correction
-        value, variance = np.nan_to_num([self.total / self.size, squared_error * self.effective_count]).tolist()
+        squared_residuals = max(self.squared_residuals, 0)  # rounding in a merge can make the sum negative
+        squared_error = squared_residuals / self.size / self.size * bessel_correction
+        variance_per_unit = squared_error * self.effective_count
+        value, variance = np.nan_to_num([self.total / self.size, variance_per_unit]).tolist()
         return SummaryStats(self.effective_count, value, variance)
 
     def _residual_sums_around(self, ratio: float) -> tuple[float, float]:
         """Return `squared_residuals` and `residuals_times_sizes` for the residuals from another ratio."""
         shift = ratio - _ratio(self.total, self.size)
         products = self.residuals_times_sizes - shift * self.squared_sizes
-        return self.squared_residuals - shift * (self.residuals_times_sizes + products), products
+        squares = self.squared_residuals - shift * (self.residuals_times_sizes + products)
+        return squares, products
 
 
 class FailureSums(NamedTuple):
@@ -189,8 +193,10 @@ def sum_sample(values: GroupValues, weights: Floats, rows: Rows, *, with_distrib
         return sums._replace(distribution=WeightedDistribution.of(totals, weights).compact())
 
     call_values, call_counts = _calls_of(values.calls, rows, has_value)
-    call_weights = weights[0] if weights.min() == weights.max() else np.repeat(weights, call_counts)
-    return sums._replace(distribution=WeightedDistribution.of(call_values, call_weights).compact(), has_calls=1)
+    has_equal_weights = weights.min() == weights.max()  # then one number saves an array with a weight per call
+    call_weights = weights[0] if has_equal_weights else np.repeat(weights, call_counts)
+    distribution = WeightedDistribution.of(call_values, call_weights).compact()
+    return sums._replace(distribution=distribution, has_calls=1)
 
 
 def sum_calls_up_to(values: GroupValues, weights: Floats, rows: Rows, limit: float) -> RatioSums | None:
@@ -201,6 +207,7 @@ def sum_calls_up_to(values: GroupValues, weights: Floats, rows: Rows, limit: flo
         return None
 
     call_values, call_counts = _calls_of(values.calls, rows, has_value)
+    # `call_values` lists the calls unit by unit, so `reduceat` can count from each unit's first call to the next's.
     first_calls = np.cumsum(call_counts) - call_counts
     calls_up_to = np.add.reduceat(call_values <= limit, first_calls, dtype=np.int32)
     return RatioSums.of(calls_up_to.astype(float), call_counts.astype(float), _filter(weights, has_value))
@@ -211,6 +218,7 @@ def dot(left: Floats, right: Floats | Booleans) -> float:
 
 
 def _sum_failures(values: GroupValues, weights: Floats, rows: Rows, lacks_rows: Booleans) -> FailureSums | None:
+    """Sum the weights of the units that lack rows for the metric and had some, or only, unanswered requests."""
     if values.failures is None or not lacks_rows.any():
         return None
     unanswered = values.failures.unanswered[rows]
@@ -222,6 +230,11 @@ def _sum_failures(values: GroupValues, weights: Floats, rows: Rows, lacks_rows: 
 def _sum_missing_fields(
     values: GroupValues, rows: Rows, has_value: Booleans, has_rows: Booleans
 ) -> MissingFieldSums | None:
+    """Sum the share of each unit's events that lack the metric's field, and the part of that share which is excused.
+
+    An unanswered request cannot report the field. If 30% of a unit's events lack the field and 10% of its requests
+    were unanswered, 10% are excused.
+    """
     if values.share_without_field is None or values.failures is None:
         return None
     shares = values.share_without_field[rows]
@@ -231,12 +244,18 @@ def _sum_missing_fields(
         return MissingFieldSums(units)
 
     shares = shares[lacks_field]
-    unanswered, calls = (column[rows][lacks_field] for column in values.failures)
+    unanswered = values.failures.unanswered[rows][lacks_field]
+    calls = values.failures.calls[rows][lacks_field]
     excused_shares = np.minimum(shares, unanswered / np.maximum(calls, 1))
     return MissingFieldSums(units, float(shares.sum(dtype=float)), float(excused_shares.sum()))
 
 
 def _sum_reports(values: GroupValues, rows: Rows, has_rows: Booleans) -> ReportSums | None:
+    """Compare each unit's number of events with its answered requests, for the units with more than one answer.
+
+    A unit with 4 answers and 3 events adds 0.25 to `missing_events`. It adds 0.75 to `later_calls`, which is the share
+    of its answers after the first.
+    """
     if values.reports is None:
         return None
     returning_units = np.flatnonzero(has_rows & (values.reports.answers[rows] > 1))
@@ -244,7 +263,7 @@ def _sum_reports(values: GroupValues, rows: Rows, has_rows: Booleans) -> ReportS
         return None
 
     events, answers = (column[rows].take(returning_units).astype(np.float32) for column in values.reports)
-    excess = events / answers - 1
+    excess = events / answers - 1  # negative if events are missing
     return ReportSums(
         later_calls=float((1 - 1 / answers).sum(dtype=float)),
         missing_events=float(np.maximum(-excess, 0).sum(dtype=float)),

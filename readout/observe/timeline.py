@@ -128,7 +128,9 @@ def _describe_edit(before: Contract, after: Contract) -> str:
 
 def _changed_fields(before: BaseModel | None, after: BaseModel | None) -> Iterator[str]:
     """Yield the names, as the flag file writes them, of the fields that differ between two versions of a section."""
-    for name, field in type(after).model_fields.items() if after else ():
+    if after is None:
+        return
+    for name, field in type(after).model_fields.items():
         if getattr(before, name, None) != getattr(after, name):
             yield str(field.alias)
 
@@ -137,8 +139,11 @@ def _changes_the_past(before: Contract, after: Contract, time: int) -> bool:
     """Return whether an edit is retroactive: it changes the exclusions, or a state from over an hour earlier."""
     state_starts = {since for contract in (before, after) for _, since in contract.states}
     past_starts = [since for since in state_starts if since < time - HOUR]
-    if any((before.state_at(since) or "offline") != (after.state_at(since) or "offline") for since in past_starts):
-        return True
+    for since in past_starts:
+        old_state = before.state_at(since) or "offline"  # a flag is offline before its first state
+        new_state = after.state_at(since) or "offline"
+        if old_state != new_state:
+            return True
     return set(before.exclusions) != set(after.exclusions)
 
 
@@ -160,9 +165,10 @@ def _first_uses_of_versions(history: ExperimentHistory, variation: str) -> list[
 
     uses_by_version = defaultdict[tuple[str, str], list[_FirstUse]](list)  # a version may have several spellings
     for model in planned_models:
-        used = traffic.extent(is_answer & traffic.route.where(lambda ran, *_, model=model: ran == model))
+        ran_model = traffic.route.where(lambda reported_model, *_, model=model: reported_model == model)
+        used = traffic.extent(is_answer & ran_model)
         parsed = parse_model(model)
-        if used and parsed.snapshot:
-            family = parsed.model if route.models else ""
+        if used and parsed.snapshot:  # the snapshot is the date in a model's name
+            family = parsed.model if route.models else ""  # only a route with several models has to tell them apart
             uses_by_version[family, parsed.snapshot].append(_FirstUse(family, used.since, model))
-    return sorted(map(min, uses_by_version.values()))
+    return sorted(min(uses) for uses in uses_by_version.values())

@@ -49,6 +49,7 @@ def read_steps(population: ExperimentPopulation, steps: Sequence[TimeSpan]) -> l
             measured = measure(cohort, metric, so_far=population.is_provisional)
             _add_values(due, metric.name, _unweighted(cohort, measured.values, metric.quantile))
             if measured.pending_units:
+                # This shares its inner dictionaries with `provisional`, so `_add_values` fills both.
                 later_steps = {step: provisional[step] for step in _steps_after_last_value(due, metric)}
                 values = provisional_values(population, metric)
                 _add_values(later_steps, metric.name, _unweighted(cohort, values, metric.quantile))

@@ -25,7 +25,10 @@ class _RequestSums(NamedTuple):
 
 
 def usage_of(cohort: Cohort, metric: Metric | RatioMetric) -> UnitUsage:
-    """Return how the answered requests of control's units are distributed."""
+    """Return which share of control's answered requests is in the metric window, and how unevenly units make them.
+
+    The unevenness is the mean square of the requests per unit, divided by the squared mean: 1 if all units are alike.
+    """
     control = cohort.units.control
     requests = control.summarise(_sum_requests, metric.window)
     if not requests.in_window:
@@ -37,10 +40,10 @@ def usage_of(cohort: Cohort, metric: Metric | RatioMetric) -> UnitUsage:
 
 
 def sample_after_attrition(sampler: MetricSampler, metric: Metric | RatioMetric) -> SamplePair | None:
-    """Return the mean per unit, if a metric compares the events of later visits and one variation's units leave sooner.
+    """Return a per-call metric as a mean per unit, if the units of one variation leave sooner (attrition); else None.
 
-    A candidate that drives unhappy users away has better events afterwards. In a mean per unit, those users keep their
-    weight.
+    A candidate that drives unhappy users away has better events in later visits, because only happy users return. In a
+    mean per unit, the users who left keep their weight.
     """
     if not metric.per_call or not metric.window.counts_later_visits:
         return None
@@ -50,9 +53,10 @@ def sample_after_attrition(sampler: MetricSampler, metric: Metric | RatioMetric)
     if control is None or candidate is None or min(control.count, candidate.count) <= 1:
         return None
 
-    errors = ATTRITION_LEVEL.critical_value(control.count + candidate.count)
-    lifetime_difference = effect_of(*mean_bounds(control, candidate, errors)).absolute
-    if lifetime_difference.low <= 0 <= lifetime_difference.high:
+    standard_errors = ATTRITION_LEVEL.critical_value(control.count + candidate.count)
+    lifetime_difference = effect_of(*mean_bounds(control, candidate, standard_errors)).absolute
+    may_stay_equally_long = lifetime_difference.low <= 0 <= lifetime_difference.high
+    if may_stay_equally_long:
         return None
     return replace(sampler, values=partial(_mean_per_unit, read_values=sampler.values)).pair()
 

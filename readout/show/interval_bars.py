@@ -40,7 +40,9 @@ class MarginScale:
         if not positions:
             return None
         low, middle, high = (min(max(position, 0), 1) for position in positions)
-        return IntervalBar(low, middle, high, (positions[0] < 0, positions[-1] > 1))
+        is_cut_left = positions[0] < 0
+        is_cut_right = positions[-1] > 1
+        return IntervalBar(low, middle, high, goes_on=(is_cut_left, is_cut_right))
 
     def _in_margins(self, row: EffectRow) -> Sequence[float]:
         """Return the worst case, the estimate and the best case of an effect, as multiples of the metric's margin.

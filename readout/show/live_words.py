@@ -75,7 +75,7 @@ def provisional_cell(metric: ProvisionalMetric, variation: str) -> tuple[str, st
 
 def when_counted(metric: ProvisionalMetric, now: datetime) -> str:
     """Say when the provisional values will count for a verdict."""
-    if metric.counts_from is None or metric.all_count_at is None:
+    if metric.counts_from is None or metric.all_count_at is None:  # no value is waiting for its window to end
         return "already" if metric.variations else "–"
     if metric.counts_from > now:
         return f"from {clock_time(metric.counts_from, now)}"

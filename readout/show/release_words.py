@@ -132,7 +132,7 @@ def describe_next(progress: ReleaseProgress) -> str:
         if not progress.has_responder and progress.pending_traffic and progress.pending_traffic.status == "shown":
             waits_for = "The traffic shows it. A responder, or the next command, records that."
         return f"{ACTIONS[pending.kind]}: approved. {waits_for}"
-    if not progress.is_current:
+    if not progress.is_current:  # the workers use an older version of the flag file
         return "Workers have not applied the last step or edit yet; see evidence status."
 
     step = progress.next

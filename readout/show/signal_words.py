@@ -68,6 +68,7 @@ def verdict(rule: Json) -> str:
     """Say when a rule would have fired or why it could not, and the strictest threshold that stays quiet."""
     if not could_fire(rule):
         return _explain_too_few_units(rule)
+    # `quiet` is the strictest threshold at which the rule would not have fired.
     strictest = f"Strictest quiet threshold: {strictest_quiet_threshold(rule)}." if rule["quiet"] else ""
     if not rule["fired"]:
         return strictest
@@ -113,7 +114,7 @@ def describe_other_variations(rule: Json, signal: Json) -> str:
     if "incident_control" in signal["evidence"]["numbers"]:
         return ""
     other_curves = [curve for curve in rule["curves"] if curve["variation"] not in {None, signal["variation"]}]
-    latest_values = {
+    latest_values = {  # points are in order of time, so each variation keeps its last value before the signal
         curve["variation"]: point["value"]
         for curve in other_curves
         for point in curve["points"]
@@ -131,8 +132,9 @@ def incidents(counts: Json) -> str:
 
 def strictest_quiet_threshold(rule: Json) -> str:
     """Return the strictest threshold that would not have fired, as it is written in a flag file."""
-    if rule["quiet"] is None:
+    threshold = rule["quiet"]
+    if threshold is None:
         return ""
     if rule["measure"] == "relative":
-        return f"{rule['quiet'] * 100:g}%"
-    return format_duration(round(rule["quiet"])) if rule["measure"] == "minutes" else f"{rule['quiet']:g}"
+        return f"{threshold * 100:g}%"
+    return format_duration(round(threshold)) if rule["measure"] == "minutes" else f"{threshold:g}"

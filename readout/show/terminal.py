@@ -73,7 +73,8 @@ def _heading(readout: BaseReadout, paragraph: str) -> Iterator[Text]:
 
     if rollback := rollbacks.leading_rollback(readout):
         instructions = safe_text(live_words.how_to_restart(readout))
-        restart = "" if rollback.status == "still_exposed" else f"To restart: {instructions}\n"
+        has_failed = rollback.status == "still_exposed"
+        restart = "" if has_failed else f"To restart: {instructions}\n"
         yield Text(f"{restart}More: evidence signals {rollback.signal_id[:8]}")
     if commands := words.commands(readout):
         lines = "".join(f"\n{safe_text(command)}" for command in commands)
@@ -176,8 +177,9 @@ def _proofs(readout: FullReadout) -> Table:
     table = Table.grid(padding=(0, 2))
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)
+    has_several_candidates = len(readout.proposals) > 1
     for proof in readout.proofs:
-        name = words.PROOF_NAMES[proof.name] + (f", {proof.variation}" if len(readout.proposals) > 1 else "")
+        name = words.PROOF_NAMES[proof.name] + (f", {proof.variation}" if has_several_candidates else "")
         status = Text(words.PROOFS[proof.status], _PROOF_STYLES[proof.status])
         table.add_row(Text(name), status, Text(safe_text(proof.text), "dim" if proof.status == "shown" else ""))
     return table
@@ -193,11 +195,8 @@ def _traces(readout: FullReadout, trace_url: str | None) -> Iterator[Text]:
         width = max(len(trace.variation) for trace in traces)
         for trace in traces:
             address = safe_text(trace_address(trace.trace_id, trace_url))
-            lines.append(
-                Text.assemble(
-                    f"{trace.variation:<{width}}  {address}  ", (metric_words.format_trace_value(trace, row), "dim")
-                )
-            )
+            value = metric_words.format_trace_value(trace, row)
+            lines.append(Text.assemble(f"{trace.variation:<{width}}  {address}  ", (value, "dim")))
         yield Text("\n", no_wrap=True, overflow="ignore").join(lines)
 
 

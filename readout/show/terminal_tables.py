@@ -57,7 +57,8 @@ def make_table(*columns: str) -> Table:
 def metrics_table(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     """Yield the table of a readout's metrics in the widest layout that fits, and the legend of its bars."""
     scale = MarginScale(readout.metrics, readout.metrics)
-    if len(readout.proposals) > 1:
+    has_several_candidates = len(readout.proposals) > 1
+    if has_several_candidates:
         build = partial(_multi_candidate_table, readout, scale)
         layouts = _MULTI_CANDIDATE_LAYOUTS
     else:
@@ -95,12 +96,12 @@ def _single_candidate_table(control: str, lines: Sequence[_Line], scale: MarginS
     table = make_table("", control, lines[0].row.variation)
     _add_effect_columns(table, bar_width)
     for row, note, verdict in lines:
+        control_units = metric_words.units(row.control_units, value_share=row.control_known)
+        candidate_units = metric_words.units(row.units, value_share=row.known)
         table.add_row(
             _two_line_cell(label(row.name, row.quantile), note),
-            _two_line_cell(
-                format_value(row.control_value, row), metric_words.units(row.control_units, row.control_known)
-            ),
-            _two_line_cell(format_value(row.value, row), metric_words.units(row.units, row.known)),
+            _two_line_cell(format_value(row.control_value, row), control_units),
+            _two_line_cell(format_value(row.value, row), candidate_units),
             *_draw_interval(row, scale, bar_width),
             _two_line_cell(change(row), interval(row)),
             Text(verdict, _VERDICT_STYLES.get(row.verdict, "dim")),
@@ -116,11 +117,10 @@ def _multi_candidate_table(readout: FullReadout, scale: MarginScale, bar_width: 
         rows = [*group]
         first = rows[0]
         name = Text.assemble((label(first.name, first.quantile), "bold"), (f": {readout.control}", "dim"))
-        table.add_row(
-            name, format_value(first.control_value, first), metric_words.units(first.control_units, first.control_known)
-        )
+        control_units = metric_words.units(first.control_units, value_share=first.control_known)
+        table.add_row(name, format_value(first.control_value, first), control_units)
         for row in rows:
-            figures = format_value(row.value, row), metric_words.units(row.units, row.known)
+            figures = format_value(row.value, row), metric_words.units(row.units, value_share=row.known)
             name = Text.assemble(f"  {row.variation} ", (metric_words.own_control(row, first), "dim"))
             table.add_row(name, *figures, *_draw_interval(row, scale, bar_width), change(row), _verdict(readout, row))
     return table

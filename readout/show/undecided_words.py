@@ -115,13 +115,13 @@ def _expected_in_running_test(readout: FullReadout, row: MetricRow) -> str:
     """Say when a metric of a running A/B test should get its verdict, or why there is no date."""
     if row.ready_at:
         return future_day(row.ready_at, readout.as_of)
-    if not row.units or not row.control_units:
+    if not row.units or not row.control_units:  # a variation has no unit whose metric window has ended
         return f"after {day(readout.from_ + timedelta(seconds=row.window))}"
     if row.contrast < MIN_CONTRAST:
         return "never: too diluted"
-    if row.counts_later_visits and row.allowed.amount:
-        return "as more visits count"
-    return "not within a year" if row.allowed.amount else "never: name a margin"
+    if not row.allowed.amount:  # no number of units can show that a loss is below a margin of 0
+        return "never: name a margin"
+    return "as more visits count" if row.counts_later_visits else "not within a year"
 
 
 def _expected_wait(row: MetricRow) -> tuple[datetime, float]:
@@ -140,7 +140,8 @@ def _suggest_margin(row: MetricRow) -> Margin | None:
     control = abs(row.control_value or 0)
     is_relative = row.allowed.is_relative
     harmful_limit = row.high if row.goal == "decrease" else -row.low
-    absolute_loss = max(harmful_limit, row.could_lose * control if is_relative else row.could_lose)
+    possible_loss = row.could_lose * control if is_relative else row.could_lose  # in the metric's own unit
+    absolute_loss = max(harmful_limit, possible_loss)
 
     if is_percentage(row) and absolute_loss <= _MAX_MARGIN_IN_POINTS:
         return Margin(_round_up(absolute_loss), is_relative=False)

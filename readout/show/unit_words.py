@@ -30,7 +30,7 @@ def metric_value(metric: MetricOfUnit) -> str:
     """Return the value of a metric, or why there is none."""
     if metric.problem:
         return "table not read"
-    if not metric.is_known:
+    if not metric.is_known:  # `known` is the time at which its metric window ends
         return f"not known until {moment(metric.known)}"
     if metric.value is None:
         return _explain_missing_value(metric)

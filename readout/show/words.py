@@ -56,6 +56,7 @@ def extent(readout: BaseReadout) -> str:
 def _describe_signal(readout: BaseReadout, signal: SignalRow) -> str:
     """Describe a signal. Its figures are left out if the readout's reasons already have figures for the same rule."""
     harms = readout.harms if isinstance(readout, FullReadout) else ()
+    # For harm of the kind `threshold`, `value` is the name of the rule.
     crossed_rules = {harm.value for harm in harms if harm.kind == "threshold" and harm.variation == signal.variation}
     if signal.rule in crossed_rules:
         return f"{signal.variation} crossed the threshold of {signal.rule}"
@@ -118,7 +119,9 @@ def advice(readout: BaseReadout) -> tuple[str, list[AdviceRow]]:
         for name in readout.next_steps
     ]
     has_specific_reasons = any(row.why for row in rows)
-    return paragraph, rows if has_specific_reasons else []
+    if not has_specific_reasons:
+        return paragraph, []
+    return paragraph, rows
 
 
 def _shown_step(readout: FullReadout, variation: str) -> str:
@@ -127,7 +130,9 @@ def _shown_step(readout: FullReadout, variation: str) -> str:
         return "rolled_back"
     if any(reason.rule == "runner_up" and reason.variation == variation for reason in readout.reasons):
         return "runner_up"
-    return readout.next_steps[variation] or ("undecided" if readout.imported else "offline")
+    if step := readout.next_steps[variation]:
+        return step
+    return "undecided" if readout.imported else "offline"
 
 
 def remarks(readout: BaseReadout) -> list[str]:

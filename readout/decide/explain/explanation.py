@@ -105,7 +105,8 @@ def _warn_of_decision_date(readout: FullReadout) -> list[str]:
     """Warn if a running test has passed its decision date, or will not have its answer by then."""
     date = readout.decision.date
     expected_at = expected_decision_time(readout)
-    if readout.proposal != "continue" or date is None or any(reason.rule == "ended" for reason in readout.reasons):
+    has_test_ended = any(reason.rule == "ended" for reason in readout.reasons)
+    if readout.proposal != "continue" or date is None or has_test_ended:
         return []
     if date < readout.as_of.date():
         passed = f"The decision date, {day(date)}, has passed; the test goes on until its state is set to decision."
@@ -150,9 +151,9 @@ def _describe_waiting(readout: FullReadout) -> str:
         return "Wait for the last values"
     text = f"Continue {_CONTINUED[readout.compared_state]}"
     expected_at = expected_decision_time(readout)
-    return (
-        f"{text} until about {future_day(expected_at, readout.as_of)}" if expected_at and expected_at != NEVER else text
-    )
+    if expected_at is None or expected_at == NEVER:
+        return text
+    return f"{text} until about {future_day(expected_at, readout.as_of)}"
 
 
 def _describe_choice(readout: FullReadout) -> str | None:
@@ -181,7 +182,7 @@ def _describe_step_without_comparison(readout: BaseReadout) -> str:
     """Return the headline of a readout that has nothing to compare yet."""
     if readout.next_step == "start_internal":
         return f"Start internal traffic for {join_names(readout.next_steps)}"
-    if readout.next_step:
+    if readout.next_step:  # the only other step without a comparison is `pause`
         return "Pause the rollout"
     is_stopped_by_gate = readout.gates and all(result.status != "passed" for result in readout.gates)
     return "The offline gate is not passed" if is_stopped_by_gate else "Nothing to compare yet"

@@ -57,7 +57,7 @@ def _explain_open_scores(result: GateResult) -> Iterator[str]:
     if passing_margins:
         yield f"These cases would pass with a margin of {join_names(passing_margins)}."
 
-    cases_needed = max(row.cases_needed or math.inf for row in open_rows)
+    cases_needed = max(row.cases_needed or math.inf for row in open_rows)  # None: no number of cases is enough
     yield _advise_on_cases(cases_needed, result.cases)
 
 

@@ -103,6 +103,7 @@ def _describe_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> 
 def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: bool) -> Iterator[str]:
     """Describe the primary metric's verdict, together with all metrics that are `better`."""
     name = plain(primary.name)
+    # For these verdicts, another sentence gives the cause, and "no difference is shown" would mislead.
     has_own_explanation = primary.verdict == "unfit" or primary.cause in {"dominant", "attrition"}
     if primary.verdict == "better":
         yield f"Better on {_names_with_changes(better)}."

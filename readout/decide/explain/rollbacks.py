@@ -22,7 +22,7 @@ def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
     Returns None if another variation still causes harm, or if the test is over, because that gets the headline.
     """
     for rollback in readout.rollbacks:
-        if rollback.status == "still_exposed":
+        if rollback.status == "still_exposed":  # it has failed: units still get the variation
             return rollback
 
     harmful = {signal.variation for signal in readout.signals if signal.holds_release and signal.severity == "severe"}

@@ -50,7 +50,8 @@ def describe_skipped_steps(contract: Contract, observed: ObservedRelease) -> Ite
     """
     if to_microseconds(observed.as_of) < contract.live_since:
         return
-    if contract.states and contract.states[0][0] == "offline":
+    first_state = next((state for state, _ in contract.states), None)
+    if first_state == "offline":
         yield from map(_describe_early_traffic, observed.early_traffic)
     if contract.offline_gate and not observed.gates:
         yield "The offline gate has no recorded result."

@@ -98,7 +98,7 @@ class PairedScore:
         low, high = sorted([self._worst_limit, self._best_limit])
         estimate = self._estimate
         control_value, value = self._means
-        control_known, known = np.isfinite(self._measured).mean(axis=0).tolist()
+        control_known, known = np.isfinite(self._measured).mean(axis=0).tolist()  # the shares of cases with a value
         return ScoreRow(
             name=name,
             role="guardrail",
@@ -206,6 +206,7 @@ class PairedScore:
         def passes(copies: float) -> bool:
             return self._is_within_margin(self._limit(pairs, -self._gain_sign, copies))
 
+        # Find the smallest factor by which the cases must be multiplied to pass.
         step = bisect_left(_GROWTH_FACTORS, True, key=passes)  # noqa: FBT003 - the value to find
         return math.ceil(_GROWTH_FACTORS[step] * len(pairs)) if step < len(_GROWTH_FACTORS) else None
 
@@ -214,7 +215,7 @@ class PairedScore:
         loss = self._loss(self._deciding_limit)
         if not 0 < loss < math.inf:
             return None
-        second_digit = 10 ** (math.floor(math.log10(loss)) - 1)
+        second_digit = 10 ** (math.floor(math.log10(loss)) - 1)  # 0.001 for 0.0234, which is rounded up to 0.024
         rounded_up = (loss // second_digit + 1) * second_digit
         return str(Margin(rounded_up, self._gate.margin.is_relative))
 

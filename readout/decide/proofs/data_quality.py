@@ -92,6 +92,7 @@ def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | Ratio
 def _describe_missing_records(assessment: CandidateAssessment) -> str:
     """Say how many records were refused or lost, or how many rows an import skipped."""
     losses = assessment.observed.losses
+    # Refused records of either variation, dead letters without a variation, and records that the relay has lost.
     missing = sum(assessment.refused) + losses.unassigned + losses.unrelayed
     if assessment.observed.imported is not None:
         return {0: "no row was skipped", 1: "1 row was skipped"}.get(missing, f"{missing:,} rows were skipped")
@@ -107,6 +108,7 @@ def _metric_objections(
     by_sentence: dict[str, ReleaseObjection] = {}
     for metric in metrics:
         inferred = _verdict_objection(assessment, metric) or _coverage_objection(assessment, metric)
+        # A signal about the metric's field names the real cause, so it replaces what was inferred from the statistics.
         objection = _field_objection(assessment, metric, inferred) or inferred
         if objection:
             sentence = str(objection)
@@ -143,9 +145,11 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
         yield assessment.objection("unaccounted", stops_rollout=True)
 
     refused = [f"{count:,} of {name}" for name, count in zip(assessment.names, assessment.refused, strict=True)]
-    counts = join_names([*refused, f"{losses.unassigned:,} without a variation"] if losses.unassigned else refused)
+    if losses.unassigned:
+        refused.append(f"{losses.unassigned:,} without a variation")
+    counts = join_names(refused)
     units = sum(observed.units[name] for name in assessment.names)
-    kind = "refusals" if observed.imported is None else "skips"
+    kind = "refusals" if observed.imported is None else "skips"  # workers refuse records; an import skips rows
     if assessment.has_unequal_refusals:
         yield assessment.objection(f"unequal_{kind}", counts=counts, stops_rollout=True)
     elif sum(assessment.refused) + losses.unassigned > MAX_LOST_SHARE * units:
@@ -153,8 +157,9 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
 
     if losses.expired > MAX_LOST_SHARE:
         yield assessment.objection("gap", share=losses.expired)
-    for text in observed.imported.unused_columns if observed.imported else ():
-        yield assessment.objection("unused_column", text=text)
+    if observed.imported:
+        for text in observed.imported.unused_columns:
+            yield assessment.objection("unused_column", text=text)
 
 
 def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: PLR0911 - one per cause
@@ -180,7 +185,8 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             place = f"in the {silent}" if isinstance(silent, str) else f"for {silent.attribute} {silent.value}"
             return assessment.objection("silent_part", place=place, stops_rollout=True)
         case "stopped_source" if stop := coverage.stop:
-            other, name = assessment.names if stop.is_of_candidate else assessment.names[::-1]
+            control, candidate = assessment.names
+            name, other = (candidate, control) if stop.is_of_candidate else (control, candidate)
             return assessment.objection(
                 "stopped_source", variation=name, other=other, since=stop.since, stops_rollout=stop.is_of_candidate
             )
@@ -264,7 +270,7 @@ def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioM
     is_provisional = assessment.observed.phase != "ab"
     tolerated_delay = MAX_SOURCE_DELAY + timedelta(microseconds=metric.window.minimum if is_provisional else 0)
     if stats.coverage.has_open_gap and until - since > tolerated_delay:
-        stray_id = stats.coverage.stray_id
+        stray_id = stats.coverage.stray_id  # an example ID, if rows still arrive but match no unit
         return assessment.objection("silent_source" if stray_id is None else "stray_rows", since=since, id=stray_id)
 
     uncovered = _uncovered_share(assessment, metric)

@@ -71,12 +71,13 @@ def _far_worse_objection(
     if best_case >= -far_loss:
         return None
 
+    is_irreversible = assessment.is_comparable and comparison.finding == "worse" and not _may_catch_up(metric)
     return assessment.objection(
         "far_worse",
         [metric.name],
         value=format_value(candidate.value, row),
         control_value=format_value(control.value, row),
-        stops_rollout=assessment.is_comparable and comparison.finding == "worse" and not _may_catch_up(metric),
+        stops_rollout=is_irreversible,
     )
 
 

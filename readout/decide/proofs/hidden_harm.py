@@ -33,7 +33,7 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
     Recent traffic is checked for the deciding metrics, for failed calls and for unusable answers, unless they are
     already worse over the whole test.
     """
-    if assessment.observed.phase == "internal":
+    if assessment.observed.phase == "internal":  # employees are not a random sample
         return
 
     recent_objections: list[ReleaseObjection] = []
@@ -41,7 +41,8 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
         is_worse = assessment.verdict(metric) == "worse"
         stats = assessment.stats.metrics[metric.name]
         recent = None if is_worse else _recent_objection(assessment, metric, stats)
-        yield from _SegmentCheck(assessment, metric, is_worse, is_worse or recent is not None).objections()
+        is_worse_lately = is_worse or recent is not None
+        yield from _SegmentCheck(assessment, metric, is_worse, is_worse_lately).objections()
         if recent:
             recent_objections.append(recent)
     yield from recent_objections
@@ -170,7 +171,8 @@ def _find_harmed_segments(segments: Sequence[_JudgedSegment], *, is_worse_overal
 
     def is_confined(attribute: str) -> bool:
         verdicts = (judged.verdict.name for judged in segments if judged.segment.attribute == attribute)
-        return next((verdict for verdict in verdicts if verdict != "worse"), None) in GOOD_VERDICTS
+        verdict_of_largest_other = next((verdict for verdict in verdicts if verdict != "worse"), None)
+        return verdict_of_largest_other in GOOD_VERDICTS
 
     worse = [judged for judged in segments if judged.verdict.name == "worse"]
     return [judged for judged in worse if not is_worse_overall or is_confined(judged.segment.attribute)]
@@ -191,7 +193,7 @@ def _recent_objection(
     if not worse_spans and not doubtful_spans:
         return None
 
-    shortest = (worse_spans or doubtful_spans)[0]
+    shortest = worse_spans[0] if worse_spans else doubtful_spans[0]  # `stats.recent` has the shortest span first
     row = effect_row(metric, assessment.names.candidate, verdicts[shortest])
     cause = "recent" if worse_spans else "doubtful_recent"
     return assessment.objection(cause, [metric.name], value=shortest, row=row, stops_rollout=bool(worse_spans))

@@ -54,7 +54,8 @@ def with_one_failure_rate(proofs: Sequence[Proof]) -> list[Proof]:
         nonlocal wording
         if objection.rule != "failures" and FAILURE_RATE not in objection.metrics:
             return objection
-        wording = wording or str(objection)
+        if not wording:
+            wording = str(objection)
         return replace(objection, wording=wording)
 
     return [replace(proof, objections=[*map(reword, proof.objections)]) for proof in proofs]
@@ -78,9 +79,8 @@ def _summarise(assessment: CandidateAssessment) -> str:
 
     if candidate.summary and _reports_calls(assessment):
         text += f"; {amount(_share_or_zero(candidate), 'proportion')} of its requests failed or were cancelled"
-        text += (
-            f", against {amount(_share_or_zero(control), 'proportion')} in {names.control}" if control.summary else ""
-        )
+        if control.summary:
+            text += f", against {amount(_share_or_zero(control), 'proportion')} in {names.control}"
     if any(calls.retried):
         control_rate, candidate_rate = (amount(rate, "proportion") for rate in calls.retried)
         text += f". Failed attempts that were retried: {candidate_rate} against {control_rate}"
@@ -149,7 +149,7 @@ def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
         if assessment.is_comparable:
             is_worse = compare(pair, UNANSWERED, ComparisonCriteria(assessment.budget.calls())).finding == "worse"
             is_suspect = candidate_rate - control_rate > FAILURE_RATE_MARGIN
-        else:
+        else:  # without a fair comparison, only a rate as high as in an outage is suspect
             is_worse = False
             is_suspect = candidate_rate > OUTAGE_SHARE
         if not is_worse and not is_suspect:
@@ -216,9 +216,12 @@ def _dilution_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObj
     for metric in filter(has_margin, assessment.deciding_metrics):
         if assessment.verdicts[metric.name].cause == "diluted":
             contrast = max(assessment.stats.metrics[metric.name].contrast, 0)
-            cause = "diluted_by_units" if metric.unit else "diluted_by_calls"
+            if contrast < MIN_CONTRAST:
+                cause = "diluted_by_units" if metric.unit else "diluted_by_calls"
+            else:  # the contrast is enough, but the other routes may hide a loss in a quantile
+                cause = "diluted_quantile"
             yield assessment.objection(
-                cause if contrast < MIN_CONTRAST else "diluted_quantile",
+                cause,
                 [metric.name],
                 unit=metric.unit,
                 contrast=contrast,
@@ -237,7 +240,7 @@ def _lower_limit(assessment: CandidateAssessment, sample: MetricSample) -> float
     if summary is None or summary.count < 2:  # noqa: PLR2004 - no variance
         return 0.0
     standard_errors = assessment.budget.recent(metrics=1).critical_value(summary.count)
-    bounds = single_mean_bounds(summary, standard_errors, rare=1)
+    bounds = single_mean_bounds(summary, standard_errors, rare=1)  # allows for one event that the sample missed
     return bounds.value - bounds.down
 
 

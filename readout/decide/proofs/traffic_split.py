@@ -59,7 +59,10 @@ def _summarise(assessment: CandidateAssessment) -> str:
         text += "; a short period with an undeclared split does not count for a win"
     else:
         text += ", split as declared"
-    return f"{text}. No attribute is imbalanced." if assessment.stats.imbalance else f"{text}."
+
+    # This summary is shown only without objections, so a test of the attributes has found no imbalance.
+    was_balance_tested = assessment.stats.imbalance is not None
+    return f"{text}. No attribute is imbalanced." if was_balance_tested else f"{text}."
 
 
 def _is_split_checked(assessment: CandidateAssessment) -> bool:
@@ -105,8 +108,12 @@ def _oversized_canary(assessment: CandidateAssessment) -> ReleaseObjection | Non
     tolerated = tolerated_weight / (tolerated_weight + control_share)  # 9.5% for a declared 5%
     units = sum(split.units)
     observed = split.units.candidate / units
-    if observed <= tolerated or split_p_value(split.units, [1 - tolerated, tolerated], concentration=10) >= SPLIT_LEVEL:
+    if observed <= tolerated:
         return None
+    may_be_chance = split_p_value(split.units, [1 - tolerated, tolerated], concentration=10) >= SPLIT_LEVEL
+    if may_be_chance:
+        return None
+
     declared = candidate_share / (candidate_share + control_share)
     return assessment.objection(
         "oversized_canary", share=observed, declared=declared, units=units, since=split.since, stops_rollout=True

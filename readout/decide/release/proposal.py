@@ -90,10 +90,10 @@ def _propose_stage(flag: PlannedFlag, readout: BaseReadout, traffic: SplitTraffi
         return None
 
     because = ""
-    obstacle = _check_open_signals(flag, readout)
-    if flag.history.stop:
+    obstacle = _check_open_signals(flag, readout)  # only the first obstacle is reported
+    if flag.history.stop:  # the candidate was rolled back
         obstacle = obstacle or _check_restart(flag, readout)
-    elif flag.history.current is None:
+    elif flag.history.current is None:  # the release has not begun
         obstacle = obstacle or _check_first_step(flag, readout)
     else:
         obstacle = obstacle or _check_split_verified(flag, traffic) or _check_stage_proposed(readout, stage)
@@ -113,7 +113,9 @@ def _is_automatic(flag: PlannedFlag, kind: StepKind) -> bool:
     """Return whether a step needs no approval. After a rollback or a refusal, a person must look at the flag first."""
     history = flag.history
     was_refused = history.last is not None and history.last.status == "refused"
-    return kind in flag.plan.automatic and not history.stop and (kind == "stop" or not was_refused)
+    if kind not in flag.plan.automatic or history.stop:
+        return False
+    return kind == "stop" or not was_refused  # a refusal does not keep a rollback from being automatic
 
 
 def _harmed_segments(readout: BaseReadout) -> list[AttributeValue]:

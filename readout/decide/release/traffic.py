@@ -60,7 +60,8 @@ def judge_traffic(before: Split, after: Split, counts: Iterable[UnitCount]) -> S
     has_enough = units >= MIN_UNITS_FOR_ROUTE or after.share == before.share
     is_proven = log_ratio >= _DECISIVE_LOG_RATIO and has_enough
     changes_only_exclusions = after == before.without(after.excluded)
-    units_to_accept = MIN_UNITS_FOR_ROUTE if after == before else MIN_UNITS_WITHOUT_SEGMENT
+    is_split_unchanged = after == before  # then there is no change to prove
+    units_to_accept = MIN_UNITS_FOR_ROUTE if is_split_unchanged else MIN_UNITS_WITHOUT_SEGMENT
     is_accepted = changes_only_exclusions and units >= units_to_accept
     if (is_proven or is_accepted) and not any(map(_is_off_plan, groups)):
         return SplitTraffic("shown", groups, since=since_change[-1].at)
@@ -83,10 +84,12 @@ def _find_change(before: Split, after: Split, newest_first: Sequence[UnitCount])
 def _is_off_plan(group: GroupTraffic) -> bool:
     """Return whether the candidate's share of a group is off by more than the tolerance, beyond chance."""
     smaller_side = min(group.planned, 1 - group.planned)
-    tolerance = RELATIVE_TOLERANCE * smaller_side if smaller_side else ALL_OR_NONE_TOLERANCE
+    is_all_or_none = smaller_side == 0
+    tolerance = ALL_OR_NONE_TOLERANCE if is_all_or_none else RELATIVE_TOLERANCE * smaller_side
     observed = group.candidate_units / group.units
     nearest_tolerated = min(max(observed, group.planned - tolerance), group.planned + tolerance)
 
+    # A likelihood ratio test of the observed share against the nearest share that is tolerated.
     fit_of_observed = _binomial_log_likelihood(observed, group.units, group.candidate_units)
     fit_of_tolerated = _binomial_log_likelihood(nearest_tolerated, group.units, group.candidate_units)
     return fit_of_observed - fit_of_tolerated >= _DECISIVE_LOG_RATIO

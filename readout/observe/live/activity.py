@@ -67,6 +67,7 @@ class ActivityReader:
             if source != UNIT_EVENTS_SOURCE:
                 parts.append(_to_rows(self._contract, events))
         rows = np.concatenate(parts)
+        # Duplicates have the same hash in `copy`.
         is_duplicate = find_duplicates(rows["copy"].copy(), rows["time"], lambda tied: [rows["time"][tied]], HOUR)
 
         self._rows = rows[~is_duplicate]
@@ -140,7 +141,8 @@ def _summarise_hour(contract: Contract, rows: _Rows, now: int) -> RecentActivity
     step = _SHORT_STEP if now - first < _MAX_AGE_FOR_SHORT_STEPS else MINUTE
     starts = range(first // step * step, now + 1, step)
     rows = rows[np.argsort(rows["time"])]
-    _, *rows_by_step = np.split(rows, np.searchsorted(rows["time"], starts))
+    first_rows = np.searchsorted(rows["time"], starts)
+    rows_by_step = np.split(rows, first_rows)[1:]  # the first piece has the outcomes before the first step
     steps = [
         ActivityStep(to_datetime(start), dict(_summarise_variations(contract, step_rows)))
         for start, step_rows in zip(starts, rows_by_step, strict=True)

@@ -55,6 +55,7 @@ def provisional_values(population: ExperimentPopulation, metric: Metric | RatioM
 
 
 def _read_metric(population: ExperimentPopulation, metric: Metric | RatioMetric) -> ProvisionalMetric:
+    """Return each variation's value of a metric so far, when pending units will count, and the state of its sources."""
     time_until_counted = max(time_until_due(part, so_far=population.is_provisional) for part in metric.parts)
     last_due_entry = min(map(population.horizon.complete_until, metric.parts)) - time_until_counted
     values = provisional_values(population, metric)
@@ -71,10 +72,11 @@ def _read_metric(population: ExperimentPopulation, metric: Metric | RatioMetric)
     unit_values = merge_all(side.unit_values for side in sums.values())
     pending = merge_all(side.pending_entries for side in sums.values())
     has_rows = any(side.sample.units_with_rows for side in sums.values())
+    is_share = may_be_share(metric) and unit_values is not None and are_shares(np.array(astuple(unit_values)))
     return ProvisionalMetric(
         name=metric.name,
         kind=metric.kind,
-        is_share=may_be_share(metric) and unit_values is not None and are_shares(np.array(astuple(unit_values))),
+        is_share=is_share,
         quantile=metric.quantile,
         measured_in=metric.measured_in,
         variations=variations,
@@ -85,7 +87,10 @@ def _read_metric(population: ExperimentPopulation, metric: Metric | RatioMetric)
 
 
 def _read_source(population: ExperimentPopulation, metric: Metric, *, has_rows: bool) -> SourceStatus:
-    """Return when a metric's source was last seen. If its event or field never was, list those that were."""
+    """Return when a metric's source was last seen.
+
+    If the metric's event or field was never seen, also list the events or fields that did arrive, to reveal a typo.
+    """
     if metric.table:
         newest = population.horizon.by_table[metric.name]
         return SourceStatus(metric.table.path, metric.field, _to_moment(newest) if newest else None)
@@ -120,6 +125,7 @@ def _values_since(group: UnitGroup, metric: Metric, since: int) -> GroupValues:
 def _sum_provisional(
     group: UnitGroup, read_values: ReadValues, quantile: float | None, last_due_entry: int
 ) -> _ProvisionalSums:
+    """Sum a block's values, unweighted. The value of a unit that entered after `last_due_entry` is still pending."""
     values = read_values(group)
     has_value = ~np.isnan(values.total)
     return _ProvisionalSums(

@@ -45,21 +45,24 @@ class UnitEntry:
 
     @classmethod
     def read(cls, reader: SnapshotReader, history: ExperimentHistory, unit_id: str, attribute: str | None) -> Self:
+        """Find the variation with which a unit entered the current phase. `attribute` is None for an assigned unit."""
         contract = history.contract
         control = contract.control or next(iter(contract.variations))
         phase = history.phase_at(time.time_ns() // 1_000)
         population = ExperimentPopulation(reader, history, phase, control)
-        entered = (name for name, units in population.units_by_variation(attribute, unit_id).items() if len(units))
-        return cls(population, unit_id, attribute, next(entered, None))
+        units_by_variation = population.units_by_variation(attribute, unit_id)
+        variation = next((name for name, units in units_by_variation.items() if len(units)), None)
+        return cls(population, unit_id, attribute, variation)
 
     @cached_property
     def is_compared(self) -> bool:
         """Whether the unit has weight in any comparison. It has none if it entered after a rollback, for example."""
         for cohort in self._cohorts(self.attribute):
-            own_entries = self._entries_since(self.population.candidates[cohort.names.candidate])
-            if cohort.count_compared(own_entries.units(self.variation or "", PHASE_SCOPE).minutes):
+            comparison_start = self.population.candidates[cohort.names.candidate]
+            this_unit = self._entries_since(comparison_start).units(self.variation or "", PHASE_SCOPE)
+            if cohort.count_compared(this_unit.minutes):
                 return True
-        return not self.population.candidates
+        return not self.population.candidates  # without a candidate, no comparison leaves the unit out
 
     @property
     def assigned_id(self) -> str:
@@ -86,15 +89,14 @@ class UnitEntry:
 
         values_by_entry = self._values_by_entry_time(metric)
         entered_at = min(values_by_entry, default=None)
-        if (
-            entered_at is None
-            or not has_ended
-            or entered_at < population.horizon.known_since(metric, population.history)
-        ):
+        if entered_at is None or not has_ended:
+            return UnitValue(None, has_ended)
+        are_rows_deleted = entered_at < population.horizon.known_since(metric, population.history)
+        if are_rows_deleted:
             return UnitValue(None, has_ended)
 
         reasons = [self._why_left_out(cohort, metric, entered_at) for cohort in self._cohorts(metric.unit)]
-        if reasons and all(reasons):
+        if reasons and all(reasons):  # a unit of control may be in several cohorts; one that counts it is enough
             return UnitValue(None, has_ended, reasons[0])
         value = values_by_entry[entered_at]
         return UnitValue(None if np.isnan(value) else value, has_ended)
@@ -103,7 +105,7 @@ class UnitEntry:
         """Return whether a record of the unit is from an outage, or follows a call during an outage."""
         return _is_during(to_microseconds(time), self._outages)
 
-    def reason_against(self, exposed_at: datetime) -> str:
+    def explain_no_entry(self, exposed_at: datetime) -> str:
         """Say why an exposure of the unit does not count."""
         return f"it was exposed {self.population.explain_no_entry(to_microseconds(exposed_at))}"
 
@@ -140,6 +142,7 @@ class UnitEntry:
 
     @cached_property
     def _outages(self) -> list[TimeSpan]:
+        """The offline spans, and the `aftermaths`: spans in which the unit's outcomes follow a call in an outage."""
         outages = self.population.history.spans_of_states(["offline"])
         if "aftermaths" not in self._group.entries.columns:
             return outages

@@ -30,7 +30,7 @@ NOT_COMPARED: Final = "it entered while only one of the compared variations got 
 
 
 def caveats(
-    incidents: Sequence[str], variation: str, *, answered: bool, is_open: bool, events_since: datetime | None
+    incidents: Sequence[str], variation: str, *, has_outcome: bool, is_open: bool, events_since: datetime | None
 ) -> str:
     """Say what is special about a unit that counts: its incidents, deleted records, or a missing outcome.
 
@@ -41,7 +41,7 @@ def caveats(
     if events_since:
         deleted = day(events_since)
         sentences.append(f"Its records are not here: records from before {deleted} were deleted because of their age.")
-    elif not answered:
+    elif not has_outcome:
         sentences.append(f"Its window of {variation} has no outcome{' so far' if is_open else ''}.")
     return " ".join(sentences)
 
@@ -63,7 +63,8 @@ def explain_not_counted(
     why an exposure at a given time does not count.
     """
     exposures = [record for record in records if record.kind == "exposure" and record.reason != "rerouted"]
-    if not windows and exposures and exposures[0].fate == "joined":
+    was_joined = bool(exposures) and exposures[0].fate == "joined"
+    if was_joined and not windows:  # a joined exposure had a window
         return "its fact was deleted because of its age"
 
     for mark, reason in _EXCLUDING.items():
@@ -75,5 +76,6 @@ def explain_not_counted(
     if exposure_times:
         return reason_at(max(exposure_times))
     if exposures:
-        return f"its exposure {REASONS.get(exposures[0].reason or '', 'is not decided yet')}"
+        refusal = REASONS.get(exposures[0].reason or "", "is not decided yet")
+        return f"its exposure {refusal}"
     return "it has no exposure, so no variation is known to have run"

@@ -67,7 +67,7 @@ def read_unit_path(
     flags_as_other_unit = {result.flag_key for result in results}
 
     records_by_flag = dict(id_rows.records)
-    if results:  # they already show the events that name only the unit
+    if results:  # they already show the events that name a unit but no flag, whose fate is `by_unit`
         remaining = [row for row in records_by_flag.pop(None, []) if row["fate"] != "by_unit"]
         if remaining:
             records_by_flag[None] = remaining
@@ -163,8 +163,10 @@ def explain_unknown_unit(lake: str | Path, unit: str) -> str:
         if similar_ids:
             return f"{no_record}; similar IDs: {', '.join(row['unit_id'] for row in similar_ids)}"
     since = max((horizon.events_since for manifest in manifests for horizon in manifest.horizons.values()), default=0)
-    age_note = f", unless it is from before {format_time(since)[:10]}: older records were deleted" if since else ""
-    return f"{no_record}; check the ID{age_note}"
+    if not since:  # retention has deleted nothing
+        return f"{no_record}; check the ID"
+    first_day = format_time(since)[:10]
+    return f"{no_record}; check the ID, unless it is from before {first_day}: older records were deleted"
 
 
 def _rows(connection: duckdb.DuckDBPyConnection, query: str, **parameters: str) -> list[Row]:

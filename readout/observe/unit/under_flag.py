@@ -37,11 +37,13 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader) -> UnitUnderFl
 
     entry = UnitEntry.read(reader, history, unit, None)
     if entry.variation is None or not entry.is_compared:
-        why = NOT_COMPARED if entry.variation else explain_not_counted(windows, records, entry.reason_against)
+        has_entered = bool(entry.variation)
+        why = NOT_COMPARED if has_entered else explain_not_counted(windows, records, entry.explain_no_entry)
         return UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=windows, records=records)
 
     events_since = to_datetime(entry.population.horizon.events_since)
-    answered = entry.has("answered") or any((record.fate, record.kind) == ("by_unit", "outcome") for record in records)
+    has_outcome_without_flag = any(record.fate == "by_unit" and record.kind == "outcome" for record in records)
+    has_outcome = entry.has("answered") or has_outcome_without_flag
     is_open = entry.entered_at + _duration(history.contract.window.minimum) > entry.known_until
     incidents = [text for mark, text in CAVEATS.items() if entry.has(mark)]
     counted_rows = [row for row in rows if not entry.is_from_outage(row["time"])]
@@ -54,7 +56,7 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader) -> UnitUnderFl
         why=caveats(
             incidents,
             entry.variation,
-            answered=answered,
+            has_outcome=has_outcome,
             is_open=is_open,
             events_since=events_since if entry.entered_at < events_since else None,
         ),
@@ -87,7 +89,7 @@ def as_other_units(unit_rows: UnitRows, reader: SnapshotReader) -> list[UnitUnde
             )
             results.append(result)
         elif exposed_at := entry.first_exposure:
-            why = NOT_COMPARED if entry.variation else entry.reason_against(exposed_at)
+            why = NOT_COMPARED if entry.variation else entry.explain_no_entry(exposed_at)
             results.append(UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, records=records))
     return results
 
@@ -106,13 +108,16 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
     """Return a unit's value of a metric, when it is known, and the records that it comes from."""
     value, is_known, left_out = entry.value(metric)
     exposed_variations = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
-    source_rows = [
-        row for row in rows if row["variation"] in {None, *exposed_variations} and _reads(metric, row, entry)
-    ]
+    # A record that names a variation to which the unit was never exposed is in no metric.
+    matching_rows = [row for row in rows if row["variation"] is None or row["variation"] in exposed_variations]
+    source_rows = [row for row in matching_rows if _reads(metric, row, entry)]
     # List no records if the metric is about another kind of unit, such as this unit's customer.
     if metric.unit != entry.attribute:
         source_rows = []
+
     horizon = entry.population.horizon
+    are_events_deleted = entry.entered_at < to_datetime(horizon.events_since)
+    reads_events = metric.table is None
     return MetricOfUnit(
         name=metric.name,
         kind=metric.kind,
@@ -122,7 +127,7 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
         is_known=is_known,
         problem=horizon.table_errors.get(metric.name),
         records=[msgspec.convert(row, RecordOfUnit).place for row in _deciding_records(metric, source_rows)],
-        is_deleted=entry.entered_at < to_datetime(horizon.events_since) and value is None and metric.table is None,
+        is_deleted=value is None and reads_events and are_events_deleted,
         measured_in=metric.measured_in,
         left_out=left_out,
     )
@@ -135,7 +140,8 @@ def _reads(metric: Metric, row: Row, entry: UnitEntry) -> bool:
         return False
 
     length = metric.window.length(to_microseconds(entry.entered_at), entry.population.grows_until)
-    is_in_window = _duration(metric.min_event_age) <= row["time"] - entry.entered_at < _duration(length)
+    time_since_entry = row["time"] - entry.entered_at
+    is_in_window = _duration(metric.min_event_age) <= time_since_entry < _duration(length)
     has_field = metric.field is None or metric.field in (row["values"] or {})
     return is_in_window and has_field and all(condition.holds(*_fields_of(row)) for condition in metric.where)
 

@@ -45,5 +45,6 @@ def _y_position(rule: Json, value: float) -> float:
     """Return how far down a value is in the chart of its rule. Values below 0 are drawn at the bottom."""
     points = [point for curve in rule["curves"] for point in curve["points"]]
     values = [point["value"] or 0 for point in points]
-    top = float(max([*values, 1.25 * rule["limit"]])) or 1  # leaves space above the threshold
+    highest = float(max([*values, 1.25 * rule["limit"]]))  # leaves space above the threshold
+    top = 1 if highest == 0 else highest  # avoids a division by 0
     return round(_HEIGHT * (1 - max(value, 0) / top), 1)

@@ -28,7 +28,7 @@ class ReleasePlots:
     def states(self) -> Iterator[StateBand]:
         """Yield a band for each state that overlaps the time axis. A state lasts until the next begins."""
         states = self._readout.states
-        edges = [*(self.time.x(row.from_) for row in states), 100]
+        edges = [*(self.time.x(row.from_) for row in states), 100]  # in percent of the chart's width
         for row, (left, right) in zip(states, pairwise(edges), strict=True):
             if right > left:
                 title = _STATE_NAMES.get(row.state, row.state.capitalize())
@@ -55,13 +55,13 @@ class ReleasePlots:
         width = 100 / len(self._days)
         for day in self._days:
             total = sum(day.calls.values())
-            bottom = 100.0
+            top = 100.0  # in percent from the top of the chart, so a bar grows upwards from 100
             for name, color in reversed([*self.time.colors.items()]):
                 if calls := day.calls.get(name):
                     height = 100 * calls / total
-                    bottom -= height
+                    top -= height
                     title = f"{moment(day.at)}: {name} {share(calls / total)}, {calls:,} calls"
-                    boxes.append(BarSection(color, self.time.x(day.at), width, bottom, height, title))
+                    boxes.append(BarSection(color, self.time.x(day.at), width, top, height, title))
         return TimePlot("Share of calls", ValueAxis(0, 1).ticks(share), boxes=boxes)
 
     def in_order(self) -> list[TimePlot]:

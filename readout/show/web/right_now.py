@@ -56,7 +56,10 @@ def _request_plot(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot
     counts = []
     for step, requests in zip(activity.steps, _by_step(activity, attrgetter("requests")), strict=True):
         is_complete = step.at <= complete_until
-        counts.append(no_requests | requests if is_complete else {})
+        if is_complete:
+            counts.append(no_requests | requests)  # a variation without requests is drawn at 0
+        else:
+            counts.append({})  # draws no point
     highest = max((count for step in counts for count in step.values()), default=0)
     axis = ValueAxis(0, max(highest, _MIN_COUNT_AXIS))
     incomplete_from = next(time.x(step.at) for step in activity.steps if step.at > complete_until)
