@@ -70,6 +70,7 @@ def _relevant_watermarks(snapshot: LakeSnapshot, flag_key: str) -> list[int]:
     """
     window = max(map(longest_window_of, snapshot.contracts))
     # A table file is named after the day on which the windows of its events began.
+    # So its events are from before the end of that day, plus a window. The last of them may open another window.
     closed = [day_of(file) + DAY + window for file in snapshot.files if file.table != "unit_events"]
     still_open = [segment.flags[flag_key] for _, segment in snapshot.segments]
     if not closed and not still_open:  # the flag has no events
