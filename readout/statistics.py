@@ -101,11 +101,12 @@ class ErrorBudget:
     def guardrail_limit(self) -> ConfidenceLevel:
         """The level of the harmful end of a guardrail's interval: 5%, one-sided, or 2% before a final analysis.
 
-        Guardrails do not divide this error rate, because all of them must be within their margins (an
+        Candidates share this error rate, but guardrails do not, because all of them must be within their margins (an
         intersection-union test): Berger, "Multiparameter hypothesis testing and acceptance sampling", Technometrics 24
         (1982).
         """
-        return self._divide(0.04 if self.has_planned_end else 0.1)
+        two_sided_rate = 0.04 if self.has_planned_end else 0.1
+        return self._divide(two_sided_rate)
 
     @property
     def final_guardrail_limit(self) -> ConfidenceLevel:

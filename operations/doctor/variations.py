@@ -224,7 +224,8 @@ def _check_single_variation(flag: FlagSample) -> CheckResult | None:
     With a 50% split, 20 units in one variation have a chance below one in a million.
     """
     entry_times = _test_entry_times(flag)
-    if len(entry_times) != 1 or not flag.contract.fact_metrics:
+    is_test = bool(flag.contract.fact_metrics)  # a flag without metrics of outcomes may well serve a single variation
+    if len(entry_times) != 1 or not is_test:
         return None
     [(name, times)] = entry_times.items()
     # Without a declared allocation, assume a 50% split.

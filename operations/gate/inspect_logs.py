@@ -83,6 +83,7 @@ def _answers(file: str, task: Json, logged: list[_Sample], columns: EvaluationCo
         if all(condition.matches(cells.get(title)) for title, condition in conditions):
             case = "/".join(str(cells.get(title, cells["id"])) for title in case_titles)
             scores = {name: _parse_score(file, source, values.get(source)) for name, source in columns.scores.items()}
+            # Samples of the same case must have the same task and input. Their hashes are enough to check that.
             details = {title: hash(cells[title]) for title in ("task", "input") if title in cells}
             yield EvaluationAnswer(case, cells.get(str(label_title)), scores, has_error, details)
 

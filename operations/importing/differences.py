@@ -60,14 +60,17 @@ class ColumnDifferences:
         return replace(rows, rows=f"(FROM {rows.rows} WHERE hash(unit) % {count // _MAX_ROWS + 1} = 0)")
 
     def in_number(self, value: str) -> str | None:
-        """Describe how a numeric column differs between the variations; None if the difference is not significant."""
+        """Describe how a numeric column differs between the variations; None if the difference is not significant.
+
+        Each measure aggregates a unit's rows, and the variations' means of that aggregate are compared.
+        """
         # Leave out infinite and huge values, whose variance would overflow.
         finite = f"CASE WHEN abs({value}) < 1e100 THEN {value} END"
         return _describe_difference(
             self._rows,
             [
                 _Measure(f"avg({finite})", amount),
-                _Measure(f"sum({finite})", lambda mean: f"{amount(mean)} per unit"),
+                _Measure(f"sum({finite})", lambda mean_sum: f"{amount(mean_sum)} per unit"),
                 _presence(value),
                 _Measure(f"avg(asinh({finite}))"),  # an outlier does not hide a difference here
             ],

@@ -97,7 +97,10 @@ class FlagChooser:
         return any(table.metric_columns or not table.layout.numbers for table in tables)
 
     def _repeats_rows(self, table: TableImport) -> bool:
-        """Return whether the lake has an exposure of the table's flag with the unit and time of a sampled row."""
+        """Return whether the lake has an exposure of the table's flag with the unit and time of a sampled row.
+
+        A table without any of the flag's metrics never counts as a repeat of that flag's rows.
+        """
         layout = table.layout
         if self.lake is None or not {"unit", "time"} <= layout.roles.keys() or not table.metric_columns:
             return False

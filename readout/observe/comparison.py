@@ -104,9 +104,10 @@ def add_comparison(
 def count_units(reader: SnapshotReader, history: ExperimentHistory) -> dict[str, int]:
     """Count the units of each variation, for a flag file that defines no comparison."""
     contract = history.contract
-    first_variation = contract.control or next(iter(contract.variations))
-    entries = ExperimentPopulation(reader, history, "ab", first_variation).entries(since=0)
-    counts = {name: len(entries.units(name, PHASE_SCOPE)) for name in [first_variation, *contract.variations]}
+    reference = contract.control or next(iter(contract.variations))  # a population needs a control, but any will do
+    population = ExperimentPopulation(reader, history, "ab", reference)  # a flag without states is always in `ab`
+    entries = population.entries(since=0)
+    counts = {name: len(entries.units(name, PHASE_SCOPE)) for name in [reference, *contract.variations]}
     return {name: count for name, count in counts.items() if count or name == contract.control}
 
 
