@@ -117,7 +117,10 @@ class ReadoutCache:
         return entry
 
     def background_work(self) -> list[Coroutine[Any, Any, None]]:
-        """Return loops that refresh readouts without a viewer, one for each thread."""
+        """Return loops that refresh readouts without a viewer: one for each thread that waits for a child process.
+
+        Quick readouts may use all child processes, and slow readouts only one.
+        """
         return [
             *(self._keep_refreshing(self._quick_threads) for _ in range(_PROCESSES)),
             self._keep_refreshing(self._slow_threads),

@@ -16,6 +16,7 @@ def analyst_query(history: ExperimentHistory, final_at: int | None) -> str:
     """
     contract = history.contract
     columns = comparison_columns(history.contracts)
+    # The view's column `unit` is NULL for an assigned unit, and names the attribute for a customer or similar.
     selected = ["candidate", "variation", "count(*) FILTER (unit IS NULL) AS units"]
     for metric in metrics_by_role(contract):
         parts = [quote_identifier(columns[part.name]) for part in metric.parts]
@@ -30,7 +31,7 @@ def analyst_query(history: ExperimentHistory, final_at: int | None) -> str:
             "SELECT",
             ",\n".join(f"  {column}" for column in selected),
             f"FROM {quote_identifier(view_name('comparison', contract.flag_key))}",
-            f"WHERE experiment_key = {literal(contract.experiment_key or '')} AND weight > 0",
+            f"WHERE experiment_key = {literal(contract.experiment_key or '')} AND weight > 0",  # 0 after a rollback
             "GROUP BY candidate, variation",
         ]
     )

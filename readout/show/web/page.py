@@ -96,7 +96,7 @@ def _comparison_variables(readout: FullReadout, plots: ReleasePlots | None) -> d
         "segment_scale": MarginScale(readout.metrics, readout.segments),
         "effects": [*_effect_plots(readout, plots)] if plots and readout.compared_state != "internal" else [],
         "unequal": [words.CHECKS[check.name].lower() for check in unequal_incidents],
-        "differing": next(_verdicts_changed_by_incidents(readout), None),
+        "changed_verdict": next(_verdicts_changed_by_incidents(readout), None),
         "route_parts": part_titles,
         "differing_parts": [part_titles[part] for part in readout.routes.differing],
     }
