@@ -48,8 +48,8 @@ class LocalEngine:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self._pool.shutdown(wait=False, cancel_futures=True)  # after Ctrl-C, nobody needs the running tasks
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        self._pool.shutdown(wait=error_type is None, cancel_futures=True)  # Ctrl-C must not wait for running tasks
         self._kept.close()
 
     def run(self, function: Callable[[Any], _Result], inputs: Sequence[object]) -> Iterator[_Result]:
