@@ -165,13 +165,13 @@ def test_security_settings_are_used(apache: ApacheKafka, settings_for: Callable[
 
 def test_a_publisher_starts_nothing_before_its_first_event() -> None:
     """A server can therefore fork after it has created the publisher."""
-    before = threading.active_count()
+    before = {*threading.enumerate()}  # threads of earlier tests may end meanwhile
     publisher = KafkaPublisher({"bootstrap.servers": NO_BROKER})
-    assert threading.active_count() == before
+    assert not {*threading.enumerate()} - before
     publisher.publish(message(1))
-    assert threading.active_count() == before + 1
+    assert len({*threading.enumerate()} - before) == 1
     assert publisher.close(0) == 1
-    assert threading.active_count() == before
+    assert not {*threading.enumerate()} - before
 
 
 # bounds
