@@ -7,6 +7,7 @@ import shutil
 import signal
 import time
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -103,9 +104,10 @@ class Scene:
     def cached_with(self, text):
         """Return the files in the processes' temporary directories that have a text."""
         found = []
-        for file in (self.deployment.home / "temporary").glob("*/*/*/*"):
-            with suppress(FileNotFoundError):
-                found += [file] * (text.encode() in plain(file.name, file.read_bytes()))
+        for folder, _, names in os.walk(self.deployment.home / "temporary"):
+            for file in (Path(folder, name) for name in names):
+                with suppress(FileNotFoundError):
+                    found += [file] * (text.encode() in plain(file.name, file.read_bytes()))
         return found
 
     def complete(self, *command):
