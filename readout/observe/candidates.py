@@ -1,7 +1,7 @@
 """Reduces a candidate's cohorts to `CandidateStats`: each metric overall, over time, by segment and recently."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
 from typing import Final
 
@@ -55,6 +55,7 @@ class CandidateReader:
     candidate: str
     final_at: int | None
     """The planned end of the test in µs, if it has come and qualifies for a final analysis."""
+    _measurements: dict[str, CohortMeasurement] = field(default_factory=dict)
 
     def read(self) -> CandidateStats:
         """Return the candidate's statistics against control: its metrics, its calls, and the checks of its split."""
@@ -187,7 +188,11 @@ class CandidateReader:
         return {scope: self._cohort(scope, unit) for scope in RECENT_SCOPES}
 
     def _measure(self, metric: Metric | RatioMetric) -> CohortMeasurement:
-        return measure(self._cohort(unit=metric.unit), metric, so_far=self.population.is_provisional)
+        """Return which values of a metric are due in the compared phase. Each metric is measured once."""
+        if metric.name not in self._measurements:
+            cohort = self._cohort(unit=metric.unit)
+            self._measurements[metric.name] = measure(cohort, metric, so_far=self.population.is_provisional)
+        return self._measurements[metric.name]
 
     @cached_property
     def _find_segments(self) -> Callable[[str, str | None], list[Segment]]:

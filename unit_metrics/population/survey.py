@@ -34,7 +34,7 @@ _EVENTS: Final = f"""
 """  # noqa: S608 - our own constants
 
 _CLOSED: Final = """
-    SELECT partition, epoch_us(max(window_end)), epoch_us(max(last_exposure_at))
+    SELECT epoch_us(max(window_end)), epoch_us(max(last_exposure_at))
     FROM source.facts
     WHERE flag_key = $flag_key
     GROUP BY partition
@@ -56,7 +56,6 @@ class EventCounts(NamedTuple):
 class ClosedWindows(NamedTuple):
     """The facts of one partition."""
 
-    partition: int
     last_end: int
     last_call: int
 

@@ -146,8 +146,7 @@ def _units_may_have_moved(connection: duckdb.DuckDBPyConnection, snapshot: LakeS
     if snapshot.generation == 1:
         return False
     inherited = [manifest.inherited for manifest in snapshot.manifests if manifest.inherited]
-    if any(
-        flag in inheritance.horizons for inheritance in inherited for flag in snapshot.versions_by_flag
-    ):  # old facts
+    flags_with_earlier_facts = {flag for inheritance in inherited for flag in inheritance.horizons}
+    if flags_with_earlier_facts.intersection(snapshot.versions_by_flag):
         return True
     return bool(connection.execute(_HAS_EARLIER_GENERATION, {"generation": snapshot.generation}).fetchall())

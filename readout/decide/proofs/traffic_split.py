@@ -35,7 +35,8 @@ def find_ratio_mismatch(periods: Sequence[PeriodRow]) -> PeriodRow | None:
     if not undeclared:
         return None
 
-    is_lasting = undeclared[-1] is periods[-1] and periods[-1].until - periods[-1].from_ > MAX_UNDECLARED_TIME
+    current = periods[-1]
+    is_lasting = current.is_declared is False and current.until - current.from_ > MAX_UNDECLARED_TIME
     is_heavy = sum(period.weight for period in undeclared) > MAX_UNDECLARED_WEIGHT
     is_concurrent = any(period.weight for period in periods)
     if is_lasting or is_heavy or not is_concurrent:

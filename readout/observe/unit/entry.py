@@ -146,7 +146,8 @@ class UnitEntry:
         outages = self.population.history.spans_of_states(["offline"])
         if "aftermaths" not in self._group.entries.columns:
             return outages
-        return [*outages, *(TimeSpan(*limits) for limits in self._group["aftermaths"][0].as_py())]
+        aftermaths = [TimeSpan(since, until) for since, until in self._group["aftermaths"][0].as_py()]
+        return outages + aftermaths
 
     @cached_property
     def _group(self) -> UnitGroup:

@@ -108,5 +108,6 @@ def _chart(rule: Json | None, signal: Signal) -> _Chart | None:
         return None
     points = [point for curve in rule["curves"] for point in curve["points"]]
     times = [signal.time, *(parse_time(point["at"]) for point in points)]
-    highest = max([1.5 * rule["limit"], *(point["value"] or 0 for point in points)])  # space above the threshold
+    values = [point["value"] or 0 for point in points]
+    highest = max([1.5 * rule["limit"], *values])  # space above the threshold
     return _Chart(min(times), max(times), highest if highest > 0 else 1)
