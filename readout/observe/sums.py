@@ -1,13 +1,14 @@
 """The sums from which a metric's statistics follow. Tasks compute them for their units, and they merge by addition."""
 
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.comparison import SummaryStats
-from sinks.formats.arrays import Booleans, Integers
+from sinks.formats.arrays import Booleans, Integers, expand_ranges
 from unit_metrics.population.values import Floats, GroupValues
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.summaries import Extent
@@ -209,7 +210,8 @@ def sum_calls_up_to(values: GroupValues, weights: Floats, rows: Rows, limit: flo
     call_values, call_counts = _calls_of(values.calls, rows, has_value)
     # `call_values` lists the calls unit by unit, so `reduceat` can count from each unit's first call to the next's.
     first_calls = np.cumsum(call_counts) - call_counts
-    calls_up_to = np.add.reduceat(call_values <= limit, first_calls, dtype=np.int32)
+    is_up_to = (call_values <= np.float64(limit)).view(np.uint8)
+    calls_up_to = np.add.reduceat(is_up_to, first_calls, dtype=np.min_scalar_type(call_counts.max()))
     return RatioSums.of(calls_up_to.astype(float), call_counts.astype(float), _filter(weights, has_value))
 
 
@@ -262,7 +264,7 @@ def _sum_reports(values: GroupValues, rows: Rows, has_rows: Booleans) -> ReportS
     if not len(returning_units):
         return None
 
-    events, answers = (column[rows].take(returning_units).astype(np.float32) for column in values.reports)
+    events, answers = (column[rows][returning_units].astype(np.float32) for column in values.reports)
     excess = events / answers - 1  # negative if events are missing
     return ReportSums(
         later_calls=float((1 - 1 / answers).sum(dtype=float)),
@@ -271,23 +273,21 @@ def _sum_reports(values: GroupValues, rows: Rows, has_rows: Booleans) -> ReportS
     )
 
 
-def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Floats, Integers]:
+def _calls_of(calls: pa.ListViewArray, rows: Rows, has_value: Booleans) -> tuple[npt.NDArray[np.number], Integers]:
     """Return the values of the calls of the selected units that have a value, and each unit's number of calls."""
-    selected = np.arange(*rows.indices(len(calls))) if isinstance(rows, slice) else rows
-    units = selected[has_value]
-    offsets = calls.offsets.to_numpy()  # where each unit's calls begin among the values of all calls
-    call_counts = offsets[units + 1] - offsets[units]
+    starts, call_counts = (_filter(column.to_numpy()[rows], has_value) for column in (calls.offsets, calls.sizes))
+    all_values = calls.values.to_numpy()
 
-    # If no other unit's calls lie between those of the first and the last unit, nothing needs to be copied.
-    call_values = calls.values.to_numpy()[offsets[units[0]] : offsets[units[-1] + 1]]
-    if len(call_values) != call_counts.sum():
-        call_values = calls.take(units).flatten().to_numpy()
-    return call_values, call_counts
+    # If each unit's calls follow those of the previous unit, nothing needs to be copied.
+    ends = starts + call_counts
+    if np.array_equal(ends[:-1], starts[1:]):
+        return all_values[starts[0] : ends[-1]], call_counts
+    return all_values[expand_ranges(starts, call_counts)], call_counts
 
 
 def _ratio(total: float, size: float) -> float:
     return total / size if size else 0.0
 
 
-def _filter(column: Floats, is_kept: Booleans) -> Floats:
+def _filter(column: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]:
     return column if is_kept.all() else column[is_kept]

@@ -1,9 +1,8 @@
 """Converts Arrow columns to and from the NumPy arrays that the join and the rollback rules compute with."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import reduce
-from itertools import compress
 from typing import Any
 
 import numpy as np
@@ -28,32 +27,53 @@ class DictionaryColumn:
     @classmethod
     def encode(cls, column: pa.ChunkedArray | pa.Array) -> "DictionaryColumn":
         """Encode an Arrow column. Null becomes the value None."""
-        coded = as_array(column).dictionary_encode()
+        array = as_array(column)
+        if array.null_count == len(array):
+            return cls(_zeros(len(array)), [None][: len(array)])
+        if pa.types.is_boolean(array.type):
+            array = pa.DictionaryArray.from_arrays(array.cast(pa.int8()), pa.array([False, True]), safe=False)
+
+        coded = array.dictionary_encode()
         codes = (coded.indices.fill_null(len(coded.dictionary)) if coded.null_count else coded.indices).to_numpy()
+        used_codes, codes = number_distinct(codes)  # a dictionary may have more texts than the column
         values = [*coded.dictionary.to_pylist(), None]
-        if len(codes) and codes.min() == codes.max():  # many columns have one value
-            return cls(np.zeros_like(codes), [values[codes[0]]])
-        is_used = np.bincount(codes, minlength=len(values)) > 0  # a dictionary may have more texts than the column
-        if not is_used[:-1].all():
-            codes = (np.cumsum(is_used) - 1).take(codes)
-        return cls(codes, [*compress(values, is_used)])
+        return cls(codes, [values[code] for code in used_codes.tolist()])
 
     def take(self, rows: Integers | slice) -> "DictionaryColumn":
         """Return the column for these rows."""
         return DictionaryColumn(self.codes[rows], self.values)
 
     def zip_with(self, *others: "DictionaryColumn") -> "DictionaryColumn":
-        """Combine this column with others into one column of tuples."""
-        return reduce(_zip_columns, others, self)
+        """Combine this column with others into one column of tuples. Its values are the tuples that occur."""
+        if not others:
+            return self
+
+        varying = [column for column in (self, *others) if len(column.values) > 1]
+        codes = _zeros(len(self.codes))
+        examples = codes[:1]  # a row with each code
+        if varying:
+            combined = reduce(_combine_codes, (column.codes for column in varying))
+            distinct, codes = number_distinct(combined)
+            examples = np.empty(len(distinct), np.int64)
+            examples[codes] = np.arange(len(codes))
+
+        first, *rest = ([column.values[code] for code in column.codes[examples].tolist()] for column in (self, *others))
+        first_tuples = (value if isinstance(value, tuple) else (value,) for value in first)
+        return DictionaryColumn(codes, [(*left, *right) for left, *right in zip(first_tuples, *rest, strict=True)])
 
     def where(self, predicate: Callable[..., bool]) -> Booleans:
         """Return a mask of the rows whose value meets the predicate. A tuple is passed as separate arguments."""
-        # With 32-bit codes, `take` is twice as fast as indexing with brackets.
-        return np.array(self._map_values(predicate), np.bool_).take(self.codes)
+        return self._by_row(np.array(self._map_values(predicate), np.bool_))
 
-    def map_to_integers(self, function: Callable[..., int]) -> Integers:
+    def map_to_integers(self, function: Callable[..., int], dtype: npt.DTypeLike = np.int64) -> Integers:
         """Map each row's value to an integer."""
-        return np.array(self._map_values(function), np.int64).take(self.codes)
+        return self._by_row(np.array(self._map_values(function), dtype))
+
+    def map_to_values(self, function: Callable[..., Hashable]) -> "DictionaryColumn":
+        """Map each row's value to another value. Rows whose new values are equal get the same code."""
+        codes: dict[Hashable, int] = {}
+        new_codes = [codes.setdefault(value, len(codes)) for value in self._map_values(function)]
+        return DictionaryColumn(self._by_row(np.array(new_codes, np.int64)), [*codes])
 
     def map_to_strings(self, function: Callable[..., str | None] = lambda text: text) -> pa.DictionaryArray:
         """Map each row's value to a string or None, and return a dictionary array."""
@@ -63,15 +83,35 @@ class DictionaryColumn:
     def _map_values(self, function: Callable[..., Any]) -> list[Any]:
         return [function(*value) if isinstance(value, tuple) else function(value) for value in self.values]
 
+    def _by_row(self, by_value: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        return np.full(len(self.codes), by_value[0]) if len(by_value) == 1 else by_value[self.codes]
 
-def _zip_columns(left: DictionaryColumn, right: DictionaryColumn) -> DictionaryColumn:
-    # Encode only the pairs that occur. The possible pairs may far outnumber the rows.
-    pairs = pa.array(left.codes * np.int64(len(right.values)) + right.codes).dictionary_encode()
-    code_pairs = [divmod(pair, len(right.values)) for pair in pairs.dictionary.to_pylist()]
 
-    left_tuples = [value if isinstance(value, tuple) else (value,) for value in left.values]
-    values = [(*left_tuples[left_code], right.values[right_code]) for left_code, right_code in code_pairs]
-    return DictionaryColumn(pairs.indices.to_numpy(), values)
+def number_distinct(keys: npt.NDArray[np.integer]) -> tuple[Integers, Integers]:
+    """Return the distinct keys, and each key's index among them. For example, 7, 4, 7 gives (4, 7) and (1, 0, 1)."""
+    lowest, highest = (int(keys.min()), int(keys.max())) if len(keys) else (0, -1)
+    if highest <= lowest:  # many columns have one value
+        return np.arange(lowest, highest + 1), _zeros(len(keys))
+    if highest - lowest > len(keys):  # too sparse for a table of all possible keys
+        coded = pa.array(keys).dictionary_encode()
+        return coded.dictionary.to_numpy().astype(np.int64), coded.indices.to_numpy().astype(np.int64)
+
+    numbers = np.subtract(keys, lowest, dtype=np.int64) if lowest else keys.astype(np.int64, copy=False)
+    is_used = np.zeros(highest - lowest + 1, bool)
+    is_used[numbers] = True
+    return np.flatnonzero(is_used) + lowest, numbers if is_used.all() else (np.cumsum(is_used) - 1)[numbers]
+
+
+def _combine_codes(left: Integers, right: Integers) -> Integers:
+    """Return a number for each pair of codes."""
+    if left.max(initial=0) >= 2**31:  # the result might overflow
+        _, left = number_distinct(left)
+    return left * (np.int64(right.max(initial=0)) + 1) + right
+
+
+def _zeros(count: int) -> Integers:
+    """Return read-only zeros that take no memory."""
+    return np.broadcast_to(np.int64(0), count)
 
 
 def as_array(column: pa.ChunkedArray | pa.Array) -> pa.Array:
@@ -81,7 +121,7 @@ def as_array(column: pa.ChunkedArray | pa.Array) -> pa.Array:
     return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
 
 
-def to_microseconds(column: pa.ChunkedArray) -> Integers:
+def to_microseconds(column: pa.ChunkedArray | pa.Array) -> Integers:
     """Return times as µs since the epoch."""
     return column.cast(pa.int64()).to_numpy()  # type: ignore[no-any-return]
 
@@ -101,27 +141,48 @@ def equals_neighbour(*keys: npt.NDArray[np.generic]) -> Booleans:
     return shared
 
 
-def map_entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
+def expand_ranges(starts: npt.NDArray[np.integer], sizes: npt.NDArray[np.integer]) -> Integers:
+    """Return all rows in some ranges. For example, the starts 7 and 2 with the sizes 2 and 3 give 7, 8, 2, 3, 4."""
+    rows: Integers = np.repeat(starts - np.cumsum(sizes, dtype=np.int64) + sizes, sizes)
+    rows += np.arange(len(rows))
+    return rows
+
+
+def map_entries(maps: pa.ChunkedArray | pa.Array) -> tuple[pa.Array, pa.Array, Integers]:
     """Return the key, the value and the row number of every map entry. A null map has no entries."""
-    array = as_array(maps)
-    lists = array.cast(pa.list_(pa.struct([("key", array.type.key_type), ("value", array.type.item_type)])))
+    lists = _as_entry_lists(maps)
     keys, values = lists.flatten().flatten()
     return keys, values, pc.list_parent_indices(lists).to_numpy()
 
 
-def map_lookup(maps: pa.ChunkedArray, key: str) -> pa.Array:
-    """Return the value of a key in each map; null if the map lacks the key."""
-    keys, values, row = map_entries(maps)
-    if pa.types.is_dictionary(keys.type):
-        is_key = np.asarray(pc.equal(keys.dictionary, key)).take(keys.indices.to_numpy())
-    else:
-        is_key = np.asarray(pc.equal(keys, key))
-    matches = np.flatnonzero(is_key)
+def map_lookup(maps: pa.ChunkedArray | pa.Array, key: str) -> pa.Array:
+    """Return the value of a key in each map, or in each list of entries; null if the map lacks the key."""
+    lists = _as_entry_lists(maps)
+    keys, values = lists.flatten().flatten()
+    matches = _find_text(keys, key)
     if not len(matches):
         return pa.nulls(len(maps), values.type)
+    if len(matches) == len(maps):  # a map has each key once
+        return pc.take(values, matches, boundscheck=False)
+
     entry_of_row = np.full(len(maps), -1)
-    entry_of_row[row[matches]] = matches
+    entry_of_row[pc.list_parent_indices(lists).to_numpy()[matches]] = matches
     return values.take(pa.array(entry_of_row, mask=entry_of_row < 0))
+
+
+def _as_entry_lists(maps: pa.ChunkedArray | pa.Array) -> pa.ListArray:
+    array = as_array(maps)
+    if not pa.types.is_map(array.type):
+        return array
+    return array.view(pa.list_(pa.struct([array.type.key_field, array.type.item_field])))
+
+
+def _find_text(texts: pa.Array, text: str) -> Integers:
+    """Return the rows that have a text. `texts` must have no nulls."""
+    if not pa.types.is_dictionary(texts.type):
+        return np.flatnonzero(pc.equal(texts, text))
+    code = texts.dictionary.index(text).as_py()
+    return np.flatnonzero(texts.indices.to_numpy() == code) if code >= 0 else np.zeros(0, np.int64)
 
 
 def meet_conditions(conditions: Iterable[Condition], events: pa.Table) -> Booleans:

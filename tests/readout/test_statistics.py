@@ -219,7 +219,7 @@ def test_a_weighted_quantile_matches_numpy(count: int, quantiles: list[float]) -
 @pytest.mark.parametrize("quantile", [None, 0.9])
 def test_identical_calls_of_one_unit_do_not_narrow_the_interval(quantile: float | None) -> None:
     values = np.random.default_rng(1).lognormal(size=2_000)
-    calls = pa.array([[value] * 10 for value in values])
+    calls = pa.array([[value] * 10 for value in values], pa.list_view(pa.float64()))
     by_unit = sample_of(values_of(values), np.ones(2_000), quantile).summary
     by_call = sample_of(values_of(10 * values, np.full(2_000, 10.0), calls), np.ones(2_000), quantile).summary
     assert (by_call.count, by_call.value) == pytest.approx((by_unit.count, by_unit.value), rel=0.01)

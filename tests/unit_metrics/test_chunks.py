@@ -1,10 +1,12 @@
 """Dividing events into chunks of whole units, and dropping duplicates."""
 
+from contextlib import closing
+
 import numpy as np
 import pyarrow as pa
 import pytest
 
-from unit_metrics.population.chunks import chunk_by_unit, drop_duplicates
+from unit_metrics.population.chunks import UnitChunks, drop_duplicates
 
 
 def events(count, units):
@@ -17,8 +19,11 @@ def events(count, units):
 @pytest.mark.parametrize(("rows", "units"), [(0, 1), (1, 1), (500, 1), (500, 200)])
 def test_all_rows_of_a_unit_are_in_exactly_one_chunk(count, rows, units):
     table = events(rows, units)
-    with chunk_by_unit(table.to_reader(max_chunksize=64), count) as read:
-        chunks = [*map(read, range(count))]
+    with closing(UnitChunks(table.schema, count)) as divided:
+        for batch in table.to_batches(max_chunksize=64):
+            divided.add(batch)
+        chunks = [*divided]
+    assert len(chunks) == count
     assert pa.concat_tables(chunks).sort_by("number") == table
     assert sum(len(own["unit"].unique()) for own in chunks) == len(table["unit"].unique())
 

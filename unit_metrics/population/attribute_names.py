@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-import duckdb
 import numpy as np
 import numpy.typing as npt
 
+from unit_metrics.query.records import RecordReader
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import merge_all
 
@@ -65,10 +65,11 @@ def read_attribute_names(reader: SnapshotReader, flag_key: str) -> list[str]:
     return [*classify_attributes(reader.map(partial(sketch_attributes, flag_key)))]
 
 
-def sketch_attributes(flag_key: str, connection: duckdb.DuckDBPyConnection) -> AttributeSketches:
+def sketch_attributes(flag_key: str, records: RecordReader) -> AttributeSketches:
     """Return a sketch of each attribute in one part of the snapshot."""
     sketches = {}
-    for name, uses, buckets, numbers in connection.execute(_LOWEST_HASHES, {"flag_key": flag_key}).fetchall():
+    rows = records.connection.execute(_LOWEST_HASHES, {"flag_key": flag_key}).fetchall()
+    for name, uses, buckets, numbers in rows:
         lowest = np.ones(_BUCKETS)
         lowest[buckets] = numbers
         sketches[name] = ValueSketch(uses, lowest)

@@ -6,20 +6,27 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from contracts.durations import SECOND
 from contracts.windows import MetricWindow
-from sinks.formats.arrays import Booleans
+from sinks.formats.arrays import Booleans, is_run_start
+from unit_metrics.population.routes import CallMark
 from unit_metrics.query.metrics import MAX_COUNT
-from unit_metrics.unit_values.first_exposures import ENTRY_COLUMN_PATTERN, FirstExposures
-from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, first_rows, min_by_group
+from unit_metrics.unit_values.first_exposures import FirstExposures
+from unit_metrics.unit_values.ranges import EntryWindows, EventRanges, UnitEvents, first_rows
 from unit_metrics.unit_values.requests import find_last_attempts
+
+
+def has_mark(calls: UnitEvents, mark: CallMark) -> Booleans:
+    is_marked: Booleans = calls["marks"] & mark.value > 0
+    return is_marked
 
 
 class _AttemptRoles:
     """The role of each exposure in its request. A request is counted at the time of its last attempt."""
 
-    def __init__(self, exposures: NumberedEvents) -> None:
-        failed = exposures["failed"]
-        cancelled = exposures["cancelled"]
+    def __init__(self, exposures: UnitEvents) -> None:
+        failed = has_mark(exposures, CallMark.FAILED)
+        cancelled = has_mark(exposures, CallMark.CANCELLED)
         last_attempts = find_last_attempts(
             exposures.unit,
             exposures["variation"],
@@ -28,13 +35,13 @@ class _AttemptRoles:
             failed=failed,
             cancelled=cancelled,
         )
-        self.is_attempt = ~exposures["is_evaluation"]
+        self.is_attempt = ~has_mark(exposures, CallMark.EVALUATION)
         self.is_last = self.is_attempt & (last_attempts == np.arange(len(last_attempts)))
         self.is_answered = self.is_attempt & ~failed & ~cancelled
         self.is_retried = (failed | cancelled) & ~self.is_last
 
         self.ends_fallback = np.zeros(len(last_attempts), bool)
-        self.ends_fallback[last_attempts[exposures["fell_back"]]] = True
+        self.ends_fallback[last_attempts[has_mark(exposures, CallMark.FELL_BACK)]] = True
 
 
 def describe_calls(
@@ -49,46 +56,42 @@ def describe_calls(
     """
     calls = entering.calls
     roles = _AttemptRoles(calls)
+    entry_windows = EntryWindows(calls, entering.unit, entering.time, grows_until)
     longest = MetricWindow(max(window.minimum for window in windows), max(window.maximum for window in windows))
-    pairs = entering.pair_with(calls, range(longest.maximum)).within(longest, calls, grows_until)
-    requests = pairs.having(roles.is_last)
+    ranges = entry_windows.ranges(longest)
 
-    has_crossed = calls["variation"].take(pairs.event) != entering.variation.take(pairs.entry)
-    fallbacks = requests.having(roles.ends_fallback).counts
-    failures = requests.having(calls["failed"]).counts
-
-    at_entry = filter(ENTRY_COLUMN_PATTERN.fullmatch, calls.table.column_names)
-    columns = {name: calls.table[name].take(entering.rows) for name in at_entry} | {
+    fallbacks = ranges.count(roles.is_last & roles.ends_fallback)
+    failures = ranges.count(roles.is_last & has_mark(calls, CallMark.FAILED))
+    after_first_call = EventRanges(ranges.start + 1, ranges.stop)
+    columns = entering.columns() | {
         "entered_at": entering.time,
         "scopes": entering.scopes,
-        "evaluations": pairs.having(~roles.is_attempt).counts,
-        "attempts": pairs.having(roles.is_attempt).counts,
-        "retries": pairs.having(roles.is_retried).counts,
-        "cache_hits": pairs.having(calls["is_cache_hit"] & roles.is_answered).counts,
+        "evaluations": ranges.count(~roles.is_attempt),
+        "attempts": ranges.count(roles.is_attempt),
+        "retries": ranges.count(roles.is_retried),
+        "cache_hits": ranges.count(roles.is_answered & has_mark(calls, CallMark.CACHE_HIT)),
         "all_answers": _count_all_answers(entering, roles),
-        "calls": requests.counts,
-        "unanswered": requests.having(~roles.is_answered).counts,
+        "calls": ranges.count(roles.is_last),
+        "unanswered": ranges.count(roles.is_last & ~roles.is_answered),
         "fallbacks": fallbacks,
         "fallback": fallbacks > 0,
         "failures": failures,
         "failed": failures > 0,
-        "cancelled": requests.having(calls["cancelled"]).counts > 0,
-        "route_drift": pairs.having(calls["has_drifted"]).counts > 0,
-        "crossover": pairs.where(has_crossed).counts > 0,
-        "active_seconds": (-min_by_group(-pairs.age, pairs.entry, pairs.entry_count) // 1_000_000).astype(np.int32),
+        "cancelled": ranges.count(roles.is_last & has_mark(calls, CallMark.CANCELLED)) > 0,
+        "route_drift": ranges.count(has_mark(calls, CallMark.DRIFTED)) > 0,
+        "crossover": after_first_call.count(is_run_start(calls["variation"])) > 0,
+        "active_seconds": ((calls["time"][ranges.stop - 1] - entering.time) // SECOND).astype(np.int32),
     }
 
     columns |= _describe_last_calls(entering)
 
-    within = {window: pairs.within(window, calls, grows_until) for window in windows}
-    for window, pairs_in_window in within.items():
-        steps = pairs_in_window.having(roles.is_answered)
-        columns[f"steps_{window}"] = _small_counts(steps)
-        columns[f"answers_{window}"] = _small_counts(steps.having(roles.is_last))
+    for window in windows:
+        in_window = entry_windows.ranges(window)
+        columns[f"steps_{window}"] = _as_bytes(in_window.count(roles.is_answered))
+        columns[f"answers_{window}"] = _as_bytes(in_window.count(roles.is_answered & roles.is_last))
     for route, window in routes:
-        served = _prefer_marked(within[window], roles.is_answered | roles.is_last)
-        ran = served.having(calls["routes"] & (1 << route) > 0).counts
-        columns[f"ran_{route}_{window}"] = np.rint(100.0 * ran / served.counts).astype(np.uint8)
+        ran_route = calls["routes"] & (1 << route) > 0
+        columns[f"ran_{route}_{window}"] = _percentages(entry_windows.ranges(window), ran_route, roles)
     return columns
 
 
@@ -100,8 +103,8 @@ def _describe_last_calls(entering: FirstExposures) -> dict[str, Any]:
 
     row_of_unit = np.zeros(calls.unit_count, np.int64)
     row_of_unit[calls.unit[last]] = last
-    rows = row_of_unit.take(entering.unit)
-    return {"last_at": time.take(rows), "last_variation": calls["variation"].take(rows)}
+    rows = row_of_unit[entering.unit]
+    return {"last_at": time[rows], "last_variation": calls["variation"][rows]}
 
 
 def _count_all_answers(entering: FirstExposures, roles: _AttemptRoles) -> npt.NDArray[np.uint8]:
@@ -112,16 +115,22 @@ def _count_all_answers(entering: FirstExposures, roles: _AttemptRoles) -> npt.ND
     calls = entering.calls
     is_counted = roles.is_answered & roles.is_last & (calls["scopes"] & 1 > 0)
     counts = np.bincount(calls.unit[is_counted], minlength=calls.unit_count)
-    return np.minimum(counts.take(entering.unit), MAX_COUNT).astype(np.uint8)
+    return _as_bytes(counts[entering.unit])
 
 
-def _small_counts(pairs: EntryEventPairs) -> npt.NDArray[np.uint8]:
-    return np.minimum(pairs.counts, MAX_COUNT).astype(np.uint8)
+def _percentages(ranges: EventRanges, ran_route: Booleans, roles: _AttemptRoles) -> npt.NDArray[np.uint8]:
+    """Return the percentage of each entry's calls that ran a route.
+
+    Flag evaluations and retried attempts count only for an entry that has no other calls.
+    """
+    is_served = roles.is_answered | roles.is_last
+    served = ranges.count(is_served)
+    ran = ranges.count(ran_route & is_served)
+    if not served.all():
+        ran = np.where(served > 0, ran, ranges.count(ran_route))
+        served = np.where(served > 0, served, ranges.sizes)
+    return np.rint(100.0 * ran / served).astype(np.uint8)
 
 
-def _prefer_marked(pairs: EntryEventPairs, is_marked: Booleans) -> EntryEventPairs:
-    """Keep only the events for which `is_marked` is true. An entry without any such event keeps all its events."""
-    marked = pairs.having(is_marked)
-    if marked.counts.all():
-        return marked
-    return pairs.where(is_marked.take(pairs.event) | (marked.counts == 0).take(pairs.entry))
+def _as_bytes(counts: npt.NDArray[np.integer]) -> npt.NDArray[np.uint8]:
+    return np.minimum(counts, MAX_COUNT).astype(np.uint8)

@@ -3,12 +3,13 @@
 Units are independent, so each chunk is reduced on its own. Small chunks also stay in the processor's cache.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
+from functools import cached_property
 from itertools import pairwise
 from mmap import ACCESS_READ, mmap
 from tempfile import TemporaryFile
-from typing import Final
+from typing import IO, Final
 
 import numpy as np
 import pyarrow as pa
@@ -16,35 +17,54 @@ import pyarrow.compute as pc
 
 from unit_metrics.unit_values.duplicates import find_duplicates
 
-CALLS_PER_CHUNK: Final = 200_000
+CALLS_PER_CHUNK: Final = 150_000
 """Larger chunks do not fit into the CPU cache, and smaller chunks are no faster."""
 
-ChunkReader = Callable[[int], pa.Table]
-"""Returns the rows of a chunk, given its number."""
 
+class UnitChunks:
+    """Divides rows into `count` chunks by their column `unit`, which is a hash. Close it after use.
 
-@contextmanager
-def chunk_by_unit(rows: pa.RecordBatchReader, count: int) -> Iterator[ChunkReader]:
-    """Divide rows by their column `unit`, which is a hash. Uses a scratch file if there are several chunks."""
-    if count == 1:
-        only_chunk = rows.read_all().combine_chunks()
-        yield lambda _: only_chunk
-        return
+    Add all rows, and then iterate over the chunks. Several chunks are kept in a scratch file.
+    """
 
-    with TemporaryFile() as scratch:
+    def __init__(self, schema: pa.Schema, count: int) -> None:
+        self._schema = schema
+        self._count = count
+        self._only_chunk: list[pa.RecordBatch] = []
+        self._scratch = ExitStack()
 
-        def read(number: int) -> pa.Table:
-            mapped = mmap(scratch.fileno(), 0, access=ACCESS_READ)  # unmapped once no rows refer to it
-            pieces = pa.ipc.open_file(pa.py_buffer(mapped))
-            batch_numbers = range(number, pieces.num_record_batches, count)
-            return pa.Table.from_batches(map(pieces.get_batch, batch_numbers), rows.schema).combine_chunks()
+    def add(self, batch: pa.RecordBatch) -> None:
+        if self._count == 1:
+            self._only_chunk.append(batch)
+            return
+        for piece in _divide(batch, self._count):
+            self._writer.write_batch(piece)
 
-        with pa.ipc.new_file(scratch, rows.schema) as file:
-            for batch in rows:
-                for piece in _divide(batch, count):
-                    file.write_batch(piece)
-        scratch.flush()
-        yield read
+    def __iter__(self) -> Iterator[pa.Table]:
+        if self._count == 1:
+            yield pa.Table.from_batches(self._only_chunk, self._schema).combine_chunks()
+            return
+
+        self._writer.close()
+        self._file.flush()
+        yield from map(self._read, range(self._count))
+
+    def close(self) -> None:
+        self._scratch.close()
+
+    def _read(self, number: int) -> pa.Table:
+        mapped = mmap(self._file.fileno(), 0, access=ACCESS_READ)  # unmapped once no rows refer to it
+        pieces = pa.ipc.open_file(pa.py_buffer(mapped))
+        batch_numbers = range(number, pieces.num_record_batches, self._count)
+        return pa.Table.from_batches(map(pieces.get_batch, batch_numbers), self._schema).combine_chunks()
+
+    @cached_property
+    def _file(self) -> IO[bytes]:
+        return self._scratch.enter_context(TemporaryFile())
+
+    @cached_property
+    def _writer(self) -> pa.RecordBatchFileWriter:
+        return pa.ipc.new_file(self._file, self._schema)
 
 
 def drop_duplicates(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:

@@ -6,7 +6,6 @@ variation (intention to treat), and keeps the events of every variation it was e
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import pairwise
 from typing import Any, Final, Self
 
 import numpy as np
@@ -16,6 +15,7 @@ import pyarrow as pa
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from unit_metrics.population.entry_query import EntryQuery
+from unit_metrics.population.packed_columns import PackedColumn, Rows, count_rows, pack, unpack
 from unit_metrics.population.traffic import TimeSpan
 
 ENTRIES_PER_BLOCK: Final = 200_000
@@ -36,57 +36,44 @@ class EntryLayout:
 
 
 @dataclass(frozen=True, slots=True)
-class _Constant:
-    """A column in which all rows are equal. This is common, because most kinds of incident never occur."""
-
-    value: np.generic
-
-
-@dataclass(frozen=True, slots=True)
 class EntryTable:
     """A block of entries. `call_counts` and `measuring` define the columns.
 
     Each variation has first the entries of the first scope, then all others, both in order of time. Most statistics are
-    of the first scope, whose columns can then be used without copying them.
+    of the first scope, whose rows are then consecutive.
     """
 
     layout: EntryLayout
-    columns: Mapping[str, Any]
-    """Texts are dictionary-encoded, and lists and IDs are Arrow arrays.
-
-    The rest are NumPy arrays, with NaN for no value.
-    """
-    variation_rows: Mapping[str, slice]
+    columns: Mapping[str, PackedColumn]
+    members: Mapping[tuple[str, str], Rows]
+    """The rows of each variation and scope, in order of time."""
 
     @classmethod
     def of(cls, unordered: pa.Table, layout: EntryLayout) -> Self:
         """Sort entries, and convert their columns."""
-        variation = unordered["variation"].to_numpy()
-        is_of_other_scope = unordered["scopes"].to_numpy() & 1 == 0
-        order = np.lexsort((unordered["entered_at"].to_numpy(), is_of_other_scope, variation))
-        limits = np.searchsorted(variation[order], np.arange(len(layout.variations) + 1)).tolist()
-        rows = {name: slice(*bounds) for name, bounds in zip(layout.variations, pairwise(limits), strict=True)}
+        variation, scopes, entered_at = (unordered[name].to_numpy() for name in ("variation", "scopes", "entered_at"))
+        by_time = np.argsort(entered_at)
+        order = by_time[np.lexsort((scopes[by_time] & 1 == 0, variation[by_time]))]
+        row_of_entry = np.empty(len(order), np.int32)
+        row_of_entry[order] = np.arange(len(order))
 
-        columns = {name: _sort_column(unordered[name], order) for name in unordered.column_names}
-        return cls(layout, columns, rows)
+        members = {}
+        for number, name in enumerate(layout.variations):
+            entries = by_time[variation[by_time] == number]
+            for bit, scope in enumerate(layout.query.scopes):
+                members[name, scope] = _slice_if_consecutive(row_of_entry[entries[scopes[entries] & 1 << bit > 0]])
+        return cls(layout, {name: pack(unordered[name], order) for name in unordered.column_names}, members)
 
     def attribute_values(self, name: str) -> Sequence[str | None]:
         """Return the distinct values of an attribute in this block."""
-        column: DictionaryColumn = self.columns[f"attribute_{self.layout.query.attributes.index(name)}"]
+        number = self.layout.query.attributes.index(name)
+        column: DictionaryColumn = unpack(self.columns[f"attribute_{number}"], slice(0, 0))
         return column.values
 
     def group(self, variation: str, scope: str) -> "UnitGroup":
         """Return the units that entered a scope in a variation."""
-        bit = 1 << [*self.layout.query.scopes].index(scope)
-        rows = self.variation_rows[variation]
-        scopes = _take(self.columns["scopes"], rows)
-        is_member = scopes & bit > 0
-        if np.array_equal(is_member, scopes & 1 > 0):  # the same units as in the first scope
-            return UnitGroup(self, variation, slice(rows.start, rows.start + int(np.count_nonzero(is_member))))
-
-        members = rows.start + np.flatnonzero(is_member)
-        by_time = np.argsort(_take(self.columns["entered_at"], members), kind="stable")  # merges two sorted runs
-        return UnitGroup(self, variation, members[by_time])
+        rows = self.members[variation, scope]
+        return UnitGroup(self, variation, rows if isinstance(rows, slice) else rows.astype(np.int64))
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,15 +82,15 @@ class UnitGroup:
 
     entries: EntryTable
     variation: str
-    rows: Integers | slice
+    rows: Rows
     _columns: dict[str, Any] = field(default_factory=dict)
 
     def __len__(self) -> int:
-        return _count(self.rows)
+        return count_rows(self.rows)
 
     def __getitem__(self, column: str) -> Any:  # noqa: ANN401 - the type depends on the column
         if column not in self._columns:
-            self._columns[column] = _take(self.entries.columns[column], self.rows)
+            self._columns[column] = unpack(self.entries.columns[column], self.rows)
         return self._columns[column]
 
     @property
@@ -180,25 +167,6 @@ def _encode_attributes(entries: pa.Table) -> pa.Table:
     )
 
 
-def _sort_column(column: pa.ChunkedArray, order: Integers) -> Any:  # noqa: ANN401 - the type depends on the column
-    if pa.types.is_dictionary(column.type):
-        coded = DictionaryColumn.encode(column)
-        return DictionaryColumn(coded.codes.astype(np.min_scalar_type(len(coded.values)))[order], coded.values)
-    if pa.types.is_list(column.type) or pa.types.is_string(column.type):
-        return column.combine_chunks().take(order)
-
-    numbers = column.to_numpy()
-    is_constant = len(numbers) and numbers.min() == numbers.max()
-    return _Constant(numbers[0]) if is_constant else numbers[order]
-
-
-def _take(column: Any, rows: Integers | slice) -> Any:  # noqa: ANN401 - the type depends on the column
-    if isinstance(column, _Constant):
-        return np.full(_count(rows), column.value)
-    if isinstance(column, DictionaryColumn):
-        return column.take(rows)
-    return column[rows] if isinstance(rows, slice) else column.take(rows)
-
-
-def _count(rows: Integers | slice) -> int:
-    return rows.stop - rows.start if isinstance(rows, slice) else len(rows)
+def _slice_if_consecutive(rows: Integers) -> Rows:
+    first = int(rows[0]) if len(rows) else 0
+    return slice(first, first + len(rows)) if (np.diff(rows) == 1).all() else rows

@@ -1,9 +1,13 @@
 """Describes which entries to read."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+import numpy as np
+import numpy.typing as npt
+
+from sinks.formats.arrays import Integers
+from unit_metrics.population.traffic import ALL_TIME, TimeSpan, is_during
 from unit_metrics.query.metrics import EventName
 
 
@@ -37,9 +41,9 @@ class EntryQuery:
     grows_until: int = ALL_TIME.until
     """From this time on, only events within a metric's `minimumWindow` count."""
 
-    @property
-    def scope_bits(self) -> Iterator[tuple[int, int]]:
-        """Each time at which a scope begins or ends, with a bit mask of the scopes active just before it."""
-        for time in sorted({time for spans in self.scopes.values() for span in spans for time in span}):
-            lasts = (any(span.since < time <= span.until for span in spans) for spans in self.scopes.values())
-            yield time, sum(1 << number for number, is_lasting in enumerate(lasts) if is_lasting)
+    def scopes_at(self, times: Integers) -> npt.NDArray[np.uint8]:
+        """Return for each time a bit for each scope that contains it."""
+        bits = np.zeros(len(times), np.uint8)
+        for number, spans in enumerate(self.scopes.values()):
+            bits |= is_during(spans, times).view(np.uint8) * np.uint8(1 << number)
+        return bits

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple, Self
 
-import duckdb
 import numpy as np
 
 from contracts.durations import DAY
@@ -18,6 +17,7 @@ from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.silences import find_silences
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
 from unit_metrics.query.metrics import EventName, has_same_definition
+from unit_metrics.query.records import RecordReader
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.warehouse.views import read_tables, relation_name
 
@@ -155,12 +155,12 @@ def _find_missing_days(by_day: Mapping[int, int], history: ExperimentHistory) ->
     return [TimeSpan(run[0] * DAY, (run[-1] + 1) * DAY) for run in runs if not {day % 7 for day in run} <= _WEEKEND]
 
 
-def _describe_tables(metrics: Sequence[Metric], connection: duckdb.DuckDBPyConnection) -> dict[str, _TableRows]:
+def _describe_tables(metrics: Sequence[Metric], records: RecordReader) -> dict[str, _TableRows]:
     """Return when the rows of each metric's table are from. Rows with a time in the future do not count as newest."""
-    errors = read_tables(connection, metrics)
+    errors = read_tables(records.connection, metrics)
     tables = {}
     for metric in metrics:
-        rows = connection.sql(f"FROM {relation_name(metric)}")
+        rows = records.connection.sql(f"FROM {relation_name(metric)}")
         [(newest,)] = rows.filter("event_time <= now()").aggregate("epoch_us(max(event_time))").fetchall()
         by_day = rows.project(f"epoch_us(event_time) // {DAY} AS day").aggregate("day, count(*)").fetchall()
         tables[metric.name] = _TableRows(newest or 0, dict(by_day), errors.get(metric.name))

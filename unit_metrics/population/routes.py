@@ -1,77 +1,112 @@
-"""Identifies the variation whose route a call ran, from the model, prompt and settings that the call reports.
-
-Each distinct report is classified in Python and joined in SQL, so that the rules for model names exist only once.
-"""
+"""Identifies the variation whose route a call ran, from the model, prompt and settings that the call reports."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from enum import IntFlag
+from typing import Final, NamedTuple, Self
 
 import numpy as np
-import pyarrow as pa
+import numpy.typing as npt
 
 from contracts.flags import Route
 from contracts.model_names import is_snapshot_of
+from sinks.formats.arrays import DictionaryColumn
+from unit_metrics.population.call_reports import CallReport, RouteReport
 from unit_metrics.population.history import ExperimentHistory
-
-RouteReport = tuple[str | None, str | None, str | None, str | None]
-"""The model, prompt version, retrieval profile and settings of a call; None for each part that it does not report."""
 
 _CACHE: Final = re.compile(r"(.*[\W_])?cache", re.IGNORECASE)
 
-_SCHEMA: Final = pa.schema(
-    [
-        ("report", pa.uint64()),
-        ("variation_number", pa.uint16()),
-        ("has_drifted", pa.bool_()),
-        ("is_cache_hit", pa.bool_()),
-        ("evaluation_names", pa.list_(pa.string())),  # the event names that are flag evaluations
-        # Bit masks, with one bit for each compared variation. A bit is set if that variation's route:
-        ("answered", pa.int64()),  # produced an answer with this report
-        ("tried", pa.int64()),  # is assumed to have been tried by an unanswered call
-        ("after_fallback", pa.int64()),  # may still have run if a fallback was used
-    ]
-)
+
+class CallMark(IntFlag):
+    """The bits of a call's column `marks`."""
+
+    EVALUATION = 1
+    """The exposure is a flag evaluation, which assigns a unit but runs no route."""
+    CACHE_HIT = 2
+    FELL_BACK = 4
+    FAILED = 8
+    CANCELLED = 16
+    DRIFTED = 32
+    OFFLINE = 64
 
 
-def reported_routes(history: ExperimentHistory, variations: Sequence[str], numbered: Sequence[str]) -> pa.Table:
-    """Return a row for each combination of assigned variation and reported route in the flag's traffic.
+class ClassifiedCalls(NamedTuple):
+    """Columns with an element for each call."""
 
-    `variations` lists the compared variations, with control first. `numbered` lists all variations; a variation's
-    number is its index in that list.
-    """
-    contract = history.contract
-    traffic = history.traffic
-    test = _ComparedRoutes({name: contract.variations[name] for name in variations}, variations[0])
-    reports = traffic.variation.zip_with(traffic.route)
+    variation: npt.NDArray[np.uint16]
+    """The number of the assigned variation."""
+    marks: npt.NDArray[np.uint8]
+    routes: npt.NDArray[np.unsignedinteger]
+    """A bit for each compared variation whose route the call ran."""
 
-    def bits(names: Iterable[str]) -> int:
-        return sum(1 << variations.index(name) for name in names)
 
-    planned_routes = {name: history.planned_routes(name) for name in contract.variations}
-    rows = []
-    for key, row in zip(*np.unique(traffic.report, return_index=True), strict=True):
-        assigned, report = reports.values[reports.codes[row]]
-        planned = planned_routes.get(assigned, [Route()])
-        evaluations = np.unique(traffic.event.codes[traffic.is_evaluation & (traffic.report == key)])
-        matching = [name for name in variations if test.has_run(name, assigned, report)]
-        possible_after_fallback = [name for name in variations if name != assigned or test.survives_fallback(name)]
-        is_cache_hit = any(report[0] == name and _CACHE.fullmatch(name) for name in planned[-1].models)
+@dataclass(frozen=True)
+class CallClassifier:
+    """Interprets what calls report. It has all that a task needs for this from the flag's history."""
 
-        rows.append(
-            {
-                "report": int(key),
-                "variation_number": numbered.index(assigned),
-                "has_drifted": all(route.drift(*report) for route in planned),
-                "is_cache_hit": is_cache_hit,
-                "evaluation_names": [traffic.event.values[code] for code in evaluations],
-                "answered": bits(matching),
-                "tried": bits({assigned}.intersection(variations)),
-                "after_fallback": bits(possible_after_fallback),
-            }
+    compared: "_ComparedRoutes"
+    numbered: Sequence[str]
+    """All variations. A variation's number is its index in this list."""
+    planned_routes: Mapping[str, Sequence[Route]]
+    evaluations: Collection[tuple[str, RouteReport, str]]
+    """The variation, route and event name of the exposures that are flag evaluations."""
+
+    @classmethod
+    def of(cls, history: ExperimentHistory, compared: Sequence[str], numbered: Sequence[str]) -> Self:
+        """Return the classifier for some compared variations, of which control is the first."""
+        routes = history.contract.variations
+        traffic = history.traffic
+        rows = np.flatnonzero(traffic.is_evaluation)
+        evaluations = traffic.variation.take(rows).zip_with(traffic.route.take(rows), traffic.event.take(rows))
+        return cls(
+            compared=_ComparedRoutes({name: routes[name] for name in compared}, compared[0]),
+            numbered=numbered,
+            planned_routes={name: history.planned_routes(name) for name in routes},
+            evaluations={evaluations.values[code] for code in np.unique(evaluations.codes)},
         )
-    return pa.Table.from_pylist(rows, _SCHEMA)
+
+    def classify(self, reports: DictionaryColumn) -> ClassifiedCalls:
+        """Classify calls, given the result of `encode_reports`."""
+        distinct = [*map(CallReport._make, reports.values)]
+        variations = np.array([self.numbered.index(report.variation) for report in distinct], np.uint16)
+        marks = np.array([*map(self._marks, distinct)], np.uint8)
+        routes = np.array([self._bits(self._routes_run(report)) for report in distinct], self.routes_type)
+        return ClassifiedCalls(variations[reports.codes], marks[reports.codes], routes[reports.codes])
+
+    @property
+    def routes_type(self) -> np.dtype[np.unsignedinteger]:
+        """The type of `ClassifiedCalls.routes`."""
+        return np.min_scalar_type(self._bits(self.compared.routes))
+
+    def _marks(self, report: CallReport) -> int:
+        planned = self.planned_routes.get(report.variation, [Route()])
+        model = report.model_route
+        applies = {
+            CallMark.EVALUATION: (report.variation, report.route, report.event) in self.evaluations,
+            CallMark.CACHE_HIT: model in planned[-1].models and _CACHE.fullmatch(model or ""),
+            CallMark.FELL_BACK: report.fallback_used,
+            CallMark.FAILED: report.failed,
+            CallMark.CANCELLED: report.cancelled,
+            CallMark.DRIFTED: not report.is_incident and all(route.drift(*report.route) for route in planned),
+        }
+        return sum(mark for mark, does_apply in applies.items() if does_apply)
+
+    def _routes_run(self, report: CallReport) -> list[str]:
+        """Return the compared variations whose route a call ran. An unanswered call has tried its assigned route."""
+        assigned = report.variation
+        if report.failed or report.cancelled:
+            names = [name for name in self.compared.routes if name == assigned]
+        else:
+            names = [name for name in self.compared.routes if self.compared.has_run(name, assigned, report.route)]
+
+        if report.fallback_used and assigned in names and not self.compared.survives_fallback(assigned):
+            names.remove(assigned)
+        return names
+
+    def _bits(self, names: Iterable[str]) -> int:
+        compared = [*self.compared.routes]
+        return sum(1 << compared.index(name) for name in names)
 
 
 @dataclass(frozen=True, slots=True)

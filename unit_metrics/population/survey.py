@@ -1,35 +1,32 @@
 """Counts what a flag's events contain, in one task per part of the snapshot. The counts plan all later tasks."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple, Self
 
 import duckdb
+import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY
 from contracts.flags import Contract, Metric
 from contracts.relay_markers import VERSION_MARKER
+from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.population.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
+from unit_metrics.population.time_steps import StepCounts
 from unit_metrics.population.traffic import TrafficCounts, TrafficQuery
 from unit_metrics.query.metrics import EventName
+from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
+from unit_metrics.query.records import RecordReader
 from unit_metrics.tasks.reader import SnapshotReader
-from unit_metrics.tasks.summaries import Extent, merge, merge_all
+from unit_metrics.tasks.summaries import Extent, merge_all
 
-_EVENTS: Final = f"""
-    WITH events AS (
-        SELECT kind, coalesce(guardrail, event) AS name, event_time, false AS is_flagless, false AS has_version
-        FROM source.records
-        WHERE flag_key = $flag_key AND kind <> 'exposure'
-        UNION ALL
-        SELECT kind, coalesce(guardrail, event), event_time, true, "values"['{VERSION_MARKER}'] IS NOT NULL
-        FROM unit_events
-    )
+_FLAGLESS_EVENTS: Final = f"""
     SELECT
-        kind, name, epoch_us(event_time) // {DAY} AS day, is_flagless, has_version,
-        count(*), epoch_us(min(event_time)), epoch_us(max(event_time))
-    FROM events
+        kind, coalesce(guardrail, event), epoch_us(event_time) // {DAY},
+        count(*), epoch_us(min(event_time)), epoch_us(max(event_time)), count("values"['{VERSION_MARKER}'])
+    FROM unit_events
     GROUP BY ALL
 """  # noqa: S608 - our own constants
 
@@ -94,7 +91,7 @@ class FlagSurvey:
         tables = [metric.table for metric in contract.all_metrics if isinstance(metric, Metric) and metric.table]
         has_versions = any(counts.versioned for counts in events.values())
         return cls(
-            traffic=traffic_query.merge(reader.metadata, [part.traffic for part in parts]),
+            traffic=traffic_query.merge(part.traffic for part in parts),
             events=events,
             closed=[windows for part in parts for windows in part.closed],
             attributes=classify_attributes(part.attributes for part in parts),
@@ -117,21 +114,38 @@ class FlagSurvey:
 def _survey_part(
     traffic_query: TrafficQuery,
     with_attributes: bool,  # noqa: FBT001 - bound by `partial`
-    connection: duckdb.DuckDBPyConnection,
+    records: RecordReader,
 ) -> _PartSurvey:
     flag_key = traffic_query.flag_key
+    event_selection = RecordSelection(flag_key, OUTCOME_KINDS, ["kind", "event", "guardrail", "event_time"])
+    call_counts = []
+    event_counts = [*_count_flagless_events(records.tables)]
+    for selection, rows in records.read(traffic_query.selection, event_selection):
+        if selection is event_selection:
+            event_counts += _count_events(rows)
+        else:
+            call_counts.append(traffic_query.count(rows))
+
     return _PartSurvey(
-        traffic=traffic_query.read_part(connection),
-        events=_count_events(connection, flag_key),
-        closed=[ClosedWindows(*row) for row in connection.execute(_CLOSED, {"flag_key": flag_key}).fetchall()],
-        attributes=sketch_attributes(flag_key, connection) if with_attributes else {},
+        traffic=traffic_query.finish_part(call_counts, records),
+        events=merge_all([{}, *event_counts]),
+        closed=[ClosedWindows(*row) for row in records.tables.execute(_CLOSED, {"flag_key": flag_key}).fetchall()],
+        attributes=sketch_attributes(flag_key, records) if with_attributes else {},
     )
 
 
-def _count_events(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dict[EventName, EventCounts]:
-    events: dict[EventName, EventCounts] = {}
-    rows = connection.execute(_EVENTS, {"flag_key": flag_key}).fetchall()
-    for kind, name, day, is_flagless, has_version, count, first, last in rows:
-        counts = EventCounts({day: count}, Extent(first, last), count * is_flagless, count * has_version)
-        events[kind, name] = merge(events.get((kind, name)), counts)
-    return events
+def _count_events(events: pa.RecordBatch) -> Iterator[dict[EventName, EventCounts]]:
+    """Yield counts of outcomes and guardrails, each for one name and day."""
+    kinds, *names = (DictionaryColumn.encode(events[name]) for name in ("kind", "event", "guardrail"))
+    named = kinds.zip_with(*names)
+    counts = StepCounts.of(named, to_microseconds(events["event_time"]), DAY)
+
+    columns = (counts.value.codes, counts.step, counts.rows, counts.first, counts.last)
+    for code, day, count, first, last in np.column_stack(columns).tolist():
+        kind, event, guardrail = named.values[code]
+        yield {(kind, guardrail or event): EventCounts({day: count}, Extent(first, last), 0, 0)}
+
+
+def _count_flagless_events(connection: duckdb.DuckDBPyConnection) -> Iterator[dict[EventName, EventCounts]]:
+    for kind, name, day, count, first, last, versioned in connection.sql(_FLAGLESS_EVENTS).fetchall():
+        yield {(kind, name): EventCounts({day: count}, Extent(first, last), count, versioned)}

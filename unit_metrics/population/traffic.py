@@ -6,13 +6,16 @@ from typing import Final, NamedTuple, Self
 
 import duckdb
 import numpy as np
-import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.durations import MINUTE
 from contracts.flags import ROUTE_COLUMNS
 from contracts.route_settings import HELPER_MODELS, STEP_MODELS
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
+from unit_metrics.population.call_reports import REPORT_COLUMNS, CallReport, encode_reports
+from unit_metrics.population.time_steps import StepCounts
+from unit_metrics.query.record_selection import RecordSelection
+from unit_metrics.query.records import RecordReader
 from unit_metrics.query.templates import render
 from unit_metrics.unit_values.observations import NEVER
 from unit_metrics.unit_values.requests import find_evaluations
@@ -23,18 +26,17 @@ _EVENTS_SINCE: Final = """
     SELECT coalesce(epoch_us(max(greatest(events_since, facts_since))), 0) FROM retention WHERE flag_key = ?
 """
 
-_MERGED: Final = """
-    WITH slots AS (
-        SELECT
-            * EXCLUDE (calls, first, last, has_segments),
-            sum(calls)::BIGINT AS calls, min(first) AS first, max(last) AS last, bool_or(has_segments) AS has_segments
-        FROM traffic_of_parts
-        GROUP BY ALL
-    )
-    SELECT *, hash(variation, model_route, prompt_version, retrieval_profile, settings) AS report
-    FROM slots
-    ORDER BY ALL
-"""
+_COUNTED_CALLS: Final = pa.schema(
+    {
+        "slot": pa.int64(),
+        **dict.fromkeys(["contract_version", "variation", "assignment_unit", *ROUTE_COLUMNS, "event"], pa.string()),
+        **dict.fromkeys(["fell_back", "is_incident", "has_segments"], pa.bool_()),
+        **dict.fromkeys(["calls", "first", "last"], pa.int64()),
+    }
+)
+
+_TOTALS: Final = {"has_segments": "any", "calls": "sum", "first": "min", "last": "max"}
+_CALL_KINDS: Final = [name for name in _COUNTED_CALLS.names if name not in _TOTALS]
 
 
 class TimeSpan(NamedTuple):
@@ -56,6 +58,14 @@ class TimeSpan(NamedTuple):
 
 
 ALL_TIME: Final = TimeSpan(0, NEVER)
+
+
+def is_during(spans: Iterable[TimeSpan], times: Integers) -> Booleans:
+    """Return which times are in any of the spans."""
+    is_contained = np.zeros(len(times), bool)
+    for span in spans:
+        is_contained |= span.contains(times)
+    return is_contained
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +90,6 @@ class TrafficCounts:
     """Whether the exposures are flag evaluations, which assign a unit but run no route."""
     is_incident: Booleans
     """Whether the calls used a fallback, failed or were cancelled, so that they do not show the variation's route."""
-    report: npt.NDArray[np.uint64]
-    """A hash of the variation and the route."""
     has_segments: bool
     """Whether any exposure names segments."""
     events_since: int
@@ -116,7 +124,6 @@ class TrafficCounts:
             # exposure's route, so its later exposures may have been real calls.
             is_evaluation=is_evaluation & event.where(bool),
             is_incident=rows["is_incident"].to_numpy(),
-            report=rows["report"].to_numpy(),
             has_segments=bool(rows["has_segments"].to_numpy().any()),
             events_since=events_since,
         )
@@ -159,9 +166,44 @@ class TrafficQuery:
         [(events_since,)] = connection.execute(_EVENTS_SINCE, [flag_key]).fetchall()
         return cls(flag_key, sorted({*named_settings, STEP_MODELS, HELPER_MODELS}), events_since)
 
-    def read_part(self, connection: duckdb.DuckDBPyConnection) -> pa.Table:
-        return connection.sql(render("population/traffic.sql", slot=SLOT, **asdict(self))).to_arrow_table()
+    @property
+    def selection(self) -> RecordSelection:
+        """The exposures to pass to `count`."""
+        columns = ["event_time", "contract_version", "segments", *REPORT_COLUMNS]
+        return RecordSelection(self.flag_key, ["exposure"], columns, self.events_since)
 
-    def merge(self, connection: duckdb.DuckDBPyConnection, parts: Iterable[pa.Table]) -> TrafficCounts:
-        rows = connection.from_arrow(pa.concat_tables(parts)).query("traffic_of_parts", _MERGED).to_arrow_table()
+    def count(self, exposures: pa.RecordBatch) -> pa.RecordBatch:
+        """Count a batch of exposures by slot and kind of call."""
+        versions = DictionaryColumn.encode(exposures["contract_version"])
+        described = versions.zip_with(encode_reports(exposures, self.settings))
+        counts = StepCounts.of(described, to_microseconds(exposures["event_time"]), SLOT)
+
+        has_segments = exposures["segments"].null_count < len(exposures)
+        descriptions = [_describe(version, CallReport(*report)) for version, report in described.values]
+        texts = pa.RecordBatch.from_pylist(descriptions, _COUNTED_CALLS).take(counts.value.codes)
+        numbers = {"slot": counts.step, "calls": counts.rows, "first": counts.first, "last": counts.last}
+        numbers["has_segments"] = np.full(len(counts.step), has_segments)
+        return pa.record_batch([numbers.get(name, texts[name]) for name in texts.column_names], _COUNTED_CALLS)
+
+    def finish_part(self, batches: Iterable[pa.RecordBatch], records: RecordReader) -> pa.Table:
+        """Return the calls of a part, given the results of `count`. Facts stand in for deleted exposures."""
+        counts = [pa.Table.from_batches(batches, _COUNTED_CALLS)]
+        if self.events_since:
+            facts = records.tables.sql(render("population/traffic.sql", slot=SLOT, **asdict(self)))
+            counts.append(facts.to_arrow_table().cast(_COUNTED_CALLS))
+        return _add_up(counts)
+
+    def merge(self, parts: Iterable[pa.Table]) -> TrafficCounts:
+        rows = _add_up(parts).sort_by([(name, "ascending") for name in _CALL_KINDS])
         return TrafficCounts.of(rows, self.settings, self.events_since)
+
+
+def _add_up(counts: Iterable[pa.Table]) -> pa.Table:
+    """Combine the rows of `_COUNTED_CALLS` that are of the same slot and kind of call."""
+    groups = pa.concat_tables(counts).group_by(_CALL_KINDS, use_threads=False)
+    return groups.aggregate([*_TOTALS.items()]).rename_columns(_COUNTED_CALLS.names)
+
+
+def _describe(version: str, report: CallReport) -> dict[str, object]:
+    summary = {"contract_version": version, "fell_back": bool(report.fallback_used), "is_incident": report.is_incident}
+    return report._asdict() | summary

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import product
-from typing import Any, NamedTuple, Self, TypeVar
+from threading import Lock
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from contracts.durations import MINUTE
 from unit_metrics.population.entries import EntryLayout, EntryTable, UnitGroup
@@ -18,6 +19,13 @@ from unit_metrics.tasks.scratch import ScratchBlocks
 from unit_metrics.tasks.summaries import Extent, TimeCounts, merge_all
 
 _Result = TypeVar("_Result")
+
+_SUMMARISING: Final = Lock()
+"""Lets one thread of a process summarise at a time.
+
+A summary is many short NumPy calls. Two threads take as long as one and half as much CPU time again, because they hand
+the GIL to each other in each call.
+"""
 
 
 class _Arrivals(NamedTuple):
@@ -108,7 +116,8 @@ def entry_span(unit_sets: Iterable[UnitSet]) -> TimeSpan | None:
 
 
 def _summarise_blocks(function: Callable[[EntryTable], _Result], blocks: ScratchBlocks[EntryTable]) -> _Result:
-    return merge_all(map(function, blocks))
+    with _SUMMARISING:
+        return merge_all(map(function, blocks))
 
 
 def _call_with_block(

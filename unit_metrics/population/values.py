@@ -43,8 +43,8 @@ class GroupValues:
     """NaN without a value."""
     size: Floats | None = None
     """Each unit's denominator of a ratio, or its number of calls; None if every unit has the size 1."""
-    calls: pa.ListArray | None = None
-    """The individual values of a per-call metric, if a quantile or a view needs them."""
+    calls: pa.ListViewArray | None = None
+    """The individual values of a per-call metric, if a quantile or a view needs them; of any numeric type."""
     is_per_call: bool = False
     share_without_field: npt.NDArray[np.float32] | None = None
     """The share of the unit's events that lack the metric's field. None if that does not matter."""

@@ -13,10 +13,10 @@ from typing import Final
 import duckdb
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
 from contracts.flags import Contract, Metric
+from sinks.formats.arrays import Booleans
 from unit_metrics.population.cohort import UnitWeights
 from unit_metrics.population.entries import EntryTable, UnitGroup
 from unit_metrics.population.history import ExperimentHistory
@@ -125,7 +125,9 @@ class _RowBuilder:
         metrics = {column: read_values(group) for column, read_values in self.values.items()}
         rows |= {column: _numbers(values) for column, values in metrics.items()}
         if CALLS in self.schema.names:
-            lists = {column: _lists(values) for column, values in metrics.items() if values.is_per_call}
+            lists = {
+                column: _lists(values.calls, values.is_due) for column, values in metrics.items() if values.is_per_call
+            }
             fields = [*self.schema.field(CALLS).type]
             rows[CALLS] = pa.StructArray.from_arrays(_align_to_fields(lists, fields, len(group)), fields=fields)
         return pa.RecordBatch.from_arrays(_align_to_fields(rows, [*self.schema], len(group)), schema=self.schema)
@@ -155,8 +157,11 @@ def _numbers(values: GroupValues) -> pa.Array:
     return pa.array(values.means, mask=~values.is_due | np.isnan(values.total))
 
 
-def _lists(values: GroupValues) -> pa.Array:
-    return pc.if_else(pa.array(values.is_due), values.calls, None)
+def _lists(calls: pa.ListViewArray, is_due: Booleans) -> pa.Array:
+    """Return the values of each unit's calls; null for a unit without a due value."""
+    offsets = np.append(0, np.cumsum(np.asarray(calls.sizes) * is_due))
+    is_null = np.asarray(calls.is_null()) | ~is_due
+    return pa.ListArray.from_arrays(offsets, calls.filter(is_due).flatten(), mask=pa.array(is_null))
 
 
 def _align_to_fields(arrays: Mapping[str, pa.Array], fields: Sequence[pa.Field], count: int) -> list[pa.Array]:

@@ -34,6 +34,10 @@ from unit_metrics.warehouse.views import add_tables
 
 _T = TypeVar("_T")
 
+UNJOINED_RECORDS: Final = (Path(__file__).parent / "unjoined_records.sql").read_text(encoding="utf-8")
+
+_TABLE_VIEWS: Final = {table: table for table in TABLES} | {"facts": "source.facts"}
+
 
 def _count_columns(condition: str, names: Iterable[str]) -> str:
     """Return a column for each name, with the number of rows that meet the condition; `{}` in it is the name."""
@@ -45,7 +49,9 @@ def _template(name: str) -> Template:
 
 
 _VIEWS: Final = _template("views.sql").substitute(
-    marked=_count_columns("list_contains(flags, {})", MARKS), open_units=render("query/open_units.sql")
+    marked=_count_columns("list_contains(flags, {})", MARKS),
+    open_units=render("query/open_units.sql"),
+    unjoined_records=UNJOINED_RECORDS,
 )
 
 _ACCOUNT: Final = _template("account.sql").substitute(
@@ -63,18 +69,74 @@ def connect_to_snapshot(
     checkpoints: Mapping[int, int] | None = None,
     *,
     flag_views: bool = False,
-    new_metrics: Sequence[Metric] = (),
 ) -> duckdb.DuckDBPyConnection:
-    """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options.
+    """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options."""
+    connection = connect_to_tables(location, snapshot, checkpoints)
+    with closed_on_error(connection, location):
+        rows = SegmentRows(open_storage(location), snapshot)
+        open_events = OpenEvents(rows, partial(_read_decided, location, snapshot), marks={})
+        # Nearly all queries of a flag need the offsets of the events that are no longer open. Load these offsets now,
+        # because loading them during another query takes twice as long.
+        if snapshot.flag is not None and snapshot.segments:
+            open_events.preload_decided(read_decided(connection, snapshot))
+        create_views(connection, location, snapshot, open_events, checkpoints, with_flag_views=flag_views)
+    return connection
 
-    `new_metrics` are those of a flag file that the lake does not have yet. Their tables are added too.
+
+def connect_to_tables(
+    location: str, snapshot: LakeSnapshot, checkpoints: Mapping[int, int] | None = None
+) -> duckdb.DuckDBPyConnection:
+    """Return a connection that has only the tables, such as `events` and `source.facts`; close it after use.
+
+    That takes a quarter of the time of `connect_to_snapshot`. `create_views` adds the rest.
     """
     connection = _open_database(location, snapshot)
     with closed_on_error(connection, location):
-        _create_views(
-            connection, location, open_storage(location), snapshot, checkpoints, new_metrics, with_flag_views=flag_views
-        )
+        connection.execute("CREATE SCHEMA source")
+        for table, query in _table_queries(location, snapshot, checkpoints).items():
+            connection.execute(f"CREATE VIEW {_TABLE_VIEWS[table]} WITH (defer_binding) AS {query}")
     return connection
+
+
+def create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
+    connection: duckdb.DuckDBPyConnection,
+    location: str,
+    snapshot: LakeSnapshot,
+    open_events: OpenEvents,
+    checkpoints: Mapping[int, int] | None,
+    *,
+    new_metrics: Sequence[Metric] = (),
+    with_flag_views: bool = False,
+) -> None:
+    """Add the views to a connection from `connect_to_tables`.
+
+    `new_metrics` are those of a flag file that the lake does not have yet. Their tables are added too.
+    """
+    storage = open_storage(location)
+    queries = _table_queries(location, snapshot, checkpoints)
+
+    _create_segments(connection, open_events, snapshot.flag)
+    # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
+    # takes 20 s. So these views read no files until all other views exist.
+    for table, view in _TABLE_VIEWS.items():
+        connection.execute(f"CREATE OR REPLACE VIEW {view} AS {_no_rows_of(table)}")
+    connection.execute(_VIEWS)
+    _fill_tables(connection, storage, snapshot, queries["facts"])
+    if snapshot.flag is None:  # otherwise the records of other flags would seem lost
+        _create_account(connection, storage, snapshot)
+
+    add_tables(connection, location, table_metrics(snapshot, new_metrics))
+    if with_flag_views:
+        _create_flag_views(connection, snapshot, queries["unit_events"] if checkpoints is None else None)
+
+    for table, view in _TABLE_VIEWS.items():
+        connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
+
+
+def table_metrics(snapshot: LakeSnapshot, new_metrics: Iterable[Metric]) -> list[Metric]:
+    """Return the metrics that read a warehouse table, among the stored and the new metrics."""
+    metrics = [*(metric for contract in snapshot.contracts for metric in contract.all_metrics), *new_metrics]
+    return [metric for metric in metrics if isinstance(metric, Metric) and metric.table]
 
 
 def query_snapshot_tables(
@@ -123,46 +185,14 @@ def _open_database(location: str, snapshot: LakeSnapshot) -> duckdb.DuckDBPyConn
     return connection
 
 
-def _create_views(  # noqa: PLR0913, PLR0917 - the lake, and the arguments of `connect`
-    connection: duckdb.DuckDBPyConnection,
-    location: str,
-    storage: Storage,
-    snapshot: LakeSnapshot,
-    checkpoints: Mapping[int, int] | None,
-    new_metrics: Sequence[Metric],
-    *,
-    with_flag_views: bool,
-) -> None:
+def _table_queries(location: str, snapshot: LakeSnapshot, checkpoints: Mapping[int, int] | None) -> dict[str, str]:
+    """Return the query of each table's view."""
     queries = {table: _table_query(location, table, snapshot) for table in TABLES}
 
     # The files store an unreported part of a route as empty text, because their columns cannot be null.
     route = ", ".join(f"nullif({name}, '') AS {name}" for name in ROUTE_DIMENSIONS)
     queries["facts"] = f"SELECT * REPLACE ({route}) FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
-    views = {table: table for table in TABLES} | {"facts": "source.facts"}
-
-    connection.execute("CREATE SCHEMA source")
-    open_events = _create_segments(connection, location, storage, snapshot)
-    # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
-    # takes 20 s. So these views read no files until all other views exist.
-    for table, view in views.items():
-        connection.execute(f"CREATE VIEW {view} AS {_no_rows_of(table)}")
-    connection.execute(_VIEWS)
-    _fill_tables(connection, storage, snapshot, queries["facts"])
-    if snapshot.flag is None:  # otherwise the records of other flags would seem lost
-        _create_account(connection, storage, snapshot)
-
-    metrics = [*(metric for contract in snapshot.contracts for metric in contract.all_metrics), *new_metrics]
-    add_tables(connection, location, (metric for metric in metrics if isinstance(metric, Metric) and metric.table))
-    if with_flag_views:
-        _create_flag_views(connection, snapshot, queries["unit_events"] if checkpoints is None else None)
-
-    for table, view in views.items():
-        connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
-
-    # Nearly all queries of a flag need the offsets of the events that are no longer open. Load these offsets now,
-    # because loading them during another query takes twice as long.
-    if snapshot.flag is not None and snapshot.segments:
-        open_events.preload_decided(read_decided(connection, snapshot))
+    return queries
 
 
 def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot, facts: str) -> None:
@@ -233,23 +263,18 @@ def _table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
     return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
 
 
-def _create_segments(
-    connection: duckdb.DuckDBPyConnection, location: str, storage: Storage, snapshot: LakeSnapshot
-) -> OpenEvents:
+def _create_segments(connection: duckdb.DuckDBPyConnection, open_events: OpenEvents, flag: str | None) -> None:
     """Create the views over the files of open events, which are read when they are queried."""
-    rows = SegmentRows(storage, snapshot)
-    open_events = OpenEvents(rows, partial(_read_decided, location, snapshot))
     marked = open_events.with_is_open()
     views = {
-        "segments": connection.from_arrow(rows.all()),
+        "segments": connection.from_arrow(open_events.rows.all()),
         "open_events": connection.from_arrow(marked).filter("is_open").select("* EXCLUDE (is_open)"),
     }
 
     connection.execute("USE source")
     for name, view in views.items():
-        (view if snapshot.flag is None else view.filter(f"flag_key = {literal(snapshot.flag)}")).create_view(name)
+        (view if flag is None else view.filter(f"flag_key = {literal(flag)}")).create_view(name)
     connection.execute("USE memory.main")
-    return open_events
 
 
 def _read_decided(location: str, snapshot: LakeSnapshot) -> pa.Table:

@@ -1,11 +1,13 @@
 """Explains why a query of the lake has failed."""
 
 import re
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 import duckdb
+import pyarrow as pa
 
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, StorageUnavailable, as_disk_full_error
 from sinks.committing.archives import table_files
@@ -41,6 +43,19 @@ def translate_query_error(lake: str | Path, error: duckdb.Error) -> EvidenceErro
     if (file_match and isinstance(error, duckdb.InvalidInputException)) or "TProtocolException" in text:
         return _diagnose_decode_error(location, file_match[0] if file_match else None, text.partition(" LINE 1:")[0])
     return as_disk_full_error(error) or EvidenceError(text)
+
+
+@contextmanager
+def translated_file_errors(location: str, name: str | None = None) -> Iterator[None]:
+    """Translate the errors of a block that reads the lake's files without DuckDB. `name` is the file, if known."""
+    try:
+        yield
+    except (OSError, pa.ArrowInvalid) as error:
+        file_match = _LAKE_FILE.search(str(error))
+        name = name or (file_match[0] if file_match else None)
+        if name and isinstance(error, FileNotFoundError):
+            raise missing_error(open_storage(location), [name]) from None
+        raise _diagnose_decode_error(location, name, " ".join(str(error).split())) from None
 
 
 def _diagnose_decode_error(location: str, name: str | None, message: str) -> EvidenceError:

@@ -48,9 +48,9 @@ A query in which a row is an event, or a row of a table. It has a `reading` for 
 
 `named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event, and the row with the
 lowest `arrival` counts. `checksum` orders events of the same time. Events before `since` were deleted.
-`faults` is an expression for events with a flag, which gives a further column.
+`with_records=false` leaves out the events with a flag, which readouts read as arrays; see event_readings.py.
 #}
-{% macro readings(source, flag_key, since, faults=none) %}
+{% macro readings(source, flag_key, since, with_records=true) %}
 {% if source.table %}
 SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, hash('{{ source.name }}', row_number() OVER ()) AS copy,
@@ -69,10 +69,10 @@ SELECT
     , {{ is_read(column) }} AND "values"[{{ column.unreadable_mark | literal }}] IS NOT NULL AS {{ column.name }}_unreadable
     {% endif %}
     {% endfor %}
-    {{ ", NULL AS faults" if faults }}
 {{ flagless_events(source) }}
 {% endif %}
 {% if not source.table and not source.unit %}
+{% if with_records %}
 UNION ALL
 SELECT unit_id, variation, kind = 'outcome', event_time, copy,
     least(try_cast(-source.value_of("values", 'evidence.version') AS BIGINT), epoch_us(event_time)), coalesce(checksum, (copy >> 33)::INTEGER)
@@ -82,18 +82,19 @@ SELECT unit_id, variation, kind = 'outcome', event_time, copy,
     , {{ is_read(column) }} AND source.value_of("values", {{ column.unreadable_mark | literal }}) IS NOT NULL
     {% endif %}
     {% endfor %}
-    {{ ", " ~ faults if faults }}
 FROM source.records
 WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure'
 {% if since %}
     AND dated_at >= {{ since }}
+{% endif %}
+{% endif %}
+{% if since %}
 UNION ALL
 -- A fact stands in for its deleted events.
 SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_start), 0, 0
     {% for column in source.columns %}
     , {{ fact_value(column) }} {{ ", false" if column.unreadable_mark }}
     {% endfor %}
-    {{ ", NULL" if faults }}
 FROM source.facts
 WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {% endif %}

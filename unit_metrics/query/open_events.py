@@ -4,7 +4,7 @@ A segment also holds events whose fate was decided after the segment was written
 they are looked up once, at the latest when a query needs open events.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from typing import Final
 
@@ -13,8 +13,9 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, number_distinct
 from sinks.snapshot import LakeSnapshot
+from unit_metrics.query.batches import combine_batches
 from unit_metrics.query.lazy import LazyDataset
 from unit_metrics.query.segment_rows import COLUMNS, QueryableSegment, SegmentRows, SmallSegments
 
@@ -56,12 +57,15 @@ def read_decided(connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot) 
 
 
 class OpenEvents:
-    """The open events of a snapshot. `decided` is called on demand, and returns the result of `read_decided`."""
+    """The open events of a snapshot. `decided` is called on demand, and returns the result of `read_decided`.
 
-    def __init__(self, rows: SegmentRows, decided: Callable[[], pa.Table]) -> None:
-        self._rows = rows
+    `marks` caches for each segment which of its events are open.
+    """
+
+    def __init__(self, rows: SegmentRows, decided: Callable[[], pa.Table], marks: dict[str, pa.BooleanArray]) -> None:
+        self.rows = rows
         self._read_decided = decided
-        self._marks: dict[str, pa.BooleanArray] = {}
+        self._marks = marks
 
     def preload_decided(self, decided: pa.Table) -> None:
         """Use this result of `read_decided`, instead of calling `decided` later."""
@@ -69,21 +73,22 @@ class OpenEvents:
 
     def with_is_open(self) -> LazyDataset:
         """Return the rows of the segments with the column `is_open`."""
-        return LazyDataset(COLUMNS.append(_IS_OPEN), self._read)
+        return LazyDataset(COLUMNS.append(_IS_OPEN), lambda schema: combine_batches(self.read(schema.names)))
 
-    def _read(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-        for segment in self._rows.segments():
+    def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        """Yield some columns of `with_is_open`."""
+        for segment in self.rows.segments():
             if segment.name not in self._marks:
                 self._marks[segment.name] = pa.array(np.concatenate([*self._find_open(segment)]))
             is_open = self._marks[segment.name]
 
-            for rows in segment.read([name for name in schema.names if name != _IS_OPEN.name]):
-                yield rows.append_column(_IS_OPEN, is_open[: len(rows)]).select(schema.names)
+            for rows in segment.read([name for name in names if name != _IS_OPEN.name]):
+                yield rows.append_column(_IS_OPEN, is_open[: len(rows)]).select(names)
                 is_open = is_open[len(rows) :]
 
     def _find_open(self, segment: QueryableSegment | SmallSegments) -> Iterator[Booleans]:
         origins = [] if segment.origin else ["generation", "record_partition"]
-        for rows in segment.read(["offset", "topic", *origins]):
+        for rows in combine_batches(segment.read(["offset", "topic", *origins])):
             offsets = rows["offset"].to_numpy()
             logs = DictionaryColumn.encode(rows["topic"]).zip_with(
                 *(DictionaryColumn.encode(rows[name]) for name in origins)
@@ -97,10 +102,14 @@ class OpenEvents:
             yield is_open
 
     def _is_decided(self, log: _Log, offsets: Integers) -> Booleans:
-        blocks, bits = self._decided.get(log, (np.zeros(0, np.int64), np.zeros(0, np.uint64)))
-        near = slice(*np.searchsorted(blocks, [offsets.min() >> 6, (offsets.max() >> 6) + 1]))
-        set_bits = np.flatnonzero(np.unpackbits(bits[near].view(np.uint8), bitorder="little"))
-        return np.isin(offsets, (blocks[near][set_bits >> 6] << 6) | (set_bits & 63))
+        if log not in self._decided:
+            return np.zeros(len(offsets), bool)
+        blocks, bits = self._decided[log]
+        wanted_blocks, block_of_offset = number_distinct(offsets >> 6)
+        rows = blocks.searchsorted(wanted_blocks).clip(max=len(blocks) - 1)
+        wanted_bits = np.where(blocks[rows] == wanted_blocks, bits[rows], 0)
+        is_decided: Booleans = wanted_bits[block_of_offset] >> (offsets & 63).view(np.uint64) & 1 > 0
+        return is_decided
 
     @cached_property
     def _decided(self) -> dict[_Log, tuple[Integers, npt.NDArray[np.uint64]]]:

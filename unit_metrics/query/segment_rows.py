@@ -11,17 +11,14 @@ import pyarrow.compute as pc
 
 from contracts.columns import EVENT
 from sinks.committing.manifest import Manifest, SegmentRef
-from sinks.formats.parquet import coalesce_tables
+from sinks.formats.arrays import as_array
 from sinks.formats.segments import SegmentReader, open_segment
 from sinks.snapshot import LakeSnapshot, missing_error
 from sinks.storage import Storage, parallel_map
+from unit_metrics.query.batches import combine_batches
 from unit_metrics.query.lazy import LazyDataset
 
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
-
-_MAX_BATCH_ROWS: Final = 100_000
-_MAX_BATCH_BYTES: Final = 32 * 2**20
-"""Small batches are combined, because each batch takes DuckDB about a millisecond, however small it is."""
 
 _PARALLEL_DOWNLOADS: Final = 16
 
@@ -80,18 +77,14 @@ class QueryableSegment:
 
         def column(rows: pa.Table, field: pa.Field) -> pa.Array:
             if field.name not in constants:
-                return _to_array(rows[field.name]).view(field.type)
+                return as_array(rows[field.name]).view(field.type)
             value = pa.scalar(constants[field.name], field.type)
             if field.name in origins:
-                return _to_array(rows[origins[field.name]]).fill_null(value)
+                return as_array(rows[origins[field.name]]).fill_null(value)
             return pa.repeat(value, len(rows))
 
-        for rows in coalesce_tables(self.source.tables(in_file), _MAX_BATCH_ROWS, _MAX_BATCH_BYTES):
+        for rows in self.source.tables(in_file):
             yield pa.RecordBatch.from_arrays([column(rows, field) for field in schema], schema=schema)
-
-
-def _to_array(column: pa.ChunkedArray) -> pa.Array:
-    return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()  # combining always copies
 
 
 class SmallSegments:
@@ -107,22 +100,21 @@ class SmallSegments:
     def __init__(self, open_segments: Callable[[], Iterator[QueryableSegment]]) -> None:
         self._open_segments = open_segments
         self._lock = threading.Lock()
-        self._tables: list[pa.Table] = []
+        self._batches: list[pa.RecordBatch] = []
 
     def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         """Yield batches with the named `COLUMNS`."""
         if _RAW_COLUMNS.intersection(names):  # too large to keep, and rarely read
-            tables = self._combine(names)
+            batches = self._combine(names)
         else:
             with self._lock:
-                self._tables = self._tables or [*self._combine(sorted({*COLUMNS.names} - _RAW_COLUMNS))]
-            tables = iter(self._tables)
-        for table in tables:
-            yield from table.select(names or ["partition"]).to_batches()
+                self._batches = self._batches or [*self._combine(sorted({*COLUMNS.names} - _RAW_COLUMNS))]
+            batches = iter(self._batches)
+        for batch in batches:
+            yield batch.select(names or ["partition"])
 
-    def _combine(self, names: Sequence[str]) -> Iterator[pa.Table]:
-        pieces = (pa.Table.from_batches([batch]) for segment in self._open_segments() for batch in segment.read(names))
-        return map(pa.Table.combine_chunks, coalesce_tables(pieces, _MAX_BATCH_ROWS, _MAX_BATCH_BYTES))
+    def _combine(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        return combine_batches(batch for segment in self._open_segments() for batch in segment.read(names))
 
 
 class SegmentRows:
@@ -136,8 +128,7 @@ class SegmentRows:
 
     def all(self) -> LazyDataset:
         def read(schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-            for segment in self.segments():
-                yield from segment.read(schema.names)
+            return combine_batches(batch for segment in self.segments() for batch in segment.read(schema.names))
 
         return LazyDataset(COLUMNS, read)
 

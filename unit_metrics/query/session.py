@@ -10,13 +10,6 @@ from sinks.storage.temporary import process_directory
 
 _MEGABYTES_PER_THREAD: Final = 200
 
-_ANY_WITHOUT_CHECKSUM: Final = """
-    SELECT 1 FROM events WHERE checksum IS NULL
-    UNION ALL SELECT 1 FROM source.unjoined_records WHERE checksum IS NULL
-    UNION ALL SELECT 1 FROM source.segments WHERE checksum IS NULL
-    LIMIT 1
-"""
-
 
 def open_database() -> duckdb.DuckDBPyConnection:
     """Return an empty database in memory, which spills to the temporary directory of this process."""
@@ -43,8 +36,13 @@ def configure(connection: duckdb.DuckDBPyConnection) -> None:
         connection.execute("SET enable_progress_bar = false")
 
 
-def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
-    """Prepare a connection for our own queries of all units, whose joins have their smaller side on the right."""
+def configure_for_entries(connection: duckdb.DuckDBPyConnection, connections: int) -> None:
+    """Prepare a connection for our own queries of all units, whose joins have their smaller side on the right.
+
+    The connection gets its share of the cores, given how many `connections` work at the same time.
+    """
+    [(threads,)] = connection.sql("SELECT current_setting('threads')").fetchall()
+    connection.execute(f"SET threads = {max(threads // connections, 1)}")
     limit_memory(connection, 900)
     connection.execute("""
         SET allocator_background_threads = true;  -- releases freed memory, so that Python can use it
@@ -54,11 +52,3 @@ def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
         -- share scans of the same files, and each shared scan would read the columns of all its users.
         SET disabled_optimizers = 'build_side_probe_side,join_order,common_subplan';
     """)
-    if not connection.sql(_ANY_WITHOUT_CHECKSUM).fetchall():
-        connection.execute("CREATE OR REPLACE MACRO source.may_lack_keys() AS false")
-
-
-def share_threads(connection: duckdb.DuckDBPyConnection, connections: int) -> None:
-    """Give a connection its share of the cores, if this many connections work at the same time."""
-    [(threads,)] = connection.sql("SELECT current_setting('threads')").fetchall()
-    connection.execute(f"SET threads = {max(threads // connections, 1)}")

@@ -86,11 +86,8 @@ SELECT
     prompt_version, retrieval_profile, settings
 FROM recorded;
 
--- A row is a valid event that belongs to no fact and is not a duplicate. Formats 1 and 2 did not decode these events.
 CREATE VIEW source.unjoined_records AS
-SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values")
-FROM unjoined
-WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND kind IS NOT NULL;
+$unjoined_records;
 
 -- A row is an event without a flag that no later version replaces or deletes. See contracts/relay_markers.py.
 CREATE VIEW source.current_unit_events AS
@@ -127,17 +124,14 @@ FROM with_tables
 QUALIFY "values"['evidence.deleted'] IS NULL
     AND 1 = row_number() OVER (PARTITION BY kind, event, event_id, id_scope, row_table ORDER BY recency DESC);
 
--- Formats 1 and 2 stored no duplicate key. session.py sets this to false if the lake has no events in those formats.
-CREATE MACRO source.may_lack_keys() AS true;
-
 -- A row is a valid event that names a flag, however late it came. Rows of a unit with the same `copy` are one event.
 -- Retention deletes rows by `dated_at`.
 CREATE VIEW source.records AS
 WITH keyless AS (
-    -- A later copy of a row without a duplicate key is recognised by its content.
+    -- Formats 1 and 2 stored no duplicate key. A later copy of such a row is recognised by its content.
     SELECT flag_key, unit_id, kind, event, variation, event_time
     FROM events
-    WHERE checksum IS NULL AND source.may_lack_keys()
+    WHERE checksum IS NULL
 ),
 without_fact AS (
     FROM source.open_events
@@ -162,7 +156,7 @@ SELECT
     window_start, dated_at,
     CASE
         WHEN event_id IS NOT NULL THEN hash(kind, event_id)
-        WHEN checksum IS NULL AND source.may_lack_keys() THEN keyless_copy
+        WHEN checksum IS NULL THEN keyless_copy
         ELSE hash(kind, event_time, checksum)
     END AS copy
 FROM every_record;

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 import numpy as np
+import numpy.typing as npt
 
 from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.tasks.summaries import Extent
@@ -35,15 +36,16 @@ class WeightedDistribution:
     squared_weights: float
 
     @classmethod
-    def of(cls, values: Floats, weights: Floats | float = 1.0) -> Self:
+    def of(cls, values: npt.NDArray[np.number], weights: Floats | float = 1.0) -> Self:
         """Return the exact distribution of values, which have one weight each or the same weight."""
         weights = np.atleast_1d(weights)
         weight_range = Extent(float(weights.min()), float(weights.max()))
+        values = values.astype(np.promote_types(values.dtype, np.float32), copy=False)  # small integers sort slowly
         order = None if weight_range.is_constant else np.argsort(values)
         values = np.sort(values) if order is None else values[order]
 
         starts = np.flatnonzero(is_run_start(values))
-        distinct = values[starts] + 0.0  # turns -0.0 into 0.0, whose bits differ
+        distinct = values[starts].astype(float) + 0.0  # turns -0.0 into 0.0, whose bits differ
         counts = np.diff(starts, append=len(values))
         if order is None:
             weight = weight_range.low

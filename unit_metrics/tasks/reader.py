@@ -10,8 +10,8 @@ import duckdb
 
 from contracts.flags import Metric
 from sinks.snapshot import LakeSnapshot, group_partitions
-from unit_metrics.query.connection import connect_to_snapshot, translated_errors
-from unit_metrics.query.session import configure_for_entries, share_threads
+from unit_metrics.query.connection import table_metrics, translated_errors
+from unit_metrics.query.records import RecordIndex, RecordReader
 from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress, report_each
 from unit_metrics.tasks.same_files import TableFiles, check_table_files, explain_other_lake, list_table_files
@@ -41,19 +41,23 @@ class LakePart:
     """The metrics of a flag file that the lake does not have yet. They may name further tables."""
     table_files: TableFiles = field(default_factory=dict)
     """The files of warehouse tables that each task must find."""
-    connection: duckdb.DuckDBPyConnection | None = field(default=None, compare=False)
-    """An open connection to this part, which tasks in this process use instead of opening another."""
+    opened: RecordReader | None = field(default=None, compare=False)
+    """This part, already open. Tasks in this process use it instead of opening the part again."""
+    index: RecordIndex = field(default_factory=RecordIndex, init=False, compare=False)
+    """Shared by the tasks of this part that run in this process."""
 
     def __getstate__(self) -> dict[str, Any]:
-        return vars(self) | {"connection": None}
+        return vars(self) | {"opened": None, "index": RecordIndex()}
 
-    def open(self) -> duckdb.DuckDBPyConnection:
-        """Return a new connection with the lake's views. Close it after use."""
-        return connect_to_snapshot(self.location, self.snapshot, self.checkpoints, new_metrics=self.new_metrics)
+    def open(self, concurrent_tasks: int = 1) -> RecordReader:
+        """Return a new reader of the part's records. Close it after use."""
+        return RecordReader(
+            self.location, self.snapshot, self.checkpoints, self.new_metrics, self.index, concurrent_tasks
+        )
 
 
-PartTask = tuple[LakePart, Callable[[duckdb.DuckDBPyConnection], _Result]]
-"""A part, and the function to call with a connection to it."""
+PartTask = tuple[LakePart, Callable[[RecordReader], _Result]]
+"""A part, and the function to call with its records."""
 
 
 @dataclass(frozen=True)
@@ -76,17 +80,15 @@ class SnapshotReader:
     def open(cls, whole: LakePart, open_engine: OpenEngine, progress: Progress = no_progress) -> Iterator[Self]:
         """Yield a reader of a snapshot. Raises the errors of `translate_query_error`, also for the block."""
         snapshot = whole.snapshot
-        stored_metrics = [metric for contract in snapshot.contracts for metric in contract.all_metrics]
-        metrics = [metric for metric in (*stored_metrics, *whole.new_metrics) if isinstance(metric, Metric)]
-        whole = replace(whole, table_files=list_table_files(whole.location, metrics))
+        whole = replace(whole, table_files=list_table_files(whole.location, table_metrics(snapshot, whole.new_metrics)))
 
         is_small = snapshot.rows < ROWS_PER_PART
-        opened = whole if is_small else replace(whole, snapshot=replace(snapshot, segments=()))
+        described = whole if is_small else replace(whole, snapshot=replace(snapshot, segments=()))
 
-        with open_engine() as engine, closing(opened.open()) as metadata, translated_errors(whole.location):
+        with open_engine() as engine, closing(described.open()) as records, translated_errors(whole.location):
+            metadata = records.connection
             if is_small:  # all reads are single tasks, which can take turns on one connection
-                configure_for_entries(metadata)
-                whole = replace(whole, connection=metadata)
+                whole = replace(whole, opened=records)
                 parts = [whole]
             elif _units_may_have_moved(metadata, snapshot):
                 parts = [whole]
@@ -103,11 +105,11 @@ class SnapshotReader:
         """Run a query on each part, and return the rows of all parts."""
         return [row for rows in self.map(partial(_fetch_rows, sql, parameters)) for row in rows]
 
-    def map(self, function: Callable[[duckdb.DuckDBPyConnection], _Result], step: str = "") -> list[_Result]:
-        """Return the result of a function on a connection to each part. `step` is the name to show as progress."""
+    def map(self, function: Callable[[RecordReader], _Result], step: str = "") -> list[_Result]:
+        """Return the result of a function on the records of each part. `step` is the name to show as progress."""
         return self._finish(self.stream(function), step, len(self.parts))
 
-    def stream(self, function: Callable[[duckdb.DuckDBPyConnection], _Result]) -> Iterator[_Result]:
+    def stream(self, function: Callable[[RecordReader], _Result]) -> Iterator[_Result]:
         """Like `map`, but yield one result after the other. Use it for results that are too large to be kept."""
         tasks = [(part, function) for part in self.parts]
         return self.engine.run(partial(_run_task, len(tasks)), tasks)
@@ -121,23 +123,19 @@ class SnapshotReader:
 
 
 def _run_task(task_count: int, task: PartTask[_Result]) -> _Result:
-    """Call a task's function with a connection to its part. The `task_count` tasks share the machine's cores."""
+    """Call a task's function with the records of its part. The `task_count` tasks share the machine's cores."""
     part, function = task
     with explain_other_lake(part.location, part.snapshot), translated_errors(part.location):
-        if part.connection is not None and task_count == 1:
-            return function(part.connection)
+        if part.opened is not None and task_count == 1:
+            return function(part.opened)
 
         check_table_files(part.location, part.table_files)
-        with closing(part.open()) as connection:
-            share_threads(connection, task_count)
-            configure_for_entries(connection)
-            return function(connection)
+        with closing(part.open(task_count)) as records:
+            return function(records)
 
 
-def _fetch_rows(
-    sql: str, parameters: Mapping[str, object] | None, connection: duckdb.DuckDBPyConnection
-) -> list[tuple[Any, ...]]:
-    rows: list[tuple[Any, ...]] = connection.execute(sql, parameters).fetchall()
+def _fetch_rows(sql: str, parameters: Mapping[str, object] | None, records: RecordReader) -> list[tuple[Any, ...]]:
+    rows: list[tuple[Any, ...]] = records.connection.execute(sql, parameters).fetchall()
     return rows
 
 

@@ -1,13 +1,13 @@
 """Aggregates readings into the value of a metric.
 
-Facts and readouts aggregate groups of readings, and rollback rules aggregate ranges of consecutive readings. The same
+Facts aggregate groups of readings, and readouts and rollback rules aggregate ranges of consecutive readings. The same
 aggregates are also available as SQL.
 """
 
 import numpy as np
 import numpy.typing as npt
 
-from contracts.aggregates import aggregate_traits
+from contracts.aggregates import AggregateReduction, aggregate_traits
 from contracts.flags import Metric, RatioMetric
 from sinks.formats.arrays import Integers
 
@@ -27,12 +27,13 @@ def aggregate_groups(metric: Metric, values: Numbers, group: Integers, sizes: np
 
 def aggregate_ranges(metric: Metric, values: Numbers, start: Integers, stop: Integers) -> Numbers:
     """Return the metric of each range of readings, which are in order of time; NaN for an empty range."""
-    filled = np.flatnonzero(stop > start)
-    result = np.full(len(start), np.nan)
-    result[filled] = as_counted(
-        metric, aggregate_traits(metric.aggregate).reduction.of_ranges(values, start[filled], stop[filled])
-    )
-    return result
+    reduced = _reduce_ranges(aggregate_traits(metric.aggregate).reduction, values, start, stop)
+    return np.where(stop > start, as_counted(metric, reduced), np.nan)
+
+
+def sum_ranges(values: Numbers, start: Integers, stop: Integers) -> Numbers:
+    """Return the sum of each range of readings; NaN for an empty range."""
+    return _reduce_ranges(aggregate_traits("sum").reduction, values, start, stop)
 
 
 def aggregate_sql(metric: Metric, column: str) -> str:
@@ -67,3 +68,10 @@ def are_shares(values: Numbers) -> bool:
     """Return whether units' values look like means of booleans: they are from 0 to 1, and some are 1."""
     known = values[~np.isnan(values)]
     return bool(len(known) and known.min() >= 0 and known.max() == 1)
+
+
+def _reduce_ranges(reduction: AggregateReduction, values: Numbers, start: Integers, stop: Integers) -> Numbers:
+    filled = np.flatnonzero(stop > start)
+    result = np.full(len(start), np.nan)
+    result[filled] = reduction.of_ranges(values, start[filled], stop[filled])
+    return result

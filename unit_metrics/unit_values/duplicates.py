@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 import numpy.typing as npt
 
-from sinks.formats.arrays import Booleans, Integers
+from sinks.formats.arrays import Booleans, Integers, equals_neighbour
 
 
 def find_duplicates(
@@ -31,11 +31,10 @@ def find_duplicates(
 
 
 def _find_suspects(hashes: npt.NDArray[np.uint64]) -> Integers:
-    """Return the rows whose hash may equal another row's hash. This takes a sixth of the time of sorting."""
-    suspects = np.arange(len(hashes))
-    for shift in (0, 20, 40):  # each round keeps the rows that also collide in the next bits of the hash
-        slots = (hashes >> shift).view(np.int64) & (1 << (2 * len(hashes)).bit_length()) - 1
-        shared = np.flatnonzero((np.bincount(slots) > 1).take(slots))
-        suspects = suspects.take(shared)
-        hashes = hashes.take(shared)
-    return suspects
+    """Return the rows whose hash may equal another row's hash, in ascending order.
+
+    Each row's number replaces the last bits of its hash, because `sort` takes a third of the time of `argsort`.
+    """
+    bits = len(hashes).bit_length()
+    numbered = np.sort(hashes >> bits << bits | np.arange(len(hashes), dtype=np.uint64))
+    return np.sort(numbered[equals_neighbour(numbered >> bits)] & (1 << bits) - 1).astype(np.int64)

@@ -7,24 +7,26 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.aggregates import aggregate_traits
-from contracts.flags import ALLOWED_EARLINESS, Metric
-from sinks.formats.arrays import Booleans
+from contracts.flags import ALLOWED_EARLINESS
+from contracts.windows import MetricWindow
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.query.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
-from unit_metrics.unit_values.aggregating import Numbers, aggregate_groups, as_counted
+from unit_metrics.unit_values.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.unit_values.answers import count_faults
 from unit_metrics.unit_values.first_exposures import FirstExposures
-from unit_metrics.unit_values.pairs import EntryEventPairs, NumberedEvents, first_rows, min_by_group
+from unit_metrics.unit_values.ranges import EntryWindows, UnitEvents, min_by_group
+from unit_metrics.unit_values.readings import list_ranges
 
 ONLY_UNREADABLE: Final = -np.inf
 """The total of a unit whose values could not be read. The metric's `missing` does not apply to such a unit."""
 
-_UNNAMED: Final = -1  # the variation of a reading without a flag
+UNNAMED: Final = -1
+"""The variation of a reading without a flag."""
 
 
 def measure(  # noqa: PLR0913 - options of the query
     entering: FirstExposures,
-    readings: NumberedEvents,
+    readings: UnitEvents,
     sources: Sequence[MetricGroup],
     longest_window: int,
     *,
@@ -36,94 +38,106 @@ def measure(  # noqa: PLR0913 - options of the query
     The first source has the lake's events. `with_calls` adds the individual values of all per-call metrics, even if no
     quantile needs them.
     """
-    pairs = entering.pair_with(readings, range(-ALLOWED_EARLINESS, longest_window))
-    is_mismatched = _find_mismatched(entering, readings, pairs, longest_window)
-    is_within = pairs.age < sources[0].longest_window
+    windows = EntryWindows(readings, entering.unit, entering.time, grows_until)
+    matched = _without_mismatched(windows, _first_exposure_to_named(entering.calls, readings), longest_window)
+
+    of_events = MetricWindow.fixed(min(sources[0].longest_window, longest_window))
+    events = windows.ranges(of_events, -ALLOWED_EARLINESS)
     measured: dict[str, Any] = {
-        "answered": pairs.where(is_within).having(readings["is_outcome"]).counts > 0,
-        "variation_mismatch": pairs.where(is_within & is_mismatched).counts > 0,
+        "answered": events.count(readings["is_outcome"]) > 0,
+        "variation_mismatch": matched.ranges(of_events, -ALLOWED_EARLINESS).sizes < events.sizes,
     }
 
-    matched = pairs.where(~is_mismatched)
-    measured |= count_faults(matched, readings)
+    of_all_sources = MetricWindow.fixed(longest_window)
+    measured |= count_faults(matched.ranges(of_all_sources, -ALLOWED_EARLINESS), matched.events["faults"])
     for column in (column for source in sources for column in source.columns):
-        in_window = matched.within(column.metric.window, readings, grows_until)
-        for part, values in _summarise(column, in_window, readings, with_calls=with_calls):
+        for part, values in _summarise(column, matched, with_calls=with_calls):
             measured[column.name + part] = values
     return measured
 
 
-def _find_mismatched(
-    entering: FirstExposures, readings: NumberedEvents, pairs: EntryEventPairs, window: int
-) -> Booleans:
-    """Return which readings name a variation that their unit was not exposed to by the end of the entry's window."""
-    calls = entering.calls
-    named = readings["named"].take(pairs.event)
-    suspects = np.flatnonzero((named != _UNNAMED) & (named != entering.variation.take(pairs.entry)))
+def _first_exposure_to_named(calls: UnitEvents, readings: UnitEvents) -> Integers:
+    """Return for each reading when its unit was first exposed to the variation that the reading names.
 
-    is_mismatched = np.zeros(len(named), bool)
+    The time is 0 if the reading names no variation, or the variation of the unit's first call.
+    """
+    first_calls = np.flatnonzero(is_run_start(calls.unit))
+    first_variation = np.full(calls.unit_count, UNNAMED, np.int16)
+    first_variation[calls.unit[first_calls]] = calls["variation"][first_calls]
+
+    named = readings["named"]
+    suspects = np.flatnonzero((named != UNNAMED) & (named != first_variation[readings.unit]))
+    exposed_at = np.zeros(len(named), np.int64)
     for variation in np.flatnonzero(np.bincount(named[suspects])):
         is_variation = calls["variation"] == variation
-        first_exposed_at = min_by_group(calls["time"][is_variation], calls.unit[is_variation], calls.unit_count)
-        is_unexposed = first_exposed_at[entering.unit] >= entering.time + window
+        by_unit = min_by_group(calls["time"][is_variation], calls.unit[is_variation], calls.unit_count)
         rows = suspects[named[suspects] == variation]
-        is_mismatched[rows] = is_unexposed[pairs.entry[rows]]
-    return is_mismatched
+        exposed_at[rows] = by_unit[readings.unit[rows]]
+    return exposed_at
 
 
-def _summarise(
-    column: MetricColumn, pairs: EntryEventPairs, readings: NumberedEvents, *, with_calls: bool
-) -> Iterator[tuple[str, Any]]:
+def _without_mismatched(windows: EntryWindows, exposed_at: Integers, longest_window: int) -> EntryWindows:
+    """Leave out the readings of a variation that their unit was not exposed to by the end of the entry's window.
+
+    A reading may match a later entry of its unit, but not an earlier one. So an affected entry gets a unit number of
+    its own, with a copy of the readings that match it.
+    """
+    readings = windows.events
+    ranges = windows.ranges(MetricWindow.fixed(longest_window), -ALLOWED_EARLINESS)
+    affected = np.flatnonzero(ranges.count(exposed_at > readings["time"]))
+    if not len(affected):
+        return windows
+
+    owner, positions = list_ranges(ranges.start[affected], ranges.stop[affected] - ranges.start[affected])
+    is_matched = exposed_at[positions] < windows.entered_at[affected][owner] + longest_window
+    with_copies = UnitEvents(
+        readings.table,
+        rows=np.append(readings.rows, readings.rows[positions[is_matched]]),
+        unit=np.append(readings.unit, readings.unit_count + owner[is_matched]),
+        unit_count=readings.unit_count + len(affected),
+    )
+    unit = windows.unit.copy()
+    unit[affected] = readings.unit_count + np.arange(len(affected))
+    return EntryWindows(with_copies, unit, windows.entered_at, windows.grows_until)
+
+
+def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool) -> Iterator[tuple[str, Any]]:
     """Yield the suffix and the values of each column of a metric.
 
     A reading is null if the metric does not read its event, and NaN if the event lacks the field.
     """
     metric = column.metric
-    values = readings[column.name]
-    within = pairs.where(pairs.age >= metric.min_event_age)
-    read = within.having(readings.table[column.name].is_valid().to_numpy())
-    known = read.having(~np.isnan(values))
+    readings = windows.events
+    in_window = windows.ranges(metric.window, metric.min_event_age)
+    read_counts = in_window.count(readings.has_value(column.name))
+
+    is_known = ~np.isnan(readings[column.name])
+    known = in_window.among(is_known)
+    values = _filter(readings[column.name], is_known)
 
     if metric.per_call:
-        call_values = as_counted(metric, values).take(known.event)
-        yield "", np.where(known.counts > 0, np.bincount(known.entry, call_values, known.entry_count), np.nan)
-        yield "_size", known.counts
+        values = as_counted(metric, values)
+        yield "", sum_ranges(values, known.start, known.stop)
+        yield "_size", known.sizes
         if metric.window.counts_later_visits:
-            yield (
-                "_last_age",
-                np.where(known.counts > 0, -min_by_group(-known.age, known.entry, known.entry_count), np.nan),
-            )
+            last_times = np.append(0, _filter(readings["time"], is_known))[known.stop]
+            yield "_last_age", np.where(known.sizes > 0, last_times - windows.entered_at, np.nan)
         if with_calls or metric.quantile:
-            yield "_calls", _as_lists(call_values, known)
+            starts = known.start.astype(np.int32)
+            yield "_calls", pa.ListViewArray.from_arrays(starts, known.sizes, values, mask=pa.array(known.sizes == 0))
     else:
-        deciding = _select_deciding_pairs(metric, known, readings)
-        total = aggregate_groups(metric, values.take(deciding.event), deciding.entry, deciding.counts)
+        total = aggregate_ranges(metric, values, known.start, known.stop)
         if column.unreadable_mark:
-            unreadable = read.having(readings.table[f"{column.name}_unreadable"].fill_null(fill_value=False).to_numpy())
-            total = np.where((unreadable.counts > 0) & (known.counts == 0), ONLY_UNREADABLE, total)
+            marks = readings.table[f"{column.name}_unreadable"].fill_null(fill_value=False).to_numpy()
+            has_unreadable = in_window.count(marks[readings.rows] & readings.has_value(column.name)) > 0
+            total = np.where(has_unreadable & (known.sizes == 0), ONLY_UNREADABLE, total)
         yield "", total
 
     if needs_every_value(metric):
-        yield "_lacking", np.divide(read.counts - known.counts, np.maximum(read.counts, 1), dtype=np.float32)
+        yield "_lacking", np.divide(read_counts - known.sizes, np.maximum(read_counts, 1), dtype=np.float32)
     if column.may_report_calls:
-        yield "_events", np.minimum(read.counts, MAX_COUNT).astype(np.uint8)
+        yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
 
 
-def _select_deciding_pairs(metric: Metric, pairs: EntryEventPairs, readings: NumberedEvents) -> EntryEventPairs:
-    """Keep only each entry's first or last reading if the aggregate picks one, and otherwise keep all readings.
-
-    Simultaneous readings are ordered by checksum, so the choice favours neither high nor low values.
-    """
-    if not aggregate_traits(metric.aggregate).is_ordered:
-        return pairs
-    order: list[npt.NDArray[np.integer]] = [pairs.age, readings["checksum"].take(pairs.event)]
-    if aggregate_traits(metric.aggregate).reduction.picks == "last":
-        order = [~column for column in order]
-    return pairs.at(first_rows(pairs.entry, pairs.entry_count, *order))
-
-
-def _as_lists(values: Numbers, pairs: EntryEventPairs) -> pa.ListArray:
-    """Group the values of the pairs into a list per entry; null for an entry without pairs."""
-    by_entry = np.argsort(pairs.entry.astype(np.min_scalar_type(pairs.entry_count)), kind="stable")  # a radix sort
-    starts = np.append(0, np.cumsum(pairs.counts)).astype(np.int32)
-    return pa.ListArray.from_arrays(starts, values.take(by_entry), mask=pa.array(pairs.counts == 0))
+def _filter(column: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]:
+    return column if is_kept.all() else column[is_kept]

@@ -109,10 +109,11 @@ def concatenate(parts: Sequence[EventArrays]) -> EventArrays:
     return EventArrays(*(np.concatenate([getattr(part, name) for part in (_EMPTY, *parts)]) for name in _COLUMNS))
 
 
-def hash_rows(*columns: Integers | Floats) -> Integers:
+def hash_rows(*columns: Integers | Floats | npt.NDArray[np.uint64]) -> Integers:
     """Return a hash of each row."""
     mixed = np.zeros(len(columns[0]), np.uint64)
     for column in columns:
-        mixed = (mixed ^ column.view(np.uint64)) * _MIXER
+        mixed ^= column.view(np.uint64)
+        mixed *= _MIXER
         mixed ^= mixed >> np.uint64(32)
     return (mixed * _MIXER).view(np.int64)

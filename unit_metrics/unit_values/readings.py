@@ -9,7 +9,7 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.flags import Metric, RatioMetric
-from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
+from sinks.formats.arrays import Booleans, Integers, equals_neighbour, expand_ranges, is_run_start
 from unit_metrics.unit_values.aggregating import aggregate_ranges, as_counted
 from unit_metrics.unit_values.duplicates import find_duplicates
 from unit_metrics.unit_values.observations import (
@@ -62,7 +62,7 @@ class UnitValues:
         known = np.flatnonzero(self.is_known)
         if not self.metric.per_call:
             return known, self.total[known]
-        owner, rows = expand_ranges(self.start[known], self.size[known].astype(np.int64))
+        owner, rows = list_ranges(self.start[known], self.size[known].astype(np.int64))
         return known[owner], self.calls[rows]
 
     def count_beyond(self, threshold: float, *, is_above: bool) -> Floats:
@@ -178,10 +178,9 @@ def unit_time_keys(unit: Integers, time: Integers | int) -> npt.NDArray[np.compl
     return keys
 
 
-def expand_ranges(start: Integers, length: Integers) -> tuple[Integers, Integers]:
+def list_ranges(start: Integers, length: Integers) -> tuple[Integers, Integers]:
     """List all rows in the given ranges: return the index of each row's range, and the row."""
-    owner = np.repeat(np.arange(len(start)), length)
-    return owner, np.arange(len(owner)) + (start + length - np.cumsum(length))[owner]
+    return np.repeat(np.arange(len(start)), length), expand_ranges(start, length)
 
 
 def _break_ties(readings: EventArrays) -> EventArrays:

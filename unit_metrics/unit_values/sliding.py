@@ -10,7 +10,7 @@ from contracts.durations import HOUR
 from contracts.flags import ALLOWED_EARLINESS, Metric
 from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.unit_values.observations import ANY_VARIATION, EXCLUDED, UNIT_HASH_COUNT, UNTESTED, EventArrays
-from unit_metrics.unit_values.readings import MetricReadings, UnitValues, expand_ranges, follows_within
+from unit_metrics.unit_values.readings import MetricReadings, UnitValues, follows_within, list_ranges
 from unit_metrics.unit_values.timeline import MetricTimeline
 
 LOOKBACK: Final = 3 * HOUR
@@ -114,7 +114,7 @@ class SlidingUnits:
         changes = [enters, leaves]
         for readings in filter(None, [self.readings, self.readings.unreadable]) if self.enter_at_exposure else ():
             start = readings.find(events.unit[is_new], int(ends[0]))
-            owner, rows = expand_ranges(start, readings.find(events.unit[is_new], int(ends[-1])) - start)
+            owner, rows = list_ranges(start, readings.find(events.unit[is_new], int(ends[-1])) - start)
             changes.append(owner * slots + _next_window(ends, readings.rows.time[rows]))
         slot = np.sort(np.concatenate(changes))
         slot = slot[is_run_start(slot)]

@@ -10,7 +10,7 @@ from pipeline.write import staging
 from sinks.committing import archives
 from sinks.formats import file_index, parquet, segments
 from sinks.maintenance import compaction, forgetting, generations, retention
-from unit_metrics.query import segment_rows
+from unit_metrics.query import batches, segment_rows
 
 SMALL = (
     (fast_reader, "_MAX_VALUES", (1, 2)),
@@ -22,7 +22,7 @@ SMALL = (
     (segments, "_BATCH_BYTES", (1, 2_000)),
     (segments, "_RANGE_ROWS", (1, 3)),
     (segment_rows, "_MAX_SMALL_BYTES", (0, 15_000)),
-    (segment_rows, "_MAX_BATCH_ROWS", (1, 4)),
+    (batches, "BATCH_ROWS", (1, 4)),
     (staging, "_SIZE_CLASSES", ({3: 2, 8: 2, 20: 2}, {5: 3, 1_000: 2})),
     (staging, "_CHUNK_ROWS", (1, 3)),
     (staging, "_WAITING_BYTES", (0, 3_000)),

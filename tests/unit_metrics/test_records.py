@@ -1,0 +1,117 @@
+"""Readouts read the same events with Arrow as the view `source.records` has."""
+
+from collections import Counter
+from contextlib import closing
+
+import pyarrow as pa
+import pytest
+
+from contracts.columns import KINDS
+from contracts.errors import DamagedFile
+from contracts.times import to_microseconds
+from sinks.formats.arrays import map_lookup
+from sinks.snapshot import take_snapshot
+from tests.support.readout.releases import MINUTE, Play, at
+from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
+from unit_metrics.query.records import RecordIndex, RecordReader
+
+COLUMNS = ["unit_id", "kind", "variation", "event_time", "guardrail", "failed", "segments", "partition", "copy"]
+MAPS = {"attributes": "plan", "values": "cost"}
+
+
+def play_all_fates(root):
+    """Return a release with joined, open, late, repeated and orphaned events, some of them with IDs."""
+    play = Play(root)
+    play.traffic(0, 1, 30, ran={"attributes": {"plan": "free", "locale": "de"}, "segments": ["web"]})
+    play.traffic(1, 2, 30, ran={"failed": True})
+    play.send("guardrails", 1.5, "u45", "control", event="review", guardrail="unsafe", severity="low", value=1)
+    play.send("outcomes", 1.5, "nobody", "control", event="done", cost=3)
+    play.work()
+
+    play.call(0.5, "late", "control")
+    play.traffic(2, 2.5, 30, ran={"attributes": {"locale": "en", "plan": "pro"}})
+    play.work(close=False)
+    for day in (2.5, 2.5, 2.5 + MINUTE):
+        play.expose(day, "repeated", "control")
+        play.expose(day, "repeated", "control", eventId="once")
+        play.send("outcomes", day, "repeated", "control", event="done", eventId="once")
+    play.work(close=False)
+    return play
+
+
+def describe(batches):
+    """Return the number of equal rows, and the number of rows that share each `copy`, whose values may differ."""
+    rows = []
+    for batch in batches:
+        columns = {name: batch[name] for name in COLUMNS} | {name: map_lookup(batch[name], MAPS[name]) for name in MAPS}
+        rows += pa.table(columns).to_pylist()
+    copies = Counter((row["unit_id"], row.pop("copy")) for row in rows)
+    return Counter(map(repr, rows)), sorted((unit, count) for (unit, _), count in copies.items())
+
+
+def open_reader(play, **options):
+    return closing(RecordReader(str(play.root), take_snapshot(play.storage), **options))
+
+
+@pytest.mark.parametrize("since_day", [-1, 0.5, 2.2])
+@pytest.mark.parametrize("rows_per_batch", [3, 100_000])
+def test_each_selection_gets_the_rows_of_the_view(tmp_path, monkeypatch, since_day, rows_per_batch):
+    monkeypatch.setattr("sinks.formats.parquet.ROW_GROUP_ROWS", rows_per_batch)
+    monkeypatch.setattr("unit_metrics.query.batches.BATCH_ROWS", rows_per_batch)
+    monkeypatch.setattr("unit_metrics.query.segment_rows._MAX_SMALL_BYTES", rows_per_batch)
+    since = to_microseconds(at(since_day))
+    selections = [RecordSelection("route", kinds, [*COLUMNS, *MAPS], since) for kinds in (["exposure"], OUTCOME_KINDS)]
+
+    with open_reader(play_all_fates(tmp_path)) as records:
+        batches = [*records.read(*selections)]
+        for selection in selections:
+            rows, copies = describe(batch for selected, batch in batches if selected is selection)
+            assert (rows, copies) == describe(records.query(selection.sql()))
+            assert ("repeated", 3) in copies
+        assert records.has_files("events")
+        assert records.has_files("unjoined")
+
+
+def test_the_events_of_other_flags_are_left_out(tmp_path):
+    with open_reader(play_all_fates(tmp_path)) as records:
+        assert not [*records.read(RecordSelection("other", KINDS, COLUMNS))]
+
+
+def test_a_second_reader_with_the_same_index_needs_no_database(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 1, 30)
+    play.work(close=False)
+    selection = RecordSelection("route", KINDS, [*COLUMNS, *MAPS])
+    index = RecordIndex()
+
+    with open_reader(play, index=index) as first, open_reader(play, index=index) as second:
+        expected = describe(batch for _, batch in first.read(selection))
+        assert describe(batch for _, batch in second.read(selection)) == expected
+        assert ("tables" in vars(first), "tables" in vars(second)) == (True, False)
+
+
+@pytest.mark.parametrize("pattern", ["tables/events/*/*.parquet", "segments/*/*[0-9].arrow"])
+@pytest.mark.parametrize("damage", ["delete", "truncate"])
+def test_a_damaged_file_is_named(tmp_path, pattern, damage):
+    play = play_all_fates(tmp_path)
+    with open_reader(play) as records:
+        file = max(tmp_path.glob(pattern))
+        if damage == "delete":
+            file.unlink()
+        else:
+            file.write_bytes(file.read_bytes()[:-20])
+
+        with pytest.raises(DamagedFile, match=file.name):
+            [*records.read(RecordSelection("route", KINDS, COLUMNS))]
+
+
+@pytest.mark.slow
+def test_attributes_with_more_values_than_a_parquet_dictionary_holds_are_read(tmp_path):
+    play = Play(tmp_path)
+    for day, unit, variation in play.units(0, 0.5, 20_000):
+        play.expose(day, unit, variation, attributes={"plan": unit.ljust(200, "x")})
+    play.work()
+
+    with open_reader(play) as records:
+        selection = RecordSelection("route", ["exposure"], [*COLUMNS, *MAPS])
+        assert describe(batch for _, batch in records.read(selection)) == describe(records.query(selection.sql()))

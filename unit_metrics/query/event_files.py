@@ -1,0 +1,82 @@
+"""Reads the files of the table `events` with Arrow, which keeps repeated texts as dictionary codes."""
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from io import RawIOBase
+from typing import Final, Self
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from contracts.columns import EVENT, Kind
+from sinks.committing.manifest import FileRef
+from sinks.formats.tables import EVENTS
+from sinks.snapshot import LakeSnapshot
+from sinks.storage import is_bucket
+from unit_metrics.query.failures import translated_file_errors
+
+_DICTIONARY_LEAVES: Final = [
+    *(field.name for field in EVENT if pa.types.is_dictionary(field.type)),
+    "unit_id",
+    *("values.key_value.key", "attributes.key_value.key", "attributes.key_value.value", "segments.list.element"),
+]
+
+
+@dataclass(frozen=True, slots=True)
+class EventFiles:
+    """Some files of the table `events`."""
+
+    location: str
+    files: Sequence[FileRef]
+    open_in_bucket: Callable[[str], RawIOBase] | None
+    """Opens a URL for reading ranges; None for a local lake."""
+
+    @classmethod
+    def of(cls, location: str, snapshot: LakeSnapshot) -> Self:
+        files = [file for file in snapshot.files if file.table == "events"]
+        if not is_bucket(location):
+            return cls(location, files, None)
+
+        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
+
+        return cls(location, files, BucketFiles(location, files).open)
+
+    def read(self, by_kind: Mapping[Kind, Collection[str]], flag_key: str | None = None) -> Iterator[pa.RecordBatch]:
+        """Yield the row groups that may have events of a flag, or of any flag.
+
+        `by_kind` has the wanted columns of each kind of event. A row group has the columns of the kinds that it may
+        contain. Columns that an older file lacks are null.
+        """
+        for file in self.files:
+            name = file.staged or file.name
+            with translated_file_errors(self.location, name), self._open(name) as source:
+                for number in range(source.num_row_groups):
+                    kinds = [kind for kind in by_kind if _may_have(source, number, "kind", kind)]
+                    if kinds and (flag_key is None or _may_have(source, number, "flag_key", flag_key)):
+                        columns = sorted({column for kind in kinds for column in by_kind[kind]})
+                        rows = source.read_row_group(number, columns, use_threads=False)
+                        yield from _with_columns(rows, columns).to_batches()
+
+    def _open(self, name: str) -> pq.ParquetFile:
+        path = f"{self.location}/{name}"
+        source = self.open_in_bucket(path) if self.open_in_bucket else pa.OSFile(path)
+        metadata = pq.read_metadata(source)
+        leaves = {column.path for column in metadata.schema}
+        return pq.ParquetFile(
+            source,
+            metadata=metadata,
+            read_dictionary=[*leaves.intersection(_DICTIONARY_LEAVES)],
+            pre_buffer=self.open_in_bucket is not None,  # downloads neighbouring columns in one request
+        )
+
+
+def _may_have(source: pq.ParquetFile, row_group: int, column: str, text: str) -> bool:
+    """Return whether a text is between the lowest and the highest text of a column in a row group."""
+    statistics = source.metadata.row_group(row_group).column(source.reader.column_name_idx(column)).statistics
+    return not (statistics and statistics.has_min_max) or statistics.min <= text <= statistics.max
+
+
+def _with_columns(rows: pa.Table, columns: Sequence[str]) -> pa.Table:
+    for name in {*columns}.difference(rows.column_names):
+        rows = rows.append_column(name, pa.nulls(len(rows), EVENTS.field(name).type))
+    return rows.select(columns)

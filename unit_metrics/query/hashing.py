@@ -1,0 +1,39 @@
+"""Hashes IDs in Arrow arrays as DuckDB's `hash` does, so that arrays and SQL queries can refer to the same unit."""
+
+import atexit
+from functools import cache
+
+import duckdb
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+Hashes = npt.NDArray[np.uint64]
+
+
+def hash_ids(ids: pa.Array) -> Hashes:
+    """Return a 64-bit hash of each text; 0 for null.
+
+    The faster `unit_hashes` cannot tell millions of units apart: IDs that end alike, as in `.com`, have only 32 bits.
+    """
+    if ids.null_count == len(ids):
+        return np.zeros(len(ids), np.uint64)
+    if pa.types.is_dictionary(ids.type):
+        hashes_and_zero = np.append(hash_ids(ids.dictionary), np.uint64(0))
+        codes: npt.NDArray[np.integer] = (ids.indices.fill_null(-1) if ids.null_count else ids.indices).to_numpy()
+        return hashes_and_zero[codes]
+
+    texts = pa.table({"id": ids})  # noqa: F841 - the query names it, which takes a third of the time of `register`
+    with _database().cursor() as cursor:
+        result = cursor.execute("SELECT if(id IS NULL, 0, hash(id))::UBIGINT AS hash FROM texts").fetchnumpy()
+    hashes: Hashes = result["hash"]
+    return hashes
+
+
+@cache
+def _database() -> duckdb.DuckDBPyConnection:
+    """Return a database without threads of its own. Each query runs in its caller's thread, and keeps the row order."""
+    return duckdb.connect(config={"threads": 1})
+
+
+atexit.register(_database.cache_clear)  # DuckDB prints a warning if a connection outlives the interpreter
