@@ -1,7 +1,7 @@
 """Selects from the newest manifests the contracts and files that a query reads, for all flags or for one flag."""
 
-from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -16,7 +16,7 @@ from contracts.times import to_datetime
 from sinks.committing.archives import ARCHIVE_SCHEMAS, file_list
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
-from sinks.committing.manifest import FileRef, Manifest, SegmentRef
+from sinks.committing.manifest import FileRef, Manifest, PartitionLog, SegmentRef
 from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.tables import day_of, partition_of
 from sinks.storage import Storage, damaged_file_fix, parallel_map
@@ -45,6 +45,8 @@ class LakeSnapshot:
     """The names of the `files` that do not exist."""
     unaccounted: int
     """The difference between the record counts in the manifests and the rows of the listed files, over all flags."""
+    end_offsets: Mapping[PartitionLog, int] = field(default_factory=dict)
+    """Readers leave out the records from these offsets on. Empty unless the snapshot is `with_newer_files`."""
 
     @property
     def generation(self) -> int:
@@ -106,6 +108,24 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
     return LakeSnapshot(flag, manifests, contracts, files, segments, missing, _count_unaccounted(manifests, listed))
 
 
+def with_newer_files(storage: Storage, snapshot: LakeSnapshot, longest_window: int = 0) -> LakeSnapshot:
+    """Return the same snapshot in today's files, for a read that takes longer than workers keep its files.
+
+    Workers move records from file to file, but a record keeps its offset. So the snapshot still consists of the records
+    that its manifests had read. Raises FilesReplaced if retention has deleted some since, or the topics have changed.
+    Also raises the errors of `take_snapshot`.
+    """
+    newer = _only_partitions(take_snapshot(storage, snapshot.flag, longest_window), _partitions_of(snapshot))
+    if newer.missing:
+        raise missing_error(storage, newer.missing)
+    if newer.generation != snapshot.generation or _retention_limits(newer) != _retention_limits(snapshot):
+        raise FilesReplaced("the topics changed or old records were deleted while the query ran, run it again")
+
+    topics = ((manifest, topic) for manifest in snapshot.manifests for topic in manifest.topics.values())
+    end_offsets = {manifest.log(topic.name): topic.next_offset for manifest, topic in topics}
+    return replace(snapshot, files=newer.files, segments=newer.segments, end_offsets=end_offsets)
+
+
 def snapshot_of_unit(storage: Storage, unit: str) -> LakeSnapshot:
     """Return a snapshot of the files that may have records of a unit: its partition's files, and all of `refused`."""
     manifests = newest_manifests(storage)
@@ -149,7 +169,7 @@ def group_partitions(snapshot: LakeSnapshot, min_rows: int) -> list[LakeSnapshot
 
     For example, 12 partitions of 300,000 rows and a minimum of 1,000,000 give 3 snapshots of 4 partitions.
     """
-    partitions = sorted({*map(partition_of, snapshot.files), *(manifest.partition for manifest in snapshot.manifests)})
+    partitions = _partitions_of(snapshot)
     count = max(min(snapshot.rows // min_rows, len(partitions)), 1)
     return [_only_partitions(snapshot, partitions[first::count]) for first in range(count)]
 
@@ -184,6 +204,21 @@ def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
                     f"{name} is missing, although manifest {manifest.seq} names it{others}; {damaged_file_fix(name)}"
                 )
     return FilesReplaced(f"{names[0]} was replaced; table files were merged while the query ran, run it again")
+
+
+def _partitions_of(snapshot: LakeSnapshot) -> list[int]:
+    return sorted({*map(partition_of, snapshot.files), *(manifest.partition for manifest in snapshot.manifests)})
+
+
+def _retention_limits(snapshot: LakeSnapshot) -> list[tuple[int, int, int]]:
+    """Return for each partition the times before which retention has deleted records, events and facts."""
+    limits = []
+    for manifest in snapshot.manifests:
+        horizons = [horizon for flag, horizon in manifest.horizons.items() if snapshot.flag in {None, flag}]
+        events_since = max((horizon.events_since for horizon in horizons), default=0)
+        facts_since = max((horizon.facts_since for horizon in horizons), default=0)
+        limits.append((manifest.expired_before, events_since, facts_since))
+    return limits
 
 
 def _only_partitions(snapshot: LakeSnapshot, partitions: Collection[int]) -> LakeSnapshot:

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 
 from contracts.durations import DAY
@@ -12,6 +13,7 @@ from readout.format import day, join_names, label, moment, plain
 from readout.observed import RecordLosses
 from unit_metrics.population.population import ExperimentPopulation
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.query.records import RecordReader
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import count_unaccounted
 
@@ -72,8 +74,7 @@ def read_refused(
 ) -> dict[tuple[str | None, str], RefusedCounts]:
     """Count the dead letters in these spans that no valid event has replaced, by variation and reason."""
     parameters = {"flag_key": flag_key}
-    [(has_dead_letters,)] = reader.metadata.execute(_ANY_REFUSED, parameters).fetchall()
-    if not spans or not has_dead_letters:
+    if not spans or not any(reader.map(partial(_has_dead_letters, flag_key))):
         return {}
     is_within = " OR ".join(f"(time >= {span.since} AND time < {span.until})" for span in spans)
     query = f"""
@@ -187,3 +188,10 @@ def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:
     noun = "record" if records == 1 else "records"
     lost = f"{records:,} {noun} of all flags" if records else "Records"  # 0 means that the number is unknown
     yield f"Gap: {lost} lost between {moment(since)} and {moment(until)} UTC. See the SQL view gaps."
+
+
+def _has_dead_letters(flag_key: str, records: RecordReader) -> bool:
+    if not (records.has_files("refused") or records.has_files("unjoined")):
+        return False
+    [(has_any,)] = records.tables.execute(_ANY_REFUSED, {"flag_key": flag_key}).fetchall()
+    return bool(has_any)

@@ -47,6 +47,13 @@ def is_in_offsets(records: pa.Table, offsets: OffsetsByLog) -> Booleans:
     return is_among
 
 
+def is_before_ends(records: pa.Table, ends: Mapping[PartitionLog, int]) -> Booleans:
+    """Return which rows are before the end offset of their topic and partition. Rows of other logs always are."""
+    row_ends = _logs(records).map_to_integers(lambda *log: ends.get(PartitionLog(*log), np.iinfo(np.int64).max))
+    is_before: Booleans = records["offset"].to_numpy() < row_ends
+    return is_before
+
+
 def as_ranges(offsets: Integers) -> list[Range]:
     """Return sorted offsets as half-open ranges."""
     if not len(offsets):

@@ -26,7 +26,6 @@ from unit_metrics.query.failures import translate_query_error
 from unit_metrics.query.flag_views import flag_views
 from unit_metrics.query.metrics import flagless_event_names_sql
 from unit_metrics.query.open_events import DECIDED_TABLES, OpenEvents, read_decided
-from unit_metrics.query.segment_rows import SegmentRows
 from unit_metrics.query.session import open_database
 from unit_metrics.query.templates import render
 from unit_metrics.query.view_tables import contract_tables, manifest_tables, range_table
@@ -73,8 +72,7 @@ def connect_to_snapshot(
     """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options."""
     connection = connect_to_tables(location, snapshot, checkpoints)
     with closed_on_error(connection, location):
-        rows = SegmentRows(open_storage(location), snapshot)
-        open_events = OpenEvents(rows, partial(_read_decided, location, snapshot), marks={})
+        open_events = find_open_events(location, snapshot, marks={})
         # Nearly all queries of a flag need the offsets of the events that are no longer open. Load these offsets now,
         # because loading them during another query takes twice as long.
         if snapshot.flag is not None and snapshot.segments:
@@ -96,6 +94,11 @@ def connect_to_tables(
         for table, query in _table_queries(location, snapshot, checkpoints).items():
             connection.execute(f"CREATE VIEW {_TABLE_VIEWS[table]} WITH (defer_binding) AS {query}")
     return connection
+
+
+def find_open_events(location: str, snapshot: LakeSnapshot, marks: dict[str, pa.BooleanArray]) -> OpenEvents:
+    """Return the open events of a snapshot. They look up the decided events on demand, in a connection of their own."""
+    return OpenEvents(open_storage(location), snapshot, partial(_read_decided, location, snapshot), marks)
 
 
 def create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
@@ -235,6 +238,17 @@ def _published_by(checkpoints: Mapping[int, int] | None) -> str:
     return f"checkpoint <= CASE partition{newest} ELSE -1 END" if newest else "false"
 
 
+def _is_in_snapshot(table: str, snapshot: LakeSnapshot) -> str:
+    """Return the condition for the rows of a table that a snapshot has, if it is read from newer files."""
+    if table == "facts":
+        return _published_by({manifest.partition: manifest.seq for manifest in snapshot.manifests})
+    is_later = (
+        f'topic = {literal(log.topic)} AND partition = {log.partition} AND "offset" >= {end}'
+        for log, end in snapshot.end_offsets.items()
+    )
+    return f"generation < {snapshot.generation} OR NOT ({' OR '.join(is_later)})"
+
+
 def _no_rows_of(table: str) -> str:
     return empty_select([*TABLES[table], pa.field("dt", pa.date32())])
 
@@ -257,6 +271,8 @@ def _table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
     schema = TABLES[table]
     columns = select_list(schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
     query = f"SELECT {columns}, ({day})::DATE AS dt FROM {parquet_rows(f'[{paths}]', schema)}"
+    if snapshot.end_offsets:
+        query = f"SELECT * FROM (FROM ({query}) WHERE {_is_in_snapshot(table, snapshot)})"
     if snapshot.flag is None or "flag_key" not in schema.names:
         return query
     without_flag = " OR flag_key IS NULL" if schema.field("flag_key").nullable else ""

@@ -9,7 +9,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from contracts.columns import EVENT, Kind
-from sinks.committing.manifest import FileRef
+from sinks.committing.manifest import FileRef, PartitionLog
+from sinks.formats.positions import POSITION_COLUMNS, is_before_ends
 from sinks.formats.tables import EVENTS
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import is_bucket
@@ -28,6 +29,8 @@ class EventFiles:
 
     location: str
     files: Sequence[FileRef]
+    end_offsets: Mapping[PartitionLog, int]
+    """The events from these offsets on are left out."""
     open_in_bucket: Callable[[str], RawIOBase] | None
     """Opens a URL for reading ranges; None for a local lake."""
 
@@ -35,11 +38,11 @@ class EventFiles:
     def of(cls, location: str, snapshot: LakeSnapshot) -> Self:
         files = [file for file in snapshot.files if file.table == "events"]
         if not is_bucket(location):
-            return cls(location, files, None)
+            return cls(location, files, snapshot.end_offsets, None)
 
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
-        return cls(location, files, BucketFiles(location, files).open)
+        return cls(location, files, snapshot.end_offsets, BucketFiles(location, files).open)
 
     def read(self, by_kind: Mapping[Kind, Collection[str]], flag_key: str | None = None) -> Iterator[pa.RecordBatch]:
         """Yield the row groups that may have events of a flag, or of any flag.
@@ -54,8 +57,14 @@ class EventFiles:
                     kinds = [kind for kind in by_kind if _may_have(source, number, "kind", kind)]
                     if kinds and (flag_key is None or _may_have(source, number, "flag_key", flag_key)):
                         columns = sorted({column for kind in kinds for column in by_kind[kind]})
-                        rows = source.read_row_group(number, columns, use_threads=False)
-                        yield from _with_columns(rows, columns).to_batches()
+                        yield from self._read_row_group(source, number, columns).to_batches()
+
+    def _read_row_group(self, source: pq.ParquetFile, number: int, columns: Sequence[str]) -> pa.Table:
+        rows = _read_columns(source, number, columns)
+        if not self.end_offsets:
+            return rows
+        is_before = is_before_ends(_read_columns(source, number, POSITION_COLUMNS), self.end_offsets)
+        return rows if is_before.all() else rows.filter(is_before)
 
     def _open(self, name: str) -> pq.ParquetFile:
         path = f"{self.location}/{name}"
@@ -76,7 +85,8 @@ def _may_have(source: pq.ParquetFile, row_group: int, column: str, text: str) ->
     return not (statistics and statistics.has_min_max) or statistics.min <= text <= statistics.max
 
 
-def _with_columns(rows: pa.Table, columns: Sequence[str]) -> pa.Table:
+def _read_columns(source: pq.ParquetFile, row_group: int, columns: Sequence[str]) -> pa.Table:
+    rows = source.read_row_group(row_group, columns, use_threads=False)
     for name in {*columns}.difference(rows.column_names):
         rows = rows.append_column(name, pa.nulls(len(rows), EVENTS.field(name).type))
     return rows.select(columns)

@@ -13,8 +13,10 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from sinks.committing.manifest import PartitionLog
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, number_distinct
 from sinks.snapshot import LakeSnapshot
+from sinks.storage import Storage
 from unit_metrics.query.batches import combine_batches
 from unit_metrics.query.lazy import LazyDataset
 from unit_metrics.query.segment_rows import COLUMNS, QueryableSegment, SegmentRows, SmallSegments
@@ -40,9 +42,6 @@ _DECIDED: Final = """
     GROUP BY ALL
 """
 
-_Log = tuple[str, int, int]
-"""A topic, its generation and a partition."""
-
 _IS_OPEN: Final = pa.field("is_open", pa.bool_())
 
 
@@ -62,8 +61,15 @@ class OpenEvents:
     `marks` caches for each segment which of its events are open.
     """
 
-    def __init__(self, rows: SegmentRows, decided: Callable[[], pa.Table], marks: dict[str, pa.BooleanArray]) -> None:
-        self.rows = rows
+    def __init__(
+        self,
+        storage: Storage,
+        snapshot: LakeSnapshot,
+        decided: Callable[[], pa.Table],
+        marks: dict[str, pa.BooleanArray],
+    ) -> None:
+        self.rows = SegmentRows(storage, snapshot)
+        self._end_offsets = snapshot.end_offsets
         self._read_decided = decided
         self._marks = marks
 
@@ -96,12 +102,15 @@ class OpenEvents:
 
             is_open = np.ones(len(rows), bool)
             for code, key in enumerate(logs.values):
-                log = (key, *segment.origin) if segment.origin else key
+                topic, generation, partition = (key, *segment.origin) if segment.origin else key
+                log = PartitionLog(generation, topic, partition)
                 in_log = np.flatnonzero(logs.codes == code)
                 is_open[in_log] = ~self._is_decided(log, offsets[in_log])
+                if log in self._end_offsets:
+                    is_open[in_log] &= offsets[in_log] < self._end_offsets[log]
             yield is_open
 
-    def _is_decided(self, log: _Log, offsets: Integers) -> Booleans:
+    def _is_decided(self, log: PartitionLog, offsets: Integers) -> Booleans:
         if log not in self._decided:
             return np.zeros(len(offsets), bool)
         blocks, bits = self._decided[log]
@@ -112,12 +121,12 @@ class OpenEvents:
         return is_decided
 
     @cached_property
-    def _decided(self) -> dict[_Log, tuple[Integers, npt.NDArray[np.uint64]]]:
-        """The offsets of the events that are no longer open, by topic, generation and partition.
+    def _decided(self) -> dict[PartitionLog, tuple[Integers, npt.NDArray[np.uint64]]]:
+        """The offsets of the events that are no longer open, by generation, topic and partition.
 
         Offsets are grouped into blocks, and each block has a bit mask with one bit per offset.
         """
         rows = self._read_decided()
-        logs = zip(*rows.select(["topic", "generation", "partition"]).to_pydict().values(), strict=True)
+        logs = (PartitionLog(**log) for log in rows.select(PartitionLog._fields).to_pylist())
         blocks, bits = ([cell.values.to_numpy() for cell in rows[name]] for name in ("blocks", "bits"))
         return dict(zip(logs, zip(blocks, bits, strict=True), strict=True))

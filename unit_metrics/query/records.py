@@ -15,14 +15,12 @@ from contracts.columns import KINDS
 from contracts.flags import Metric
 from sinks.snapshot import LakeSnapshot
 from sinks.sql_text import quote_identifier
-from sinks.storage import open_storage
 from unit_metrics.query.batches import BATCH_ROWS, combine_batches
-from unit_metrics.query.connection import UNJOINED_RECORDS, connect_to_tables, create_views
+from unit_metrics.query.connection import UNJOINED_RECORDS, connect_to_tables, create_views, find_open_events
 from unit_metrics.query.event_files import EventFiles
 from unit_metrics.query.failures import translated_file_errors
 from unit_metrics.query.open_events import OpenEvents, read_decided
 from unit_metrics.query.record_selection import RecordSelection
-from unit_metrics.query.segment_rows import SegmentRows
 from unit_metrics.query.session import configure_for_entries
 
 
@@ -92,8 +90,10 @@ class RecordReader:
 
     @cached_property
     def _open_events(self) -> OpenEvents:
-        rows = SegmentRows(open_storage(self.location), self.snapshot)
-        return OpenEvents(rows, lambda: read_decided(self.tables.cursor(), self.snapshot), self.index.is_open)
+        open_events = find_open_events(self.location, self.snapshot, self.index.is_open)
+        if self.snapshot.segments and not self.index.is_open:
+            open_events.preload_decided(read_decided(self.tables, self.snapshot))
+        return open_events
 
     @cached_property
     def _event_files(self) -> EventFiles:
@@ -112,17 +112,18 @@ class RecordReader:
         yield from self._read_unjoined(["checksum"])
 
     def _read_stored(self, selections: Sequence[RecordSelection]) -> Iterator[tuple[pa.RecordBatch, str]]:
-        """Yield batches of the joined, the open and the unjoined events, each with the name of its `dated_at`."""
+        """Yield batches of the open, the joined and the unjoined events, each with the name of its `dated_at`."""
+        # Segments come first, because workers replace them soonest. A read of missing files then fails early.
+        columns = sorted({name for selection in selections for name in selection.stored_columns("event_time")})
+        with translated_file_errors(self.location):
+            for rows in combine_batches(self._open_events.read([*columns, "is_open"])):
+                yield rows, "event_time"
+
         by_kind = {
             kind: selection.stored_columns("window_start") for selection in selections for kind in selection.kinds
         }
         for rows in combine_batches(self._event_files.read(by_kind, selections[0].flag_key)):
             yield rows, "window_start"
-
-        columns = sorted({name for selection in selections for name in selection.stored_columns("event_time")})
-        with translated_file_errors(self.location):
-            for rows in combine_batches(self._open_events.read([*columns, "is_open"])):
-                yield rows, "event_time"
         for rows in self._read_unjoined(columns):
             yield rows, "event_time"
 

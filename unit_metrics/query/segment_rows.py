@@ -133,8 +133,8 @@ class SegmentRows:
         return LazyDataset(COLUMNS, read)
 
     def segments(self) -> Iterator[QueryableSegment | SmallSegments]:
-        yield from self._open(self._large)
         yield from self._small
+        yield from self._open(self._large)
 
 
 def _open_segments(

@@ -1,17 +1,20 @@
 """Divides a snapshot of one flag into parts, and runs a function or a query on each part."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, Self, TypeVar
 
 import duckdb
 
+from contracts.errors import FilesReplaced
 from contracts.flags import Metric
-from sinks.snapshot import LakeSnapshot, group_partitions
+from sinks.snapshot import LakeSnapshot, group_partitions, with_newer_files
+from sinks.storage import open_storage
 from unit_metrics.query.connection import table_metrics, translated_errors
 from unit_metrics.query.records import RecordIndex, RecordReader
+from unit_metrics.query.retries import retry_on_compaction
 from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress, report_each
 from unit_metrics.tasks.same_files import TableFiles, check_table_files, explain_other_lake, list_table_files
@@ -54,6 +57,11 @@ class LakePart:
         return RecordReader(
             self.location, self.snapshot, self.checkpoints, self.new_metrics, self.index, concurrent_tasks
         )
+
+    def with_newer_files(self) -> Self:
+        """Return the same records in today's files. Raises FilesReplaced if they are no longer the same."""
+        longest_window = max((metric.window_us for metric in self.new_metrics), default=0)
+        return replace(self, snapshot=with_newer_files(open_storage(self.location), self.snapshot, longest_window))
 
 
 PartTask = tuple[LakePart, Callable[[RecordReader], _Result]]
@@ -123,15 +131,23 @@ class SnapshotReader:
 
 
 def _run_task(task_count: int, task: PartTask[_Result]) -> _Result:
-    """Call a task's function with the records of its part. The `task_count` tasks share the machine's cores."""
-    part, function = task
-    with explain_other_lake(part.location, part.snapshot), translated_errors(part.location):
-        if part.opened is not None and task_count == 1:
-            return function(part.opened)
+    """Call a task's function with the records of its part. The `task_count` tasks share the machine's cores.
 
-        check_table_files(part.location, part.table_files)
-        with closing(part.open(task_count)) as records:
+    If workers have replaced the part's files, only this task starts again. A long readout would otherwise never end.
+    """
+    part, function = task
+    if part.opened is not None and task_count == 1:
+        return function(part.opened)
+
+    def run(current: LakePart) -> _Result:
+        with translated_errors(part.location), closing(current.open(task_count)) as records:
             return function(records)
+
+    with explain_other_lake(part.location, part.snapshot):
+        check_table_files(part.location, part.table_files)
+    with suppress(FilesReplaced), explain_other_lake(part.location, part.snapshot):
+        return run(part)
+    return retry_on_compaction(lambda: run(part.with_newer_files()))
 
 
 def _fetch_rows(sql: str, parameters: Mapping[str, object] | None, records: RecordReader) -> list[tuple[Any, ...]]:
