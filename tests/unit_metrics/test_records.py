@@ -12,6 +12,7 @@ from contracts.times import to_microseconds
 from sinks.formats.arrays import map_lookup
 from sinks.snapshot import take_snapshot
 from tests.support.readout.releases import MINUTE, Play, at
+from unit_metrics.query.connection import translated_errors
 from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.query.records import RecordIndex, RecordReader
 
@@ -53,8 +54,13 @@ def open_reader(play, **options):
     return closing(RecordReader(str(play.root), take_snapshot(play.storage), **options))
 
 
-@pytest.mark.parametrize("since_day", [-1, 0.5, 2.2])
-@pytest.mark.parametrize("rows_per_batch", [3, 100_000])
+@pytest.fixture(params=[0, 10_000], ids=["Arrow", "DuckDB"])
+def either_decoder(request, monkeypatch):
+    monkeypatch.setattr("unit_metrics.query.records.MIN_ARROW_ROWS", request.param)
+
+
+@pytest.mark.usefixtures("either_decoder")
+@pytest.mark.parametrize(("since_day", "rows_per_batch"), [(-1, 3), (0.5, 100_000), (2.2, 3)])
 def test_each_selection_gets_the_rows_of_the_view(tmp_path, monkeypatch, since_day, rows_per_batch):
     monkeypatch.setattr("sinks.formats.parquet.ROW_GROUP_ROWS", rows_per_batch)
     monkeypatch.setattr("unit_metrics.query.batches.BATCH_ROWS", rows_per_batch)
@@ -72,6 +78,7 @@ def test_each_selection_gets_the_rows_of_the_view(tmp_path, monkeypatch, since_d
         assert records.has_files("unjoined")
 
 
+@pytest.mark.usefixtures("either_decoder")
 def test_the_events_of_other_flags_are_left_out(tmp_path):
     with open_reader(play_all_fates(tmp_path)) as records:
         assert not [*records.read(RecordSelection("other", KINDS, COLUMNS))]
@@ -90,6 +97,7 @@ def test_a_second_reader_with_the_same_index_needs_no_database(tmp_path):
         assert ("tables" in vars(first), "tables" in vars(second)) == (True, False)
 
 
+@pytest.mark.usefixtures("either_decoder")
 @pytest.mark.parametrize("pattern", ["tables/events/*/*.parquet", "segments/*/*[0-9].arrow"])
 @pytest.mark.parametrize("damage", ["delete", "truncate"])
 def test_a_damaged_file_is_named(tmp_path, pattern, damage):
@@ -101,7 +109,7 @@ def test_a_damaged_file_is_named(tmp_path, pattern, damage):
         else:
             file.write_bytes(file.read_bytes()[:-20])
 
-        with pytest.raises(DamagedFile, match=file.name):
+        with pytest.raises(DamagedFile, match=file.name), translated_errors(tmp_path):
             [*records.read(RecordSelection("route", KINDS, COLUMNS))]
 
 

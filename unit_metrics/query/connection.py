@@ -142,13 +142,39 @@ def table_metrics(snapshot: LakeSnapshot, new_metrics: Iterable[Metric]) -> list
     return [metric for metric in metrics if isinstance(metric, Metric) and metric.table]
 
 
+def table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
+    """Return the query that reads the snapshot's rows of a table."""
+    missing = set(snapshot.missing)
+    files = [file for file in snapshot.files if file.table == table]
+    files.sort(key=lambda file: (file.name in missing, file.name))  # creating a view opens its first file
+    if not files:
+        return _no_rows_of(table)
+
+    root = glob.escape(location)
+    paths = ", ".join(literal(f"{root}/{file.staged or file.name}") for file in files)
+    day = r"regexp_extract(filename, '/dt=([\d-]+)/[^/]+$', 1)"  # DuckDB opens no files of other days
+    if staged := {f"{location}/{file.staged}": to_datetime(day_of(file)).date() for file in files if file.staged}:
+        cases = " ".join(f"WHEN {literal(path)} THEN '{date}'" for path, date in staged.items())
+        day = f"CASE filename {cases} ELSE {day} END"
+
+    schema = TABLES[table]
+    columns = select_list(schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
+    query = f"SELECT {columns}, ({day})::DATE AS dt FROM {parquet_rows(f'[{paths}]', schema)}"
+    if snapshot.end_offsets:
+        query = f"SELECT * FROM (FROM ({query}) WHERE {_is_in_snapshot(table, snapshot)})"
+    if snapshot.flag is None or "flag_key" not in schema.names:
+        return query
+    without_flag = " OR flag_key IS NULL" if schema.field("flag_key").nullable else ""
+    return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
+
+
 def query_snapshot_tables(
     location: str, snapshot: LakeSnapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
 ) -> _T:
     """Return the result of `read` on a connection of its own, which has only these tables."""
     with closing(_open_database(location, snapshot)) as connection, closed_on_error(connection, location):
         for table in tables:
-            connection.execute(f"CREATE VIEW {table} AS {_table_query(location, table, snapshot)}")
+            connection.execute(f"CREATE VIEW {table} AS {table_query(location, table, snapshot)}")
         return read(connection)
 
 
@@ -190,7 +216,7 @@ def _open_database(location: str, snapshot: LakeSnapshot) -> duckdb.DuckDBPyConn
 
 def _table_queries(location: str, snapshot: LakeSnapshot, checkpoints: Mapping[int, int] | None) -> dict[str, str]:
     """Return the query of each table's view."""
-    queries = {table: _table_query(location, table, snapshot) for table in TABLES}
+    queries = {table: table_query(location, table, snapshot) for table in TABLES}
 
     # The files store an unreported part of a route as empty text, because their columns cannot be null.
     route = ", ".join(f"nullif({name}, '') AS {name}" for name in ROUTE_DIMENSIONS)
@@ -251,32 +277,6 @@ def _is_in_snapshot(table: str, snapshot: LakeSnapshot) -> str:
 
 def _no_rows_of(table: str) -> str:
     return empty_select([*TABLES[table], pa.field("dt", pa.date32())])
-
-
-def _table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
-    """Return the query that reads the snapshot's rows of a table."""
-    missing = set(snapshot.missing)
-    files = [file for file in snapshot.files if file.table == table]
-    files.sort(key=lambda file: (file.name in missing, file.name))  # creating a view opens its first file
-    if not files:
-        return _no_rows_of(table)
-
-    root = glob.escape(location)
-    paths = ", ".join(literal(f"{root}/{file.staged or file.name}") for file in files)
-    day = r"regexp_extract(filename, '/dt=([\d-]+)/[^/]+$', 1)"  # DuckDB opens no files of other days
-    if staged := {f"{location}/{file.staged}": to_datetime(day_of(file)).date() for file in files if file.staged}:
-        cases = " ".join(f"WHEN {literal(path)} THEN '{date}'" for path, date in staged.items())
-        day = f"CASE filename {cases} ELSE {day} END"
-
-    schema = TABLES[table]
-    columns = select_list(schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
-    query = f"SELECT {columns}, ({day})::DATE AS dt FROM {parquet_rows(f'[{paths}]', schema)}"
-    if snapshot.end_offsets:
-        query = f"SELECT * FROM (FROM ({query}) WHERE {_is_in_snapshot(table, snapshot)})"
-    if snapshot.flag is None or "flag_key" not in schema.names:
-        return query
-    without_flag = " OR flag_key IS NULL" if schema.field("flag_key").nullable else ""
-    return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
 
 
 def _create_segments(connection: duckdb.DuckDBPyConnection, open_events: OpenEvents, flag: str | None) -> None:

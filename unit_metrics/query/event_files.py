@@ -36,7 +36,8 @@ class EventFiles:
 
     @classmethod
     def of(cls, location: str, snapshot: LakeSnapshot) -> Self:
-        files = [file for file in snapshot.files if file.table == "events"]
+        """Return the files of a snapshot that has no files of other tables."""
+        files = snapshot.files
         if not is_bucket(location):
             return cls(location, files, snapshot.end_offsets, None)
 

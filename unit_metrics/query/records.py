@@ -3,25 +3,35 @@
 DuckDB evaluates an expression once per row. With dictionary codes, a readout evaluates it once per distinct value.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
+from typing import Final
 
 import duckdb
 import pyarrow as pa
 
-from contracts.columns import KINDS
+from contracts.columns import KINDS, Kind
 from contracts.flags import Metric
 from sinks.snapshot import LakeSnapshot
-from sinks.sql_text import quote_identifier
+from sinks.sql_text import literal, quote_identifier
 from unit_metrics.query.batches import BATCH_ROWS, combine_batches
-from unit_metrics.query.connection import UNJOINED_RECORDS, connect_to_tables, create_views, find_open_events
+from unit_metrics.query.connection import (
+    UNJOINED_RECORDS,
+    connect_to_tables,
+    create_views,
+    find_open_events,
+    table_query,
+)
 from unit_metrics.query.event_files import EventFiles
 from unit_metrics.query.failures import translated_file_errors
 from unit_metrics.query.open_events import OpenEvents, read_decided
 from unit_metrics.query.record_selection import RecordSelection
 from unit_metrics.query.session import configure_for_entries
+
+MIN_ARROW_ROWS: Final = 10_000
+"""DuckDB reads the smaller files of the table `events`. It opens a file in 0.5 ms, and Arrow takes 3 ms."""
 
 
 @dataclass
@@ -59,11 +69,17 @@ class RecordReader:
         return connection
 
     @cached_property
-    def connection(self) -> duckdb.DuckDBPyConnection:
+    def metadata(self) -> duckdb.DuckDBPyConnection:
         """The connection `tables`, with all views added."""
         arguments = (self.location, self.snapshot, self._open_events, self.checkpoints)
         create_views(self.tables, *arguments, new_metrics=self.new_metrics)
         return self.tables
+
+    @cached_property
+    def connection(self) -> duckdb.DuckDBPyConnection:
+        """The connection `metadata`, prepared for queries of `source.records`."""
+        self.metadata.execute(f"CREATE OR REPLACE MACRO source.may_lack_keys() AS {self._may_lack_keys()}")
+        return self.metadata
 
     def read(self, *selections: RecordSelection) -> Iterator[tuple[RecordSelection, pa.RecordBatch]]:
         """Yield batches of events of one flag, each with its selection. Run no other query until the last batch.
@@ -95,40 +111,52 @@ class RecordReader:
             open_events.preload_decided(read_decided(self.tables, self.snapshot))
         return open_events
 
-    @cached_property
-    def _event_files(self) -> EventFiles:
-        return EventFiles.of(self.location, self.snapshot)
-
     def _may_lack_keys(self) -> bool:
         if self.index.may_lack_keys is None:
             self.index.may_lack_keys = any(batch["checksum"].null_count for batch in self._read_checksums())
         return self.index.may_lack_keys
 
     def _read_checksums(self) -> Iterator[pa.RecordBatch]:
-        yield from self._event_files.read(dict.fromkeys(KINDS, ("checksum",)))
         with translated_file_errors(self.location):
             for segment in self._open_events.rows.segments():
                 yield from segment.read(["checksum"])
+        yield from self._read_joined(dict.fromkeys(KINDS, ("checksum",)))
         yield from self._read_unjoined(["checksum"])
 
     def _read_stored(self, selections: Sequence[RecordSelection]) -> Iterator[tuple[pa.RecordBatch, str]]:
         """Yield batches of the open, the joined and the unjoined events, each with the name of its `dated_at`."""
-        # Segments come first, because workers replace them soonest. A read of missing files then fails early.
         columns = sorted({name for selection in selections for name in selection.stored_columns("event_time")})
-        with translated_file_errors(self.location):
-            for rows in combine_batches(self._open_events.read([*columns, "is_open"])):
-                yield rows, "event_time"
-
         by_kind = {
             kind: selection.stored_columns("window_start") for selection in selections for kind in selection.kinds
         }
-        for rows in combine_batches(self._event_files.read(by_kind, selections[0].flag_key)):
+
+        # Segments come first, because workers replace them soonest. A read of missing files then fails early.
+        with translated_file_errors(self.location):
+            for rows in combine_batches(self._open_events.read([*columns, "is_open"])):
+                yield rows, "event_time"
+        for rows in combine_batches(self._read_joined(by_kind, selections[0].flag_key)):
             yield rows, "window_start"
         for rows in self._read_unjoined(columns):
             yield rows, "event_time"
 
-    def _read_unjoined(self, columns: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        if self.has_files("unjoined"):
-            yield from (
-                self.tables.sql(UNJOINED_RECORDS).select(*map(quote_identifier, columns)).to_arrow_reader(BATCH_ROWS)
-            )
+    def _read_joined(
+        self, by_kind: Mapping[Kind, Collection[str]], flag_key: str | None = None
+    ) -> Iterator[pa.RecordBatch]:
+        """Yield rows of the table `events`; see `EventFiles.read`."""
+        files = [file for file in self.snapshot.files if file.table == "events"]
+        large = replace(self.snapshot, files=[file for file in files if file.rows >= MIN_ARROW_ROWS])
+        small = replace(self.snapshot, files=[file for file in files if file.rows < MIN_ARROW_ROWS])
+
+        yield from EventFiles.of(self.location, large).read(by_kind, flag_key)
+        if small.files:
+            query = table_query(self.location, "events", small)
+            of_flag = "true" if flag_key is None else f"flag_key = {literal(flag_key)}"
+            yield from self._select(query, {name for names in by_kind.values() for name in names}, of_flag)
+
+    def _read_unjoined(self, columns: Collection[str]) -> Iterable[pa.RecordBatch]:
+        return self._select(UNJOINED_RECORDS, columns) if self.has_files("unjoined") else ()
+
+    def _select(self, query: str, columns: Collection[str], condition: str = "true") -> Iterator[pa.RecordBatch]:
+        """Yield some columns and rows of a query of the tables."""
+        names = ", ".join(map(quote_identifier, columns))
+        yield from self.tables.sql(f"SELECT {names} FROM ({query}) WHERE {condition}").to_arrow_reader(BATCH_ROWS)  # noqa: S608 - escaped

@@ -124,14 +124,17 @@ FROM with_tables
 QUALIFY "values"['evidence.deleted'] IS NULL
     AND 1 = row_number() OVER (PARTITION BY kind, event, event_id, id_scope, row_table ORDER BY recency DESC);
 
+-- Formats 1 and 2 stored no duplicate key. records.py sets this to false if the lake has no events in those formats.
+CREATE MACRO source.may_lack_keys() AS true;
+
 -- A row is a valid event that names a flag, however late it came. Rows of a unit with the same `copy` are one event.
 -- Retention deletes rows by `dated_at`.
 CREATE VIEW source.records AS
 WITH keyless AS (
-    -- Formats 1 and 2 stored no duplicate key. A later copy of such a row is recognised by its content.
+    -- A later copy of a row without a duplicate key is recognised by its content.
     SELECT flag_key, unit_id, kind, event, variation, event_time
     FROM events
-    WHERE checksum IS NULL
+    WHERE checksum IS NULL AND source.may_lack_keys()
 ),
 without_fact AS (
     FROM source.open_events
@@ -156,7 +159,7 @@ SELECT
     window_start, dated_at,
     CASE
         WHEN event_id IS NOT NULL THEN hash(kind, event_id)
-        WHEN checksum IS NULL THEN keyless_copy
+        WHEN checksum IS NULL AND source.may_lack_keys() THEN keyless_copy
         ELSE hash(kind, event_time, checksum)
     END AS copy
 FROM every_record;

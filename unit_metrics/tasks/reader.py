@@ -94,7 +94,7 @@ class SnapshotReader:
         described = whole if is_small else replace(whole, snapshot=replace(snapshot, segments=()))
 
         with open_engine() as engine, closing(described.open()) as records, translated_errors(whole.location):
-            metadata = records.connection
+            metadata = records.metadata
             if is_small:  # all reads are single tasks, which can take turns on one connection
                 whole = replace(whole, opened=records)
                 parts = [whole]
