@@ -27,14 +27,17 @@ pytestmark = pytest.mark.slow
 
 SECRET = "known-only-to-the-coordinator"
 
-BLOCKS_IN_FILES = "from unit_metrics.tasks import scratch; scratch._MAX_BYTES_IN_MEMORY = 0"
+AS_FOR_LARGE_LAKES = (
+    "from unit_metrics.tasks import scratch; scratch._MAX_BYTES_IN_MEMORY = 0; "
+    "from unit_metrics.query import records; records.MIN_ARROW_ROWS = 0"
+)
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, s3):
     """Give a cluster with at least one worker. Its working directory differs from that of the tests."""
     with dask_cluster(tmp_path_factory.mktemp("dask"), AWS_ENDPOINT_URL=s3, **CREDENTIALS) as started:
-        started.start_workers("a", "b", setup=BLOCKS_IN_FILES)
+        started.start_workers("a", "b", setup=AS_FOR_LARGE_LAKES)
         yield started
 
 

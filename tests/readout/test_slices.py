@@ -51,6 +51,21 @@ def test_a_customer_and_a_script_are_found_across_partitions(tmp_path, monkeypat
     assert slice_counts == [3]
 
 
+def test_calls_before_a_login_count_for_the_first_customer_in_every_slice(tmp_path, monkeypatch):
+    orders = metric("amount", "mean", "sum", "increase", event="order", missing=0, unit="customer_id")
+    play = PartitionedPlay(tmp_path, metrics={"solved": SOLVED, "cost": COST, "orders": orders})
+    for number, (day, unit, variation) in enumerate(play.units(0, 1, 120)):
+        play.call(day, unit, variation)
+        play.send("outcomes", day + MINUTE, f"first{number}", None, event="order", amount=1)
+        for minutes, customer in ((5, f"first{number}"), (10, f"second{number}")):
+            play.call(day + minutes * MINUTE, unit, variation, ran={"attributes": {"customer_id": customer}})
+    play.traffic(3, 3.1, 10)
+    observed, _ = observe_both_ways(play, monkeypatch, calls_per_slice=100)
+
+    samples = observed.candidates["candidate"].metrics["orders"].overall
+    assert [sum(sample.units for sample in samples), sum(sample.units_with_rows for sample in samples)] == [240, 120]
+
+
 def test_a_gap_in_a_source_and_a_rollback_are_found_across_partitions(tmp_path, monkeypatch):
     play = PartitionedPlay(tmp_path)
     play.traffic(0, 2, 600)

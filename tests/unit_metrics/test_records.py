@@ -11,7 +11,9 @@ from contracts.errors import DamagedFile
 from contracts.times import to_microseconds
 from sinks.formats.arrays import map_lookup
 from sinks.snapshot import take_snapshot
+from tests.support.lake.released import RELEASES, Release
 from tests.support.readout.releases import MINUTE, Play, at
+from unit_metrics.population.call_reports import REPORT_COLUMNS
 from unit_metrics.query.connection import translated_errors
 from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.query.records import RecordIndex, RecordReader
@@ -82,6 +84,20 @@ def test_each_selection_gets_the_rows_of_the_view(tmp_path, monkeypatch, since_d
 def test_the_events_of_other_flags_are_left_out(tmp_path):
     with open_reader(play_all_fates(tmp_path)) as records:
         assert not [*records.read(RecordSelection("other", KINDS, COLUMNS))]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RELEASES)
+def test_arrow_reads_the_files_of_every_release(tmp_path, monkeypatch, name):
+    monkeypatch.setattr("unit_metrics.query.records.MIN_ARROW_ROWS", 0)
+    release = Release(name, tmp_path / "lake")
+    snapshot = take_snapshot(release.storage)
+    with closing(RecordReader(str(release.lake), snapshot)) as records:
+        for flag_key in snapshot.versions_by_flag:
+            selection = RecordSelection(flag_key, KINDS, sorted({*COLUMNS, *MAPS, *REPORT_COLUMNS, "trace_id"}))
+            rows, copies = describe(batch for _, batch in records.read(selection))
+            assert rows
+            assert (rows, copies) == describe(records.query(selection.sql()))
 
 
 def test_a_second_reader_with_the_same_index_needs_no_database(tmp_path):
