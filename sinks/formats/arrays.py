@@ -29,8 +29,8 @@ class DictionaryColumn:
         """Encode an Arrow column. Null becomes the value None."""
         array = as_array(column)
         if array.null_count == len(array):
-            return cls(_zeros(len(array)), [None][: len(array)])
-        if pa.types.is_boolean(array.type):
+            return cls(_zeros(len(array)), [None] if len(array) else [])
+        if pa.types.is_boolean(array.type):  # needs no hash table
             array = pa.DictionaryArray.from_arrays(array.cast(pa.int8()), pa.array([False, True]), safe=False)
 
         coded = array.dictionary_encode()
@@ -38,6 +38,10 @@ class DictionaryColumn:
         used_codes, codes = number_distinct(codes)  # a dictionary may have more texts than the column
         values = [*coded.dictionary.to_pylist(), None]
         return cls(codes, [values[code] for code in used_codes.tolist()])
+
+    def decode(self) -> list[Any]:
+        """Return each row's value."""
+        return [self.values[code] for code in self.codes.tolist()]
 
     def take(self, rows: Integers | slice) -> "DictionaryColumn":
         """Return the column for these rows."""
@@ -57,7 +61,7 @@ class DictionaryColumn:
             examples = np.empty(len(distinct), np.int64)
             examples[codes] = np.arange(len(codes))
 
-        first, *rest = ([column.values[code] for code in column.codes[examples].tolist()] for column in (self, *others))
+        first, *rest = (column.take(examples).decode() for column in (self, *others))
         first_tuples = (value if isinstance(value, tuple) else (value,) for value in first)
         return DictionaryColumn(codes, [(*left, *right) for left, *right in zip(first_tuples, *rest, strict=True)])
 

@@ -7,10 +7,6 @@ import pytest
 from sinks.formats.arrays import DictionaryColumn, expand_ranges, map_lookup, number_distinct
 
 
-def decode(column):
-    return [column.values[code] for code in column.codes]
-
-
 @pytest.mark.parametrize("keys", [[], [5, 5], [7, 4, 7], [7, 4, 6, 5], [7, 4, 7, 7, 4], [-2, 0, -1], [2**40, 0, 2**40]])
 def test_each_key_gets_its_index_among_the_distinct_keys(keys):
     distinct, codes = number_distinct(np.array(keys, np.int64))
@@ -23,7 +19,7 @@ def test_each_key_gets_its_index_among_the_distinct_keys(keys):
 def test_a_column_has_exactly_the_values_that_occur(values):
     for array in (pa.array(values), pa.array(values[:1] + values).dictionary_encode()[1:] if values else pa.array([])):
         column = DictionaryColumn.encode(array)
-        assert (decode(column), len(column.values)) == (values, len({*values}))
+        assert (column.decode(), len(column.values)) == (values, len({*values}))
 
 
 @pytest.mark.parametrize("distinct_counts", [(1, 1), (1, 3), (3, 1, 2), (200,) * 10])  # 200 ** 10 exceeds 64 bits
@@ -34,7 +30,7 @@ def test_zipped_columns_have_exactly_the_tuples_that_occur(distinct_counts):
         first, *others = (DictionaryColumn.encode(pa.array(column)).take(rows) for column in columns)
         expected = [*zip(*(column[rows].tolist() for column in columns), strict=True)]
         zipped = first.zip_with(*others)
-        assert (decode(zipped), len(zipped.values)) == (expected, len({*expected}))
+        assert (zipped.decode(), len(zipped.values)) == (expected, len({*expected}))
 
 
 @pytest.mark.parametrize("key_type", [pa.string(), pa.dictionary(pa.int32(), pa.string())])

@@ -133,4 +133,4 @@ def _percentages(ranges: EventRanges, ran_route: Booleans, roles: _AttemptRoles)
 
 
 def _as_bytes(counts: npt.NDArray[np.integer]) -> npt.NDArray[np.uint8]:
-    return np.minimum(counts, MAX_COUNT).astype(np.uint8)
+    return np.asarray(np.minimum(counts, MAX_COUNT), np.uint8)

@@ -50,7 +50,7 @@ class _Owners(NamedTuple):
 
 
 @dataclass(frozen=True)
-class CallReader:
+class CallConverter:
     """Converts exposures for a query of entries."""
 
     contract: Contract
@@ -100,7 +100,7 @@ class CallReader:
         if self.events_since or self.has_old_events:
             yield from records.query(render("population/fact_exposures.sql", **self._template_variables))
 
-    def converter(self, records: RecordReader, units: UnitSlice) -> Callable[[pa.RecordBatch], pa.RecordBatch]:
+    def for_slice(self, records: RecordReader, units: UnitSlice) -> Callable[[pa.RecordBatch], pa.RecordBatch]:
         """Return a function that converts exposures to the calls of some units. Duplicates stay."""
         if self.query.unit is None:
             return partial(self._convert_in_slice, units, itemgetter("unit_id"))
@@ -116,7 +116,9 @@ class CallReader:
         """Return the calls of some units. `read_ids` returns the ID of each exposure's compared unit."""
         ids = read_ids(exposures)
         hashes = hash_ids(ids)
-        is_read = units.contains(hashes) & (hashes != 0)
+        is_read = units.contains(hashes)
+        if ids.null_count:
+            is_read &= np.asarray(ids.is_valid())
         if self.has_old_events and not _is_from_facts(exposures):  # `read_facts` has the old exposures
             is_read &= np.asarray(exposures["assignment_unit"].is_valid())
         if is_read.all():
@@ -140,7 +142,7 @@ class CallReader:
             "unit": units,
             "time": time,
             "copy": hash_rows(units, exposures["copy"].to_numpy()).view(np.uint64),
-            "trace": _hash_traces(exposures, is_evaluation=marks & CallMark.EVALUATION.value > 0),
+            "trace": self._hash_traces(exposures, is_evaluation=marks & CallMark.EVALUATION.value > 0),
             "variation": variation,
             "marks": marks,
             "routes": routes,
@@ -156,6 +158,14 @@ class CallReader:
             columns[f"id_{number}"] = hash_ids(map_lookup(exposures["attributes"], name))
         return pa.RecordBatch.from_pydict(columns, self.schema)
 
+    def _hash_traces(self, exposures: pa.RecordBatch, is_evaluation: Booleans) -> Hashes:
+        """Return a hash of each exposure's trace. A flag evaluation is not an attempt of a request, so it gets none."""
+        traces = hash_ids(exposures["trace_id"])
+        has_trace = (traces != NO_TRACE) & ~is_evaluation
+        if self.query.unit:  # two users of one customer make separate requests, even in the same trace
+            traces = hash_rows(hash_ids(exposures["unit_id"]), traces).view(np.uint64)
+        return np.where(has_trace, traces, NO_TRACE)
+
     def _is_excluded(self, exposures: pa.RecordBatch) -> Booleans:
         """Return which exposures the flag file leaves out, or which name another assignment unit."""
         assignment_unit = DictionaryColumn.encode(exposures["assignment_unit"])
@@ -168,15 +178,6 @@ class CallReader:
 
 def _is_from_facts(exposures: pa.RecordBatch) -> bool:
     return "was_excluded" in exposures.column_names
-
-
-def _hash_traces(exposures: pa.RecordBatch, is_evaluation: Booleans) -> Hashes:
-    """Return a hash of each exposure's assigned unit and trace. A flag evaluation is not an attempt of a request."""
-    traces = hash_ids(exposures["trace_id"])
-    if not traces.any():
-        return traces
-    requests = hash_rows(hash_ids(exposures["unit_id"]), traces).view(np.uint64)
-    return np.where((traces == NO_TRACE) | is_evaluation, NO_TRACE, requests)
 
 
 def _bits_of_names(lists: pa.ListArray, names: Sequence[str]) -> npt.NDArray[np.uint8]:

@@ -19,7 +19,7 @@ from unit_metrics.population.packed_columns import PackedColumn, Rows, count_row
 from unit_metrics.population.traffic import TimeSpan
 
 ENTRIES_PER_BLOCK: Final = 200_000
-"""A block of this size takes about 30 MB. Smaller blocks take longer to summarise."""
+"""A block of this size takes about 15 MB. Smaller blocks take longer to summarise."""
 
 Percentages = npt.NDArray[np.uint8]
 

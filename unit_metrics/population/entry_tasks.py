@@ -18,12 +18,12 @@ from contracts.errors import StorageUnavailable
 from contracts.flags import Metric
 from contracts.windows import MetricWindow
 from unit_metrics.population.call_counts import describe_calls, has_mark
-from unit_metrics.population.call_rows import CallReader
+from unit_metrics.population.call_rows import CallConverter
 from unit_metrics.population.chunks import CALLS_PER_CHUNK, UnitChunks, drop_duplicates
 from unit_metrics.population.entries import EntryLayout, EntryTable, into_blocks
 from unit_metrics.population.entry_query import EntryQuery
 from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.reading_rows import ReadingReader
+from unit_metrics.population.reading_rows import ReadingConverter
 from unit_metrics.population.routes import CallClassifier, CallMark
 from unit_metrics.population.unit_slice import UnitSlice
 from unit_metrics.query.metrics import MetricGroup, group_by_source
@@ -47,8 +47,8 @@ class EntryTask:
 
     layout: EntryLayout
     units: UnitSlice
-    calls: CallReader
-    readings: ReadingReader
+    calls: CallConverter
+    readings: ReadingConverter
     windows: Sequence[MetricWindow]
     counted_routes: Sequence[tuple[int, MetricWindow]]
     """The variation index and the metric window of each `ran_…` column, which says how often a route ran."""
@@ -65,7 +65,7 @@ class EntryTask:
 
     def _read_rows(self, records: RecordReader, calls: UnitChunks, readings: UnitChunks) -> None:
         """Add the calls and the readings of the slice to their chunks."""
-        convert_exposures = self.calls.converter(records, self.units)
+        convert_exposures = self.calls.for_slice(records, self.units)
         for selection, rows in records.read(self.calls.selection, self.readings.selection):
             if "exposure" in selection.kinds:
                 calls.add(convert_exposures(rows))
@@ -136,17 +136,17 @@ class EntryPlan:
             yield EntryTask(
                 layout=self.layout,
                 units=UnitSlice(remainder, slice_count, self.query.only),
-                calls=self._call_reader,
-                readings=self._reading_reader,
+                calls=self._call_converter,
+                readings=self._reading_converter,
                 windows=self._windows,
                 counted_routes=counted_routes,
                 chunk_count=call_count // slice_count // CALLS_PER_CHUNK + 1,
             )
 
     @cached_property
-    def _call_reader(self) -> CallReader:
+    def _call_converter(self) -> CallConverter:
         history = self.history
-        return CallReader(
+        return CallConverter(
             contract=history.contract,
             query=self.query,
             classifier=CallClassifier.of(history, self.query.variations, self.layout.variations),
@@ -157,9 +157,9 @@ class EntryPlan:
         )
 
     @cached_property
-    def _reading_reader(self) -> ReadingReader:
+    def _reading_converter(self) -> ReadingConverter:
         history = self.history
-        return ReadingReader(
+        return ReadingConverter(
             contract=history.contract,
             sources=self._sources,
             variations=self.layout.variations,

@@ -20,25 +20,16 @@ from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.query.records import RecordReader
 from unit_metrics.query.templates import render
 from unit_metrics.unit_values.answers import UNREPORTED, faults_without_metric, read_faults
-from unit_metrics.unit_values.event_readings import NamedEvents
+from unit_metrics.unit_values.event_readings import NAME_COLUMNS, NamedEvents
 from unit_metrics.unit_values.measuring import UNNAMED
 from unit_metrics.unit_values.observations import hash_rows
 
-_EVENT_COLUMNS: Final = (
-    "unit_id",
-    "variation",
-    "kind",
-    "event",
-    "guardrail",
-    "event_time",
-    "values",
-    "copy",
-    "checksum",
-)
+_EVENT_COLUMNS: Final = ("unit_id", "variation", "event_time", "copy", "checksum", "values", *NAME_COLUMNS)
+_CONDITION_COLUMNS: Final = ("attributes", *GUARDRAIL_CONDITION_FIELDS)
 
 
 @dataclass(frozen=True)
-class ReadingReader:
+class ReadingConverter:
     """Converts rows to the readings of some metrics."""
 
     contract: Contract
@@ -74,7 +65,7 @@ class ReadingReader:
         """The events to pass to `convert_events`. An event with a flag counts only for its assigned unit."""
         events = self.sources[0]
         has_conditions = any(column.metric.where for column in events.columns)
-        columns = [*_EVENT_COLUMNS, *(("attributes", *GUARDRAIL_CONDITION_FIELDS) if has_conditions else ())]
+        columns = _EVENT_COLUMNS + _CONDITION_COLUMNS if has_conditions else _EVENT_COLUMNS
         kinds = () if events.unit else OUTCOME_KINDS
         return RecordSelection(self.contract.flag_key, kinds, columns, self.events_since)
 

@@ -63,7 +63,7 @@ class CallClassifier:
             compared=_ComparedRoutes({name: routes[name] for name in compared}, compared[0]),
             numbered=numbered,
             planned_routes={name: history.planned_routes(name) for name in routes},
-            evaluations={evaluations.values[code] for code in np.unique(evaluations.codes)},
+            evaluations={*evaluations.values},
         )
 
     def classify(self, reports: DictionaryColumn) -> ClassifiedCalls:

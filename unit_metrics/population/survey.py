@@ -21,6 +21,7 @@ from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.query.records import RecordReader
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import Extent, merge_all
+from unit_metrics.unit_values.event_readings import NAME_COLUMNS
 
 _FLAGLESS_EVENTS: Final = f"""
     SELECT
@@ -117,7 +118,7 @@ def _survey_part(
     records: RecordReader,
 ) -> _PartSurvey:
     flag_key = traffic_query.flag_key
-    event_selection = RecordSelection(flag_key, OUTCOME_KINDS, ["kind", "event", "guardrail", "event_time"])
+    event_selection = RecordSelection(flag_key, OUTCOME_KINDS, ["event_time", *NAME_COLUMNS])
     call_counts = []
     event_counts = [*_count_flagless_events(records.tables)]
     for selection, rows in records.read(traffic_query.selection, event_selection):
@@ -136,13 +137,11 @@ def _survey_part(
 
 def _count_events(events: pa.RecordBatch) -> Iterator[dict[EventName, EventCounts]]:
     """Yield counts of outcomes and guardrails, each for one name and day."""
-    kinds, *names = (DictionaryColumn.encode(events[name]) for name in ("kind", "event", "guardrail"))
-    named = kinds.zip_with(*names)
-    counts = StepCounts.of(named, to_microseconds(events["event_time"]), DAY)
+    kinds, *names = (DictionaryColumn.encode(events[name]) for name in NAME_COLUMNS)
+    counts = StepCounts.of(kinds.zip_with(*names), to_microseconds(events["event_time"]), DAY)
 
-    columns = (counts.value.codes, counts.step, counts.rows, counts.first, counts.last)
-    for code, day, count, first, last in np.column_stack(columns).tolist():
-        kind, event, guardrail = named.values[code]
+    numbers = np.column_stack([counts.step, counts.rows, counts.first, counts.last]).tolist()
+    for (kind, event, guardrail), (day, count, first, last) in zip(counts.value.decode(), numbers, strict=True):
         yield {(kind, guardrail or event): EventCounts({day: count}, Extent(first, last), 0, 0)}
 
 

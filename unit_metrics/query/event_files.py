@@ -1,9 +1,9 @@
 """Reads the files of the table `events` with Arrow, which keeps repeated texts as dictionary codes."""
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from io import RawIOBase
-from typing import Final, Self
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -12,9 +12,11 @@ from contracts.columns import EVENT, Kind
 from sinks.committing.manifest import FileRef, PartitionLog
 from sinks.formats.positions import POSITION_COLUMNS, is_before_ends
 from sinks.formats.tables import EVENTS
-from sinks.snapshot import LakeSnapshot
 from sinks.storage import is_bucket
 from unit_metrics.query.failures import translated_file_errors
+
+if TYPE_CHECKING:
+    from sinks.storage.bucket_files import BucketFiles
 
 _DICTIONARY_LEAVES: Final = [
     *(field.name for field in EVENT if pa.types.is_dictionary(field.type)),
@@ -23,7 +25,7 @@ _DICTIONARY_LEAVES: Final = [
 ]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class EventFiles:
     """Some files of the table `events`."""
 
@@ -31,19 +33,6 @@ class EventFiles:
     files: Sequence[FileRef]
     end_offsets: Mapping[PartitionLog, int]
     """The events from these offsets on are left out."""
-    open_in_bucket: Callable[[str], RawIOBase] | None
-    """Opens a URL for reading ranges; None for a local lake."""
-
-    @classmethod
-    def of(cls, location: str, snapshot: LakeSnapshot) -> Self:
-        """Return the files of a snapshot that has no files of other tables."""
-        files = snapshot.files
-        if not is_bucket(location):
-            return cls(location, files, snapshot.end_offsets, None)
-
-        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
-
-        return cls(location, files, snapshot.end_offsets, BucketFiles(location, files).open)
 
     def read(self, by_kind: Mapping[Kind, Collection[str]], flag_key: str | None = None) -> Iterator[pa.RecordBatch]:
         """Yield the row groups that may have events of a flag, or of any flag.
@@ -69,15 +58,22 @@ class EventFiles:
 
     def _open(self, name: str) -> pq.ParquetFile:
         path = f"{self.location}/{name}"
-        source = self.open_in_bucket(path) if self.open_in_bucket else pa.OSFile(path)
+        source = self._bucket.open(path) if is_bucket(self.location) else pa.OSFile(path)
         metadata = pq.read_metadata(source)
         leaves = {column.path for column in metadata.schema}
         return pq.ParquetFile(
             source,
             metadata=metadata,
             read_dictionary=[*leaves.intersection(_DICTIONARY_LEAVES)],
-            pre_buffer=self.open_in_bucket is not None,  # downloads neighbouring columns in one request
+            pre_buffer=is_bucket(self.location),  # downloads neighbouring columns in one request
         )
+
+    @cached_property
+    def _bucket(self) -> "BucketFiles":
+        """Downloads only the ranges that are read, and shares its cache with DuckDB's queries."""
+        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
+
+        return BucketFiles(self.location, self.files)
 
 
 def _may_have(source: pq.ParquetFile, row_group: int, column: str, text: str) -> bool:

@@ -19,9 +19,8 @@ def hash_ids(ids: pa.Array) -> Hashes:
     if ids.null_count == len(ids):
         return np.zeros(len(ids), np.uint64)
     if pa.types.is_dictionary(ids.type):
-        hashes_and_zero = np.append(hash_ids(ids.dictionary), np.uint64(0))
-        codes: npt.NDArray[np.integer] = (ids.indices.fill_null(-1) if ids.null_count else ids.indices).to_numpy()
-        return hashes_and_zero[codes]
+        codes = ids.indices.fill_null(len(ids.dictionary)).to_numpy()
+        return np.asarray(np.append(hash_ids(ids.dictionary), np.uint64(0))[codes])
 
     texts = pa.table({"id": ids})  # noqa: F841 - the query names it, which takes a third of the time of `register`
     with _database().cursor() as cursor:

@@ -15,7 +15,7 @@ import pyarrow as pa
 from contracts.columns import KINDS, Kind
 from contracts.flags import Metric
 from sinks.snapshot import LakeSnapshot
-from sinks.sql_text import literal, quote_identifier
+from sinks.sql_text import quote_identifier
 from unit_metrics.query.batches import BATCH_ROWS, combine_batches
 from unit_metrics.query.connection import (
     UNJOINED_RECORDS,
@@ -120,7 +120,7 @@ class RecordReader:
         with translated_file_errors(self.location):
             for segment in self._open_events.rows.segments():
                 yield from segment.read(["checksum"])
-        yield from self._read_joined(dict.fromkeys(KINDS, ("checksum",)))
+        yield from self._read_joined(dict.fromkeys(KINDS, ("checksum",)), self.snapshot.flag)
         yield from self._read_unjoined(["checksum"])
 
     def _read_stored(self, selections: Sequence[RecordSelection]) -> Iterator[tuple[pa.RecordBatch, str]]:
@@ -139,24 +139,19 @@ class RecordReader:
         for rows in self._read_unjoined(columns):
             yield rows, "event_time"
 
-    def _read_joined(
-        self, by_kind: Mapping[Kind, Collection[str]], flag_key: str | None = None
-    ) -> Iterator[pa.RecordBatch]:
+    def _read_joined(self, by_kind: Mapping[Kind, Collection[str]], flag_key: str | None) -> Iterator[pa.RecordBatch]:
         """Yield rows of the table `events`; see `EventFiles.read`."""
         files = [file for file in self.snapshot.files if file.table == "events"]
-        large = replace(self.snapshot, files=[file for file in files if file.rows >= MIN_ARROW_ROWS])
-        small = replace(self.snapshot, files=[file for file in files if file.rows < MIN_ARROW_ROWS])
+        large = [file for file in files if file.rows >= MIN_ARROW_ROWS]
+        yield from EventFiles(self.location, large, self.snapshot.end_offsets).read(by_kind, flag_key)
 
-        yield from EventFiles.of(self.location, large).read(by_kind, flag_key)
-        if small.files:
-            query = table_query(self.location, "events", small)
-            of_flag = "true" if flag_key is None else f"flag_key = {literal(flag_key)}"
-            yield from self._select(query, {name for names in by_kind.values() for name in names}, of_flag)
+        if small := [file for file in files if file.rows < MIN_ARROW_ROWS]:
+            query = table_query(self.location, "events", replace(self.snapshot, flag=flag_key, files=small))
+            yield from self._select(query, {name for names in by_kind.values() for name in names})
 
     def _read_unjoined(self, columns: Collection[str]) -> Iterable[pa.RecordBatch]:
         return self._select(UNJOINED_RECORDS, columns) if self.has_files("unjoined") else ()
 
-    def _select(self, query: str, columns: Collection[str], condition: str = "true") -> Iterator[pa.RecordBatch]:
-        """Yield some columns and rows of a query of the tables."""
-        names = ", ".join(map(quote_identifier, columns))
-        yield from self.tables.sql(f"SELECT {names} FROM ({query}) WHERE {condition}").to_arrow_reader(BATCH_ROWS)  # noqa: S608 - escaped
+    def _select(self, query: str, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
+        """Yield some columns of a query of the tables."""
+        yield from self.tables.sql(query).select(*map(quote_identifier, columns)).to_arrow_reader(BATCH_ROWS)

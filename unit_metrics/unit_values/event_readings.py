@@ -1,6 +1,7 @@
 """Computes what outcomes and guardrails add to a metric in a readout. `metrics.sql` has the equivalent in SQL."""
 
 from functools import partial
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -11,13 +12,15 @@ from contracts.flags import Metric
 from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup
 from unit_metrics.unit_values.observations import Floats
 
+NAME_COLUMNS: Final = ("kind", "event", "guardrail")
+
 
 class NamedEvents:
     """A batch of outcomes and guardrails, which are told apart by kind and name."""
 
     def __init__(self, rows: pa.RecordBatch) -> None:
         self._rows = rows
-        kind, event, guardrail = (DictionaryColumn.encode(rows[name]) for name in ("kind", "event", "guardrail"))
+        kind, event, guardrail = (DictionaryColumn.encode(rows[name]) for name in NAME_COLUMNS)
         self.is_outcome = kind.where(lambda text: text == "outcome")
         self._names = {"outcome": event, "guardrail": guardrail}
 
