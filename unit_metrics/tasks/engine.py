@@ -1,12 +1,14 @@
 """Where tasks run: the interface of an engine, and the default engine, which uses threads of this process."""
 
 import os
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Final, Protocol, Self, TypeVar
 
-_MAX_THREADS: Final = 4  # each running task takes about 250 MB
+_MAX_THREADS: Final = 4  # each running task takes about 200 MB
+_MAX_SUBMITTED: Final = 2 * _MAX_THREADS
 
 
 class Closable(Protocol):
@@ -53,7 +55,18 @@ class LocalEngine:
         self._kept.close()
 
     def run(self, function: Callable[[Any], _Result], inputs: Sequence[object]) -> Iterator[_Result]:
-        return map(function, inputs) if len(inputs) == 1 else self._pool.map(function, inputs)
+        if len(inputs) == 1:
+            yield function(inputs[0])
+            return
+
+        # `Executor.map` would submit all tasks at once, and their results would pile up behind one slow task.
+        submitted = deque[Future[_Result]]()
+        for task_input in inputs:
+            if len(submitted) == _MAX_SUBMITTED:
+                yield submitted.popleft().result()
+            submitted.append(self._pool.submit(function, task_input))
+        while submitted:
+            yield submitted.popleft().result()
 
     def keep(self, function: Callable[[Any], Closable], inputs: Sequence[object]) -> Iterator[object]:
         for result in self.run(function, inputs):
