@@ -13,7 +13,7 @@ from readout.format import day, join_names, label, moment, plain
 from readout.observed import RecordLosses
 from unit_metrics.population.population import ExperimentPopulation
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import count_unaccounted
 
@@ -190,7 +190,7 @@ def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:
     yield f"Gap: {lost} lost between {moment(since)} and {moment(until)} UTC. See the SQL view gaps."
 
 
-def _has_dead_letters(flag_key: str, records: RecordReader) -> bool:
+def _has_dead_letters(flag_key: str, records: LakeRecords) -> bool:
     if not (records.has_files("refused") or records.has_files("unjoined")):
         return False
     [(has_any,)] = records.tables.execute(_ANY_REFUSED, {"flag_key": flag_key}).fetchall()

@@ -1,14 +1,14 @@
 """The sums from which a metric's statistics follow. Tasks compute them for their units, and they merge by addition."""
 
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.comparison import SummaryStats
-from sinks.formats.arrays import Booleans, Integers, expand_ranges
+from sinks.formats.arrays import Booleans, Integers, expand_ranges, filter_array
 from unit_metrics.population.values import Floats, GroupValues
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.summaries import Extent
@@ -184,9 +184,9 @@ def sum_sample(values: GroupValues, weights: Floats, rows: Rows, *, with_distrib
     if not has_value.any():
         return sums
 
-    weights = _filter(weights, has_value)
-    totals = _filter(totals, has_value)
-    sizes = None if values.size is None else _filter(values.size[rows], has_value)
+    weights = filter_array(weights, has_value)
+    totals = filter_array(totals, has_value)
+    sizes = None if values.size is None else filter_array(values.size[rows], has_value)
     sums = sums._replace(values=RatioSums.of(totals, sizes, weights))
     if not with_distribution:
         return sums
@@ -212,7 +212,7 @@ def sum_calls_up_to(values: GroupValues, weights: Floats, rows: Rows, limit: flo
     first_calls = np.cumsum(call_counts) - call_counts
     is_up_to = (call_values <= np.float64(limit)).view(np.uint8)
     calls_up_to = np.add.reduceat(is_up_to, first_calls, dtype=np.min_scalar_type(call_counts.max()))
-    return RatioSums.of(calls_up_to.astype(float), call_counts.astype(float), _filter(weights, has_value))
+    return RatioSums.of(calls_up_to.astype(float), call_counts.astype(float), filter_array(weights, has_value))
 
 
 def dot(left: Floats, right: Floats | Booleans) -> float:
@@ -275,7 +275,7 @@ def _sum_reports(values: GroupValues, rows: Rows, has_rows: Booleans) -> ReportS
 
 def _calls_of(calls: pa.ListViewArray, rows: Rows, has_value: Booleans) -> tuple[npt.NDArray[np.number], Integers]:
     """Return the values of the calls of the selected units that have a value, and each unit's number of calls."""
-    starts, call_counts = (_filter(column.to_numpy()[rows], has_value) for column in (calls.offsets, calls.sizes))
+    starts, call_counts = (filter_array(column.to_numpy()[rows], has_value) for column in (calls.offsets, calls.sizes))
     all_values = calls.values.to_numpy()
 
     # If each unit's calls follow those of the previous unit, nothing needs to be copied.
@@ -287,7 +287,3 @@ def _calls_of(calls: pa.ListViewArray, rows: Rows, has_value: Booleans) -> tuple
 
 def _ratio(total: float, size: float) -> float:
     return total / size if size else 0.0
-
-
-def _filter(column: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]:
-    return column if is_kept.all() else column[is_kept]

@@ -130,6 +130,11 @@ def to_microseconds(column: pa.ChunkedArray | pa.Array) -> Integers:
     return column.cast(pa.int64()).to_numpy()  # type: ignore[no-any-return]
 
 
+def filter_array(array: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]:
+    """Like `array[is_kept]`, but without a copy if all rows are kept."""
+    return array if is_kept.all() else array[is_kept]
+
+
 def is_run_start(*keys: npt.NDArray[np.generic]) -> Booleans:
     """Return a mask of the rows that start a run of equal keys."""
     first = np.ones(len(keys[0]), bool)

@@ -16,7 +16,7 @@ from tests.support.readout.releases import MINUTE, Play, at
 from unit_metrics.population.call_reports import REPORT_COLUMNS
 from unit_metrics.query.connection import translated_errors
 from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
-from unit_metrics.query.records import RecordIndex, RecordReader
+from unit_metrics.query.records import LakeRecords, RecordIndex
 
 COLUMNS = ["unit_id", "kind", "variation", "event_time", "guardrail", "failed", "segments", "partition", "copy"]
 MAPS = {"attributes": "plan", "values": "cost"}
@@ -53,7 +53,7 @@ def describe(batches):
 
 
 def open_reader(play, **options):
-    return closing(RecordReader(str(play.root), take_snapshot(play.storage), **options))
+    return closing(LakeRecords(str(play.root), take_snapshot(play.storage), **options))
 
 
 @pytest.fixture(params=[0, 10_000], ids=["Arrow", "DuckDB"])
@@ -92,7 +92,7 @@ def test_arrow_reads_the_files_of_every_release(tmp_path, monkeypatch, name):
     monkeypatch.setattr("unit_metrics.query.records.MIN_ARROW_ROWS", 0)
     release = Release(name, tmp_path / "lake")
     snapshot = take_snapshot(release.storage)
-    with closing(RecordReader(str(release.lake), snapshot)) as records:
+    with closing(LakeRecords(str(release.lake), snapshot)) as records:
         for flag_key in snapshot.versions_by_flag:
             selection = RecordSelection(flag_key, KINDS, sorted({*COLUMNS, *MAPS, *REPORT_COLUMNS, "trace_id"}))
             rows, copies = describe(batch for _, batch in records.read(selection))

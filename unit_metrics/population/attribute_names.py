@@ -8,7 +8,7 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import merge_all
 
@@ -65,7 +65,7 @@ def read_attribute_names(reader: SnapshotReader, flag_key: str) -> list[str]:
     return [*classify_attributes(reader.map(partial(sketch_attributes, flag_key)))]
 
 
-def sketch_attributes(flag_key: str, records: RecordReader) -> AttributeSketches:
+def sketch_attributes(flag_key: str, records: LakeRecords) -> AttributeSketches:
     """Return a sketch of each attribute in one part of the snapshot."""
     sketches = {}
     rows = records.connection.execute(_LOWEST_HASHES, {"flag_key": flag_key}).fetchall()

@@ -21,7 +21,7 @@ from unit_metrics.population.unit_slice import UnitSlice
 from unit_metrics.query.batches import filter_batch
 from unit_metrics.query.hashing import Hashes, hash_ids
 from unit_metrics.query.record_selection import RecordSelection
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.query.templates import render
 from unit_metrics.unit_values.eligibility import exclusion_columns, is_other_unit
 from unit_metrics.unit_values.observations import hash_rows
@@ -95,12 +95,12 @@ class CallConverter:
             columns.append("attributes")
         return RecordSelection(self.contract.flag_key, ["exposure"], columns, self.events_since)
 
-    def read_facts(self, records: RecordReader) -> Iterator[pa.RecordBatch]:
+    def read_facts(self, records: LakeRecords) -> Iterator[pa.RecordBatch]:
         """Yield the exposures that only facts describe."""
         if self.events_since or self.has_old_events:
             yield from records.query(render("population/fact_exposures.sql", **self._template_variables))
 
-    def for_slice(self, records: RecordReader, units: UnitSlice) -> Callable[[pa.RecordBatch], pa.RecordBatch]:
+    def for_slice(self, records: LakeRecords, units: UnitSlice) -> Callable[[pa.RecordBatch], pa.RecordBatch]:
         """Return a function that converts exposures to the calls of some units. Duplicates stay."""
         if self.query.unit is None:
             return partial(self._convert_in_slice, units, itemgetter("unit_id"))

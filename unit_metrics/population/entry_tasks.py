@@ -27,7 +27,7 @@ from unit_metrics.population.reading_rows import ReadingConverter
 from unit_metrics.population.routes import CallClassifier, CallMark
 from unit_metrics.population.unit_slice import UnitSlice
 from unit_metrics.query.metrics import MetricGroup, group_by_source
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.tasks.scratch import ScratchBlocks
 from unit_metrics.unit_values.first_exposures import FirstExposures, count_members
 from unit_metrics.unit_values.measuring import measure
@@ -54,7 +54,7 @@ class EntryTask:
     """The variation index and the metric window of each `ran_…` column, which says how often a route ran."""
     chunk_count: int
 
-    def __call__(self, records: RecordReader) -> ScratchBlocks[EntryTable]:
+    def __call__(self, records: LakeRecords) -> ScratchBlocks[EntryTable]:
         with (
             closing(UnitChunks(self.calls.schema, self.chunk_count)) as calls,
             closing(UnitChunks(self.readings.schema, self.chunk_count)) as readings,
@@ -63,7 +63,7 @@ class EntryTask:
             self._check_tables_were_read(records)
             return ScratchBlocks(into_blocks(map(self._compute_entries, calls, readings), self.layout))
 
-    def _read_rows(self, records: RecordReader, calls: UnitChunks, readings: UnitChunks) -> None:
+    def _read_rows(self, records: LakeRecords, calls: UnitChunks, readings: UnitChunks) -> None:
         """Add the calls and the readings of the slice to their chunks."""
         convert_exposures = self.calls.for_slice(records, self.units)
         for selection, rows in records.read(self.calls.selection, self.readings.selection):
@@ -77,7 +77,7 @@ class EntryTask:
         for rows in self.readings.read_other_sources(records, self.units):
             readings.add(rows)
 
-    def _check_tables_were_read(self, records: RecordReader) -> None:
+    def _check_tables_were_read(self, records: LakeRecords) -> None:
         """Raise StorageUnavailable if a table failed only in this task. The slice would seem to have no rows in it."""
         metrics = [column.metric for source in self.readings.sources if source.table for column in source.columns]
         errors = errors_by_metric(records.connection, metrics) if metrics else {}

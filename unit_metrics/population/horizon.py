@@ -17,7 +17,7 @@ from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.silences import find_silences
 from unit_metrics.population.traffic import ALL_TIME, TimeSpan
 from unit_metrics.query.metrics import EventName, has_same_definition
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.warehouse.views import read_tables, relation_name
 
@@ -155,7 +155,7 @@ def _find_missing_days(by_day: Mapping[int, int], history: ExperimentHistory) ->
     return [TimeSpan(run[0] * DAY, (run[-1] + 1) * DAY) for run in runs if not {day % 7 for day in run} <= _WEEKEND]
 
 
-def _describe_tables(metrics: Sequence[Metric], records: RecordReader) -> dict[str, _TableRows]:
+def _describe_tables(metrics: Sequence[Metric], records: LakeRecords) -> dict[str, _TableRows]:
     """Return when the rows of each metric's table are from. Rows with a time in the future do not count as newest."""
     errors = read_tables(records.connection, metrics)
     tables = {}

@@ -17,7 +17,7 @@ from unit_metrics.query.batches import filter_batch
 from unit_metrics.query.hashing import hash_ids
 from unit_metrics.query.metrics import MetricGroup
 from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.query.templates import render
 from unit_metrics.unit_values.answers import UNREPORTED, faults_without_metric, read_faults
 from unit_metrics.unit_values.event_readings import NAME_COLUMNS, NamedEvents
@@ -69,7 +69,7 @@ class ReadingConverter:
         kinds = () if events.unit else OUTCOME_KINDS
         return RecordSelection(self.contract.flag_key, kinds, columns, self.events_since)
 
-    def read_other_sources(self, records: RecordReader, units: UnitSlice) -> Iterator[pa.RecordBatch]:
+    def read_other_sources(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
         """Yield the readings of some units from events without a flag, from warehouse tables, and from facts."""
         has_tables = len(self.sources) > 1
         if not (records.has_files("unit_events") or has_tables or self.events_since):

@@ -18,7 +18,7 @@ from unit_metrics.population.time_steps import StepCounts
 from unit_metrics.population.traffic import TrafficCounts, TrafficQuery
 from unit_metrics.query.metrics import EventName
 from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import Extent, merge_all
 from unit_metrics.unit_values.event_readings import NAME_COLUMNS
@@ -115,7 +115,7 @@ class FlagSurvey:
 def _survey_part(
     traffic_query: TrafficQuery,
     with_attributes: bool,  # noqa: FBT001 - bound by `partial`
-    records: RecordReader,
+    records: LakeRecords,
 ) -> _PartSurvey:
     flag_key = traffic_query.flag_key
     event_selection = RecordSelection(flag_key, OUTCOME_KINDS, ["event_time", *NAME_COLUMNS])

@@ -17,7 +17,7 @@ from unit_metrics.population.measurement import measure
 from unit_metrics.population.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.population.values import ReadValues
 from unit_metrics.query.metrics import group_by_source
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.query.templates import render
 
 TRACES_PER_VARIATION: Final = 3
@@ -90,7 +90,7 @@ def _find_worst(group: UnitGroup, read_values: ReadValues, weights: UnitWeights,
     return _WorstUnits.among(pa.table(columns))
 
 
-def _find_traces(flag_key: str, query: str, units: pa.Table, records: RecordReader) -> dict[int, str]:
+def _find_traces(flag_key: str, query: str, units: pa.Table, records: LakeRecords) -> dict[int, str]:
     """Return a trace ID for each of the units that has one in a part of the snapshot, by the unit's row number."""
     connection = records.connection
     if not connection.execute(_HAS_TRACES, [flag_key]).fetchall():

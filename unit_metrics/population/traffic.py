@@ -15,7 +15,7 @@ from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_micros
 from unit_metrics.population.call_reports import REPORT_COLUMNS, CallReport, encode_reports
 from unit_metrics.population.time_steps import StepCounts
 from unit_metrics.query.record_selection import RecordSelection
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.query.templates import render
 from unit_metrics.unit_values.observations import NEVER
 from unit_metrics.unit_values.requests import find_evaluations
@@ -185,7 +185,7 @@ class TrafficQuery:
         numbers["has_segments"] = np.full(len(counts.step), has_segments)
         return pa.record_batch([numbers.get(name, texts[name]) for name in texts.column_names], _COUNTED_CALLS)
 
-    def finish_part(self, batches: Iterable[pa.RecordBatch], records: RecordReader) -> pa.Table:
+    def finish_part(self, batches: Iterable[pa.RecordBatch], records: LakeRecords) -> pa.Table:
         """Return the calls of a part, given the results of `count`. Facts stand in for deleted exposures."""
         counts = [pa.Table.from_batches(batches, _COUNTED_CALLS)]
         if self.events_since:

@@ -21,7 +21,7 @@ from contracts.relay_markers import MARKER_PREFIX
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.query.flag_views import metric_columns
-from unit_metrics.query.records import RecordReader
+from unit_metrics.query.records import LakeRecords
 from unit_metrics.query.session import limit_memory, open_database
 from unit_metrics.query.templates import render
 from unit_metrics.tasks.reader import SnapshotReader
@@ -103,7 +103,7 @@ class CallFiles:
             rows.write_parquet(str(file), compression="zstd")
 
 
-def _read_part(contract: Contract, records: RecordReader) -> PartCalls:
+def _read_part(contract: Contract, records: LakeRecords) -> PartCalls:
     """Return a row for each call of the contract's flag. Creates temporary tables in the connection."""
     connection = records.connection
     events = sorted({metric.event for metric in _outcome_metrics(contract) if metric.unit is None})

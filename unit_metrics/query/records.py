@@ -45,8 +45,8 @@ class RecordIndex:
 
 
 @dataclass(frozen=True)
-class RecordReader:
-    """Reads the records of a snapshot. It connects to DuckDB only if that is needed. Close it after use."""
+class LakeRecords:
+    """A reader of the records of a snapshot. It connects to DuckDB only if that is needed. Close it after use."""
 
     location: str
     snapshot: LakeSnapshot

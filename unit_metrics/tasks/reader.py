@@ -13,7 +13,7 @@ from contracts.flags import Metric
 from sinks.snapshot import LakeSnapshot, group_partitions, with_newer_files
 from sinks.storage import open_storage
 from unit_metrics.query.connection import table_metrics, translated_errors
-from unit_metrics.query.records import RecordIndex, RecordReader
+from unit_metrics.query.records import LakeRecords, RecordIndex
 from unit_metrics.query.retries import retry_on_compaction
 from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress, report_each
@@ -44,7 +44,7 @@ class LakePart:
     """The metrics of a flag file that the lake does not have yet. They may name further tables."""
     table_files: TableFiles = field(default_factory=dict)
     """The files of warehouse tables that each task must find."""
-    opened: RecordReader | None = field(default=None, compare=False)
+    opened: LakeRecords | None = field(default=None, compare=False)
     """This part, already open. Tasks in this process use it instead of opening the part again."""
     index: RecordIndex = field(default_factory=RecordIndex, init=False, compare=False)
     """Shared by the tasks of this part that run in this process."""
@@ -52,9 +52,9 @@ class LakePart:
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"opened": None, "index": RecordIndex()}
 
-    def open(self, concurrent_tasks: int = 1) -> RecordReader:
+    def open(self, concurrent_tasks: int = 1) -> LakeRecords:
         """Return a new reader of the part's records. Close it after use."""
-        return RecordReader(
+        return LakeRecords(
             self.location, self.snapshot, self.checkpoints, self.new_metrics, self.index, concurrent_tasks
         )
 
@@ -64,7 +64,7 @@ class LakePart:
         return replace(self, snapshot=with_newer_files(open_storage(self.location), self.snapshot, longest_window))
 
 
-PartTask = tuple[LakePart, Callable[[RecordReader], _Result]]
+PartTask = tuple[LakePart, Callable[[LakeRecords], _Result]]
 """A part, and the function to call with its records."""
 
 
@@ -113,11 +113,11 @@ class SnapshotReader:
         """Run a query on each part, and return the rows of all parts."""
         return [row for rows in self.map(partial(_fetch_rows, sql, parameters)) for row in rows]
 
-    def map(self, function: Callable[[RecordReader], _Result], step: str = "") -> list[_Result]:
+    def map(self, function: Callable[[LakeRecords], _Result], step: str = "") -> list[_Result]:
         """Return the result of a function on the records of each part. `step` is the name to show as progress."""
         return self._finish(self.stream(function), step, len(self.parts))
 
-    def stream(self, function: Callable[[RecordReader], _Result]) -> Iterator[_Result]:
+    def stream(self, function: Callable[[LakeRecords], _Result]) -> Iterator[_Result]:
         """Like `map`, but yield one result after the other. Use it for results that are too large to be kept."""
         tasks = [(part, function) for part in self.parts]
         return self.engine.run(partial(_run_task, len(tasks)), tasks)
@@ -150,7 +150,7 @@ def _run_task(task_count: int, task: PartTask[_Result]) -> _Result:
     return retry_on_compaction(lambda: run(part.with_newer_files()))
 
 
-def _fetch_rows(sql: str, parameters: Mapping[str, object] | None, records: RecordReader) -> list[tuple[Any, ...]]:
+def _fetch_rows(sql: str, parameters: Mapping[str, object] | None, records: LakeRecords) -> list[tuple[Any, ...]]:
     rows: list[tuple[Any, ...]] = records.connection.execute(sql, parameters).fetchall()
     return rows
 

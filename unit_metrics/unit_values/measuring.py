@@ -4,12 +4,11 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import numpy as np
-import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.windows import MetricWindow
-from sinks.formats.arrays import Booleans, Integers, is_run_start
+from sinks.formats.arrays import Integers, filter_array, is_run_start
 from unit_metrics.query.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
 from unit_metrics.unit_values.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.unit_values.answers import count_faults
@@ -113,14 +112,14 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
 
     is_known = ~np.isnan(readings[column.name])
     known = in_window.among(is_known)
-    values = _filter(readings[column.name], is_known)
+    values = filter_array(readings[column.name], is_known)
 
     if metric.per_call:
         values = as_counted(metric, values)
         yield "", sum_ranges(values, known.start, known.stop)
         yield "_size", known.sizes
         if metric.window.counts_later_visits:
-            last_times = np.append(0, _filter(readings["time"], is_known))[known.stop]
+            last_times = np.append(0, filter_array(readings["time"], is_known))[known.stop]
             yield "_last_age", np.where(known.sizes > 0, last_times - windows.entered_at, np.nan)
         if with_calls or metric.quantile:
             starts = known.start.astype(np.int32)
@@ -137,7 +136,3 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
         yield "_lacking", np.divide(read_counts - known.sizes, np.maximum(read_counts, 1), dtype=np.float32)
     if column.may_report_calls:
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
-
-
-def _filter(column: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]:
-    return column if is_kept.all() else column[is_kept]

@@ -164,6 +164,7 @@ def _sort(table: pa.Table, unit: Integers, unit_count: int, tie_breakers: Sequen
     keys >>= row_bits
 
     close = np.flatnonzero(equals_neighbour(keys))
-    order = [keys[close], *(table[name].to_numpy()[rows[close]] for name in ("time", *tie_breakers))]
-    rows[close] = rows[close[np.lexsort(order[::-1])]]
+    close_rows = rows[close]
+    exact_keys = [table[name].to_numpy()[close_rows] for name in ("time", *tie_breakers)]
+    rows[close] = close_rows[np.lexsort([*reversed(exact_keys), keys[close]])]  # the last key comes first
     return UnitEvents(table, rows, keys >> time_bits, unit_count)
