@@ -182,8 +182,7 @@ def read_table_file(
 ) -> Iterator[pa.Table]:
     """Yield a file's rows by row group. Requested columns that its table does not have are skipped.
 
-    Columns that an older file lacks are null, except `generation`, which is 1. Texts of the `coded` columns stay
-    dictionary codes.
+    For columns that an older file lacks, see `absent_column`. Texts of the `coded` columns stay dictionary codes.
     """
     schema = TABLES[file.table]
     wanted = [name for name in columns if name in schema.names]
@@ -194,10 +193,14 @@ def read_table_file(
     for group in range(source.num_row_groups):
         rows = source.read_row_group(group, present, use_threads=False)
         for name in set(wanted) - set(present):
-            default = pa.scalar(1 if name == "generation" else None, schema.field(name).type)
-            column = pa.repeat(default, len(rows))
+            column = absent_column(schema.field(name), len(rows))
             rows = rows.append_column(name, column.dictionary_encode() if name in coded else column)
         yield rows.select(wanted)
+
+
+def absent_column(field: pa.Field, rows: int) -> pa.Array:
+    """Return a column that an older file lacks. It is null, except for `generation`, which is 1."""
+    return pa.repeat(pa.scalar(1 if field.name == "generation" else None, field.type), rows)
 
 
 def edit_count(name: str) -> int:

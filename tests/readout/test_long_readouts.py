@@ -89,7 +89,7 @@ def test_tasks_find_their_records_in_the_newer_files(tmp_path, monkeypatch, befo
     assert expected.losses.refused
 
     monkeypatch.setattr("unit_metrics.tasks.reader.ROWS_PER_PART", 1)
-    monkeypatch.setattr("unit_metrics.query.records.MIN_ARROW_ROWS", 0)
+    monkeypatch.setattr("unit_metrics.query.records.SMALL_FILE_ROWS", 0)
     engine = SlowEngines(lambda: replace_all_files(play), before_round)
     observed = observe(play.root, "route", at(3), open_engine=engine)
 

@@ -29,7 +29,7 @@ SECRET = "known-only-to-the-coordinator"
 
 AS_FOR_LARGE_LAKES = (
     "from unit_metrics.tasks import scratch; scratch._MAX_BYTES_IN_MEMORY = 0; "
-    "from unit_metrics.query import records; records.MIN_ARROW_ROWS = 0"
+    "from unit_metrics.query import records; records.SMALL_FILE_ROWS = 0"
 )
 
 

@@ -56,9 +56,9 @@ def open_reader(play, **options):
     return closing(LakeRecords(str(play.root), take_snapshot(play.storage), **options))
 
 
-@pytest.fixture(params=[0, 10_000], ids=["Arrow", "DuckDB"])
+@pytest.fixture(params=[1_000, 0], ids=["Arrow", "DuckDB"])
 def either_decoder(request, monkeypatch):
-    monkeypatch.setattr("unit_metrics.query.records.MIN_ARROW_ROWS", request.param)
+    monkeypatch.setattr("unit_metrics.query.records.MAX_SMALL_FILES", request.param)
 
 
 @pytest.mark.usefixtures("either_decoder")
@@ -89,7 +89,7 @@ def test_the_events_of_other_flags_are_left_out(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", RELEASES)
 def test_arrow_reads_the_files_of_every_release(tmp_path, monkeypatch, name):
-    monkeypatch.setattr("unit_metrics.query.records.MIN_ARROW_ROWS", 0)
+    monkeypatch.setattr("unit_metrics.query.records.SMALL_FILE_ROWS", 0)
     release = Release(name, tmp_path / "lake")
     snapshot = take_snapshot(release.storage)
     with closing(LakeRecords(str(release.lake), snapshot)) as records:

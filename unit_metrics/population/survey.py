@@ -31,13 +31,6 @@ _FLAGLESS_EVENTS: Final = f"""
     GROUP BY ALL
 """  # noqa: S608 - our own constants
 
-_CLOSED: Final = """
-    SELECT epoch_us(max(window_end)), epoch_us(max(last_exposure_at))
-    FROM source.facts
-    WHERE flag_key = $flag_key
-    GROUP BY partition
-"""
-
 
 class EventCounts(NamedTuple):
     """The outcomes or guardrails with one name."""
@@ -52,7 +45,7 @@ class EventCounts(NamedTuple):
 
 
 class ClosedWindows(NamedTuple):
-    """The facts of one partition."""
+    """The latest times in a batch of facts."""
 
     last_end: int
     last_call: int
@@ -120,7 +113,7 @@ def _survey_part(
     flag_key = traffic_query.flag_key
     event_selection = RecordSelection(flag_key, OUTCOME_KINDS, ["event_time", *NAME_COLUMNS])
     call_counts = []
-    event_counts = [*_count_flagless_events(records.tables)]
+    event_counts = [*_count_flagless_events(records.tables)] if records.has_files("unit_events") else []
     for selection, rows in records.read(traffic_query.selection, event_selection):
         if selection is event_selection:
             event_counts += _count_events(rows)
@@ -130,9 +123,15 @@ def _survey_part(
     return _PartSurvey(
         traffic=traffic_query.finish_part(call_counts, records),
         events=merge_all([{}, *event_counts]),
-        closed=[ClosedWindows(*row) for row in records.tables.execute(_CLOSED, {"flag_key": flag_key}).fetchall()],
+        closed=[*_describe_closed_windows(records)],
         attributes=sketch_attributes(flag_key, records) if with_attributes else {},
     )
+
+
+def _describe_closed_windows(records: LakeRecords) -> Iterator[ClosedWindows]:
+    columns = ["window_end", "last_exposure_at"]
+    for facts in filter(len, records.read_facts(columns)):
+        yield ClosedWindows(*(int(to_microseconds(facts[name]).max()) for name in columns))
 
 
 def _count_events(events: pa.RecordBatch) -> Iterator[dict[EventName, EventCounts]]:

@@ -22,18 +22,17 @@ from sinks.formats.tables import TABLES, day_of
 from sinks.snapshot import LakeSnapshot
 from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage import Storage, is_bucket, open_storage
+from unit_metrics.query.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.query.failures import translate_query_error
 from unit_metrics.query.flag_views import flag_views
 from unit_metrics.query.metrics import flagless_event_names_sql
-from unit_metrics.query.open_events import DECIDED_TABLES, OpenEvents, read_decided
+from unit_metrics.query.open_events import OpenEvents
 from unit_metrics.query.session import open_database
 from unit_metrics.query.templates import render
 from unit_metrics.query.view_tables import contract_tables, manifest_tables, range_table
 from unit_metrics.warehouse.views import add_tables
 
 _T = TypeVar("_T")
-
-UNJOINED_RECORDS: Final = (Path(__file__).parent / "unjoined_records.sql").read_text(encoding="utf-8")
 
 _TABLE_VIEWS: Final = {table: table for table in TABLES} | {"facts": "source.facts"}
 
@@ -50,7 +49,6 @@ def _template(name: str) -> Template:
 _VIEWS: Final = _template("views.sql").substitute(
     marked=_count_columns("list_contains(flags, {})", MARKS),
     open_units=render("query/open_units.sql"),
-    unjoined_records=UNJOINED_RECORDS,
 )
 
 _ACCOUNT: Final = _template("account.sql").substitute(
@@ -72,11 +70,7 @@ def connect_to_snapshot(
     """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options."""
     connection = connect_to_tables(location, snapshot, checkpoints)
     with closed_on_error(connection, location):
-        open_events = find_open_events(location, snapshot, marks={})
-        # Nearly all queries of a flag need the offsets of the events that are no longer open. Load these offsets now,
-        # because loading them during another query takes twice as long.
-        if snapshot.flag is not None and snapshot.segments:
-            open_events.preload_decided(read_decided(connection, snapshot))
+        open_events = OpenEvents(open_storage(location), snapshot, _decided_reader(connection, location, snapshot), {})
         create_views(connection, location, snapshot, open_events, checkpoints, with_flag_views=flag_views)
     return connection
 
@@ -94,11 +88,6 @@ def connect_to_tables(
         for table, query in _table_queries(location, snapshot, checkpoints).items():
             connection.execute(f"CREATE VIEW {_TABLE_VIEWS[table]} WITH (defer_binding) AS {query}")
     return connection
-
-
-def find_open_events(location: str, snapshot: LakeSnapshot, marks: dict[str, pa.BooleanArray]) -> OpenEvents:
-    """Return the open events of a snapshot. They look up the decided events on demand, in a connection of their own."""
-    return OpenEvents(open_storage(location), snapshot, partial(_read_decided, location, snapshot), marks)
 
 
 def create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
@@ -293,8 +282,18 @@ def _create_segments(connection: duckdb.DuckDBPyConnection, open_events: OpenEve
     connection.execute("USE memory.main")
 
 
-def _read_decided(location: str, snapshot: LakeSnapshot) -> pa.Table:
-    return query_snapshot_tables(location, snapshot, DECIDED_TABLES, partial(read_decided, snapshot=snapshot))
+def _decided_reader(
+    connection: duckdb.DuckDBPyConnection, location: str, snapshot: LakeSnapshot
+) -> Callable[[], DecidedOffsets]:
+    """Return a function that returns the decided offsets, also while the connection runs a query.
+
+    Nearly all queries of a flag need these offsets. So they are read now, which takes half as long as during a query.
+    """
+    if snapshot.flag is not None and snapshot.segments:
+        decided = DecidedOffsets.query(connection, snapshot)
+        return lambda: decided
+    read = partial(DecidedOffsets.query, snapshot=snapshot)
+    return partial(query_snapshot_tables, location, snapshot, DECIDED_TABLES, read)
 
 
 def _first_used(connection: duckdb.DuckDBPyConnection, facts: str, versions: Sequence[str]) -> dict[str, int]:

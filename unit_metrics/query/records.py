@@ -3,35 +3,35 @@
 DuckDB evaluates an expression once per row. With dictionary codes, a readout evaluates it once per distinct value.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Final
 
 import duckdb
+import numpy as np
 import pyarrow as pa
 
-from contracts.columns import KINDS, Kind
 from contracts.flags import Metric
+from contracts.relay_markers import VERSION_MARKER
+from sinks.formats.arrays import DictionaryColumn, map_lookup
+from sinks.formats.positions import POSITION_COLUMNS
 from sinks.snapshot import LakeSnapshot
 from sinks.sql_text import quote_identifier
-from unit_metrics.query.batches import BATCH_ROWS, combine_batches
-from unit_metrics.query.connection import (
-    UNJOINED_RECORDS,
-    connect_to_tables,
-    create_views,
-    find_open_events,
-    table_query,
-)
-from unit_metrics.query.event_files import EventFiles
+from sinks.storage import open_storage
+from unit_metrics.query.batches import BATCH_ROWS, combine_batches, filter_batch
+from unit_metrics.query.connection import connect_to_tables, create_views, table_query
+from unit_metrics.query.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.query.failures import translated_file_errors
-from unit_metrics.query.open_events import OpenEvents, read_decided
+from unit_metrics.query.open_events import OpenEvents
 from unit_metrics.query.record_selection import RecordSelection
 from unit_metrics.query.session import configure_for_entries
+from unit_metrics.query.table_files import ColumnsByKind, TableFileReader
 
-MIN_ARROW_ROWS: Final = 10_000
-"""DuckDB reads the smaller files of the table `events`. It opens a file in 0.5 ms, and Arrow takes 3 ms."""
+SMALL_FILE_ROWS: Final = 10_000
+MAX_SMALL_FILES: Final = 30
+"""If a table has more small files, DuckDB reads them. It takes 100 ms to connect, but saves 3 ms on each small file."""
 
 
 @dataclass
@@ -101,15 +101,28 @@ class LakeRecords:
         """Yield the rows of a query of the views. It starts when the first batch is requested."""
         yield from self.connection.sql(sql).to_arrow_reader(BATCH_ROWS)
 
+    def read_facts(self, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
+        """Yield some columns of the view `source.facts`."""
+        if self.checkpoints is not None or self.snapshot.end_offsets:  # only the view leaves out later facts
+            yield from self._select("FROM source.facts", columns)
+            return
+        for rows in self._read_table("facts", {None: [*columns, "flag_key"]}):
+            flags = DictionaryColumn.encode(rows["flag_key"])
+            yield filter_batch(rows, flags.where(lambda flag: self.snapshot.flag in {flag, None}))
+
     def has_files(self, table: str) -> bool:
         return any(file.table == table for file in self.snapshot.files)
 
     @cached_property
     def _open_events(self) -> OpenEvents:
-        open_events = find_open_events(self.location, self.snapshot, self.index.is_open)
-        if self.snapshot.segments and not self.index.is_open:
-            open_events.preload_decided(read_decided(self.tables, self.snapshot))
+        open_events = OpenEvents(open_storage(self.location), self.snapshot, self._read_decided, self.index.is_open)
+        with translated_file_errors(self.location):
+            open_events.mark_all()  # later, the connection may be busy with a query of the open events
         return open_events
+
+    def _read_decided(self) -> DecidedOffsets:
+        positions = (rows for table in DECIDED_TABLES for rows in self._read_table(table, {None: POSITION_COLUMNS}))
+        return DecidedOffsets(combine_batches(positions), self.snapshot)
 
     def _may_lack_keys(self) -> bool:
         if self.index.may_lack_keys is None:
@@ -120,13 +133,13 @@ class LakeRecords:
         with translated_file_errors(self.location):
             for segment in self._open_events.rows.segments():
                 yield from segment.read(["checksum"])
-        yield from self._read_joined(dict.fromkeys(KINDS, ("checksum",)), self.snapshot.flag)
-        yield from self._read_unjoined(["checksum"])
+        for table in DECIDED_TABLES:
+            yield from self._read_table(table, {None: ["checksum"]})
 
     def _read_stored(self, selections: Sequence[RecordSelection]) -> Iterator[tuple[pa.RecordBatch, str]]:
         """Yield batches of the open, the joined and the unjoined events, each with the name of its `dated_at`."""
         columns = sorted({name for selection in selections for name in selection.stored_columns("event_time")})
-        by_kind = {
+        by_kind: ColumnsByKind = {
             kind: selection.stored_columns("window_start") for selection in selections for kind in selection.kinds
         }
 
@@ -134,24 +147,34 @@ class LakeRecords:
         with translated_file_errors(self.location):
             for rows in combine_batches(self._open_events.read([*columns, "is_open"])):
                 yield rows, "event_time"
-        for rows in combine_batches(self._read_joined(by_kind, selections[0].flag_key)):
+        for rows in combine_batches(self._read_table("events", by_kind)):
             yield rows, "window_start"
-        for rows in self._read_unjoined(columns):
-            yield rows, "event_time"
+        for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
+            yield _without_duplicates(rows), "event_time"
 
-    def _read_joined(self, by_kind: Mapping[Kind, Collection[str]], flag_key: str | None) -> Iterator[pa.RecordBatch]:
-        """Yield rows of the table `events`; see `EventFiles.read`."""
-        files = [file for file in self.snapshot.files if file.table == "events"]
-        large = [file for file in files if file.rows >= MIN_ARROW_ROWS]
-        yield from EventFiles(self.location, large, self.snapshot.end_offsets).read(by_kind, flag_key)
-
-        if small := [file for file in files if file.rows < MIN_ARROW_ROWS]:
-            query = table_query(self.location, "events", replace(self.snapshot, flag=flag_key, files=small))
+    def _read_table(self, table: str, by_kind: ColumnsByKind) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a table. They may include other flags and kinds of event."""
+        files = [file for file in self.snapshot.files if file.table == table]
+        small = [file for file in files if file.rows < SMALL_FILE_ROWS]
+        if len(small) > MAX_SMALL_FILES:
+            query = table_query(self.location, table, replace(self.snapshot, files=small))
             yield from self._select(query, {name for names in by_kind.values() for name in names})
+            files = [file for file in files if file.rows >= SMALL_FILE_ROWS]
 
-    def _read_unjoined(self, columns: Collection[str]) -> Iterable[pa.RecordBatch]:
-        return self._select(UNJOINED_RECORDS, columns) if self.has_files("unjoined") else ()
+        for file in files:
+            yield from self._files.read(file, by_kind)
+
+    @cached_property
+    def _files(self) -> TableFileReader:
+        return TableFileReader(self.location, self.snapshot)
 
     def _select(self, query: str, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
         """Yield some columns of a query of the tables."""
         yield from self.tables.sql(query).select(*map(quote_identifier, columns)).to_arrow_reader(BATCH_ROWS)
+
+
+def _without_duplicates(unjoined: pa.RecordBatch) -> pa.RecordBatch:
+    """Leave out duplicates, as `source.unjoined_records` does. A later version of a relayed row is no duplicate."""
+    is_first_copy = DictionaryColumn.encode(unjoined["reason"]).where(lambda reason: reason != "duplicate")
+    is_version = np.asarray(map_lookup(unjoined["values"], VERSION_MARKER).is_valid())
+    return filter_batch(unjoined, is_first_copy | is_version)

@@ -86,8 +86,11 @@ SELECT
     prompt_version, retrieval_profile, settings
 FROM recorded;
 
+-- A row is a valid event that belongs to no fact and is not a duplicate. Formats 1 and 2 did not decode these events.
 CREATE VIEW source.unjoined_records AS
-$unjoined_records;
+SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values")
+FROM unjoined
+WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND kind IS NOT NULL;
 
 -- A row is an event without a flag that no later version replaces or deletes. See contracts/relay_markers.py.
 CREATE VIEW source.current_unit_events AS
