@@ -47,6 +47,8 @@ class IdColumn(NamedTuple):
             column = group.attribute(self.attribute)
             is_large = np.bincount(column.codes, amounts) >= minimum
             return [*compress(column.values, is_large)]
+        if self.kind == "unit":  # a group has each unit once
+            return [*self._hashes(group)[amounts >= minimum].tolist()]
 
         coded = pa.array(self._hashes(group)).dictionary_encode()  # numbers the distinct IDs, as `bincount` needs
         is_large = np.bincount(coded.indices.to_numpy(), amounts) >= minimum

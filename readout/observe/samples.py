@@ -15,13 +15,13 @@ from readout.observe.sums import (
     MissingFieldSums,
     RatioSums,
     ReportSums,
-    Rows,
     SampleSums,
     sum_calls_up_to,
     sum_sample,
 )
 from readout.observed import MetricSample, SamplePair
 from readout.statistics import RUNGS, quantile_bounds
+from sinks.formats.arrays import Rows
 from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.traffic import TimeSpan
@@ -203,12 +203,8 @@ def _sum_calls_up_to(
     limits: Mapping[str, Sequence[float | None]],
 ) -> list[RatioSums | None]:
     """Return `sum_calls_up_to` for each subset of a block's units. `limits` has each subset's limit, by variation."""
-    values = read_values(group)
-    weights = read_weights(group)
-    return [
-        None if limit is None else sum_calls_up_to(values, weights, subset(group), limit)
-        for subset, limit in zip(subsets, limits[group.variation], strict=True)
-    ]
+    rows = [subset(group) for subset in subsets]
+    return [*sum_calls_up_to(read_values(group), read_weights(group), rows, limits[group.variation])]
 
 
 def _values_outside(group: UnitGroup, read_values: ReadValues, spans: Sequence[TimeSpan]) -> GroupValues:

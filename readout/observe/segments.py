@@ -9,8 +9,7 @@ import numpy as np
 
 from contracts.exclusions import AttributeValue, Exclusion
 from readout.observe.samples import Subset
-from readout.observe.sums import Rows
-from sinks.formats.arrays import Booleans, Integers
+from sinks.formats.arrays import Booleans, Integers, Rows
 from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.entries import UnitGroup
 from unit_metrics.population.history import ExperimentHistory

@@ -1,20 +1,17 @@
 """The sums from which a metric's statistics follow. Tasks compute them for their units, and they merge by addition."""
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, Self
 
 import numpy as np
-import numpy.typing as npt
-import pyarrow as pa
 
 from contracts.comparison import SummaryStats
-from sinks.formats.arrays import Booleans, Integers, expand_ranges, filter_array
+from readout.observe.call_values import CallCounter, CallValues
+from sinks.formats.arrays import Booleans, Rows, rows_of, take_rows
 from unit_metrics.population.values import Floats, GroupValues
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.summaries import Extent
-
-Rows = slice | Integers
-"""Some units of a group."""
 
 ALL_ROWS: Final = slice(None)
 
@@ -163,17 +160,17 @@ class SampleSums(NamedTuple):
 def sum_sample(values: GroupValues, weights: Floats, rows: Rows, *, with_distribution: bool = False) -> SampleSums:
     """Return the sums of a metric for these rows. Quantiles need `with_distribution`."""
     parts = tuple(sum_sample(replace(part, is_due=values.is_due), weights, rows) for part in values.parts)
-    weights = weights[rows]
-    is_due = values.is_due[rows] & (weights > 0)
+    weights = take_rows(weights, rows)
+    is_due = take_rows(values.is_due, rows) & (weights > 0)
     if not is_due.any():
         return SampleSums(parts=parts)
 
-    totals = values.total[rows]
+    totals = take_rows(values.total, rows)
     has_value = is_due & ~np.isnan(totals)
-    has_rows = is_due & values.has_rows[rows]
+    has_rows = is_due & take_rows(values.has_rows, rows)
     sums = SampleSums(
         units=int(np.count_nonzero(is_due)),
-        weight=dot(weights, is_due),
+        weight=float(take_rows(weights, rows_of(is_due)).sum()),
         units_with_rows=int(np.count_nonzero(has_rows)),
         units_with_zero=int(np.count_nonzero(has_rows & (totals == 0))),
         failures=_sum_failures(values, weights, rows, lacks_rows=is_due & ~has_rows),
@@ -184,35 +181,51 @@ def sum_sample(values: GroupValues, weights: Floats, rows: Rows, *, with_distrib
     if not has_value.any():
         return sums
 
-    weights = filter_array(weights, has_value)
-    totals = filter_array(totals, has_value)
-    sizes = None if values.size is None else filter_array(values.size[rows], has_value)
+    valued = rows_of(has_value)
+    weights = take_rows(weights, valued)
+    totals = take_rows(totals, valued)
+    sizes = None if values.size is None else take_rows(values.size, rows, valued)
     sums = sums._replace(values=RatioSums.of(totals, sizes, weights))
     if not with_distribution:
         return sums
     if values.calls is None:
         return sums._replace(distribution=WeightedDistribution.of(totals, weights).compact())
 
-    call_values, call_counts = _calls_of(values.calls, rows, has_value)
+    calls = CallValues.of(values.calls, rows, valued)
     has_equal_weights = weights.min() == weights.max()  # then one number saves an array with a weight per call
-    call_weights = weights[0] if has_equal_weights else np.repeat(weights, call_counts)
-    distribution = WeightedDistribution.of(call_values, call_weights).compact()
+    call_weights = weights[0] if has_equal_weights else np.repeat(weights, calls.counts)
+    distribution = WeightedDistribution.of(calls.values, call_weights).compact()
     return sums._replace(distribution=distribution, has_calls=1)
 
 
-def sum_calls_up_to(values: GroupValues, weights: Floats, rows: Rows, limit: float) -> RatioSums | None:
-    """Return the sums for the share of the units' calls whose value is at most `limit`; None without such units."""
-    weights = weights[rows]
-    has_value = values.is_due[rows] & (weights > 0) & ~np.isnan(values.total[rows])
-    if values.calls is None or not has_value.any():
-        return None
+def sum_calls_up_to(
+    values: GroupValues, weights: Floats, subsets: Sequence[Rows], limits: Sequence[float | None]
+) -> Iterator[RatioSums | None]:
+    """Yield for each subset the sums for the share of its calls whose value is at most the subset's limit.
 
-    call_values, call_counts = _calls_of(values.calls, rows, has_value)
-    # `call_values` lists the calls unit by unit, so `reduceat` can count from each unit's first call to the next's.
-    first_calls = np.cumsum(call_counts) - call_counts
-    is_up_to = (call_values <= np.float64(limit)).view(np.uint8)
-    calls_up_to = np.add.reduceat(is_up_to, first_calls, dtype=np.min_scalar_type(call_counts.max()))
-    return RatioSums.of(calls_up_to.astype(float), call_counts.astype(float), filter_array(weights, has_value))
+    The sums are None for a subset without a limit, or without calls.
+    """
+    has_value = values.is_due & (weights > 0) & ~np.isnan(values.total)
+    known_limits = [limit for limit in limits if limit is not None]
+    if values.calls is None or not known_limits or not has_value.any():
+        yield from [None] * len(subsets)
+        return
+
+    valued = rows_of(has_value)
+    calls = CallValues.of(values.calls, valued)
+    counter = CallCounter(calls, known_limits)
+    weights = take_rows(weights, valued)
+    call_counts = calls.counts.astype(float)
+    for subset, limit in zip(subsets, limits, strict=True):
+        is_member = np.zeros(len(has_value), bool)
+        is_member[subset] = True
+        is_member = take_rows(is_member, valued)
+        if limit is None or not is_member.any():
+            yield None
+            continue
+        members = rows_of(is_member)
+        calls_up_to = take_rows(counter.count_up_to(limit), members).astype(float)
+        yield RatioSums.of(calls_up_to, take_rows(call_counts, members), take_rows(weights, members))
 
 
 def dot(left: Floats, right: Floats | Booleans) -> float:
@@ -239,7 +252,7 @@ def _sum_missing_fields(
     """
     if values.share_without_field is None or values.failures is None:
         return None
-    shares = values.share_without_field[rows]
+    shares = take_rows(values.share_without_field, rows)
     lacks_field = has_value & (shares > 0)
     units = int(np.count_nonzero(lacks_field | has_rows))
     if not lacks_field.any():
@@ -260,29 +273,20 @@ def _sum_reports(values: GroupValues, rows: Rows, has_rows: Booleans) -> ReportS
     """
     if values.reports is None:
         return None
-    returning_units = np.flatnonzero(has_rows & (values.reports.answers[rows] > 1))
-    if not len(returning_units):
+    events, answers = (take_rows(column, rows) for column in values.reports)
+    is_returning = has_rows & (answers > 1)
+    if not is_returning.any():
         return None
 
-    events, answers = (column[rows][returning_units].astype(np.float32) for column in values.reports)
-    excess = events / answers - 1  # negative if events are missing
+    units_by_answers = np.bincount(answers * is_returning)[1:]
+    later_shares = 1 - 1 / np.arange(1, len(units_by_answers) + 1, dtype=np.float32)
+    uneven = np.flatnonzero(is_returning & (events != answers))
+    excess = events[uneven].astype(np.float32) / answers[uneven] - 1  # negative if events are missing
     return ReportSums(
-        later_calls=float((1 - 1 / answers).sum(dtype=float)),
+        later_calls=float((units_by_answers * later_shares).sum()),
         missing_events=float(np.maximum(-excess, 0).sum(dtype=float)),
         extra_events=float(np.maximum(excess, 0).sum(dtype=float)),
     )
-
-
-def _calls_of(calls: pa.ListViewArray, rows: Rows, has_value: Booleans) -> tuple[npt.NDArray[np.number], Integers]:
-    """Return the values of the calls of the selected units that have a value, and each unit's number of calls."""
-    starts, call_counts = (filter_array(column.to_numpy()[rows], has_value) for column in (calls.offsets, calls.sizes))
-    all_values = calls.values.to_numpy()
-
-    # If each unit's calls follow those of the previous unit, nothing needs to be copied.
-    ends = starts + call_counts
-    if np.array_equal(ends[:-1], starts[1:]):
-        return all_values[starts[0] : ends[-1]], call_counts
-    return all_values[expand_ranges(starts, call_counts)], call_counts
 
 
 def _ratio(total: float, size: float) -> float:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import reduce
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -15,6 +15,14 @@ from contracts.conditions import Condition
 
 Integers = npt.NDArray[np.int64]
 Booleans = npt.NDArray[np.bool_]
+
+Rows = slice | Integers
+"""Some rows of an array. Selecting a slice copies nothing."""
+
+_ZEROS: Final[Integers] = np.broadcast_to(np.int64(0), 2**48)
+"""Read-only zeros that take no memory."""
+
+_FALSE_AND_TRUE: Final = pa.array([False, True])
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,23 +37,27 @@ class DictionaryColumn:
         """Encode an Arrow column. Null becomes the value None."""
         array = as_array(column)
         if array.null_count == len(array):
-            return cls(_zeros(len(array)), [None] if len(array) else [])
+            return cls(_ZEROS[: len(array)], [None] if len(array) else [])
         if pa.types.is_boolean(array.type):  # needs no hash table
-            array = pa.DictionaryArray.from_arrays(array.cast(pa.int8()), pa.array([False, True]), safe=False)
+            array = pa.DictionaryArray.from_arrays(array.cast(pa.int8()), _FALSE_AND_TRUE, safe=False)
 
-        coded = array.dictionary_encode()
-        codes = (coded.indices.fill_null(len(coded.dictionary)) if coded.null_count else coded.indices).to_numpy()
+        coded = array if pa.types.is_dictionary(array.type) else array.dictionary_encode()
+        values = coded.dictionary.to_pylist()
+        if len(values) == 1 and not coded.null_count:
+            return cls(_ZEROS[: len(array)], values)
+
+        codes = (coded.indices.fill_null(len(values)) if coded.null_count else coded.indices).to_numpy()
         used_codes, codes = number_distinct(codes)  # a dictionary may have more texts than the column
-        values = [*coded.dictionary.to_pylist(), None]
+        values.append(None)
         return cls(codes, [values[code] for code in used_codes.tolist()])
 
     def decode(self) -> list[Any]:
         """Return each row's value."""
         return [self.values[code] for code in self.codes.tolist()]
 
-    def take(self, rows: Integers | slice) -> "DictionaryColumn":
+    def take(self, rows: Rows) -> "DictionaryColumn":
         """Return the column for these rows."""
-        return DictionaryColumn(self.codes[rows], self.values)
+        return DictionaryColumn(take_rows(self.codes, rows), self.values)
 
     def zip_with(self, *others: "DictionaryColumn") -> "DictionaryColumn":
         """Combine this column with others into one column of tuples. Its values are the tuples that occur."""
@@ -53,7 +65,7 @@ class DictionaryColumn:
             return self
 
         varying = [column for column in (self, *others) if len(column.values) > 1]
-        codes = _zeros(len(self.codes))
+        codes = _ZEROS[: len(self.codes)]
         examples = codes[:1]  # a row with each code
         if varying:
             combined = reduce(_combine_codes, (column.codes for column in varying))
@@ -88,22 +100,22 @@ class DictionaryColumn:
         return [function(*value) if isinstance(value, tuple) else function(value) for value in self.values]
 
     def _by_row(self, by_value: npt.NDArray[Any]) -> npt.NDArray[Any]:
-        return np.full(len(self.codes), by_value[0]) if len(by_value) == 1 else by_value[self.codes]
+        return np.full(len(self.codes), by_value[0]) if len(by_value) == 1 else by_value.take(self.codes)
 
 
 def number_distinct(keys: npt.NDArray[np.integer]) -> tuple[Integers, Integers]:
     """Return the distinct keys, and each key's index among them. For example, 7, 4, 7 gives (4, 7) and (1, 0, 1)."""
     lowest, highest = (int(keys.min()), int(keys.max())) if len(keys) else (0, -1)
     if highest <= lowest:  # many columns have one value
-        return np.arange(lowest, highest + 1), _zeros(len(keys))
+        return np.arange(lowest, highest + 1), _ZEROS[: len(keys)]
     if highest - lowest > len(keys):  # too sparse for a table of all possible keys
         coded = pa.array(keys).dictionary_encode()
         return coded.dictionary.to_numpy().astype(np.int64), coded.indices.to_numpy().astype(np.int64)
 
     numbers = np.subtract(keys, lowest, dtype=np.int64) if lowest else keys.astype(np.int64, copy=False)
     is_used = np.zeros(highest - lowest + 1, bool)
-    is_used[numbers] = True
-    return np.flatnonzero(is_used) + lowest, numbers if is_used.all() else (np.cumsum(is_used) - 1)[numbers]
+    is_used[numbers if len(is_used) > 2 else slice(None)] = True  # noqa: PLR2004 - the lowest and the highest occur
+    return np.flatnonzero(is_used) + lowest, numbers if is_used.all() else (np.cumsum(is_used) - 1).take(numbers)
 
 
 def _combine_codes(left: Integers, right: Integers) -> Integers:
@@ -111,11 +123,6 @@ def _combine_codes(left: Integers, right: Integers) -> Integers:
     if left.max(initial=0) >= 2**31:  # the result might overflow
         _, left = number_distinct(left)
     return left * (np.int64(right.max(initial=0)) + 1) + right
-
-
-def _zeros(count: int) -> Integers:
-    """Return read-only zeros that take no memory."""
-    return np.broadcast_to(np.int64(0), count)
 
 
 def as_array(column: pa.ChunkedArray | pa.Array) -> pa.Array:
@@ -135,12 +142,29 @@ def filter_array(array: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]
     return array if is_kept.all() else array[is_kept]
 
 
+def take_rows(array: npt.NDArray[Any], *selections: Rows) -> npt.NDArray[Any]:
+    """Like `array[first][second]` for two selections, but up to twice as fast."""
+    for rows in selections:
+        assert isinstance(rows, slice) or rows.dtype.kind != "b"  # TEMP
+        array = array[rows] if isinstance(rows, slice) else array.take(rows)
+    return array
+
+
+def rows_of(is_selected: Booleans) -> Rows:
+    """Return the selected rows, as a slice if they are consecutive."""
+    count = int(np.count_nonzero(is_selected))
+    first = int(is_selected.argmax()) if count else 0
+    consecutive = slice(first, first + count)
+    return consecutive if is_selected[consecutive].all() else np.flatnonzero(is_selected)
+
+
 def is_run_start(*keys: npt.NDArray[np.generic]) -> Booleans:
     """Return a mask of the rows that start a run of equal keys."""
-    first = np.ones(len(keys[0]), bool)
-    if len(first):
-        first[1:] = np.logical_or.reduce([key[1:] != key[:-1] for key in keys])
-    return first
+    is_first = np.zeros(len(keys[0]), bool)
+    is_first[:1] = True
+    for key in keys:
+        is_first[1:] |= key[1:] != key[:-1]
+    return is_first
 
 
 def equals_neighbour(*keys: npt.NDArray[np.generic]) -> Booleans:

@@ -13,9 +13,9 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.windows import MetricWindow
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, Rows
 from unit_metrics.population.entry_query import EntryQuery
-from unit_metrics.population.packed_columns import PackedColumn, Rows, count_rows, pack, unpack
+from unit_metrics.population.packed_columns import PackedColumn, count_rows, pack, unpack
 from unit_metrics.population.traffic import TimeSpan
 
 ENTRIES_PER_BLOCK: Final = 200_000

@@ -6,12 +6,9 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from sinks.formats.arrays import DictionaryColumn, Integers, expand_ranges
+from sinks.formats.arrays import DictionaryColumn, Integers, Rows, expand_ranges, take_rows
 
 _LISTS_PER_PIECE: Final = 10_000  # limits the memory of the row numbers, which take 8 bytes per number
-
-Rows = slice | Integers
-"""Some rows of a column. A slice must have a start and a stop."""
 
 
 class _Constant(NamedTuple):
@@ -34,7 +31,7 @@ def pack(column: pa.ChunkedArray, order: Integers) -> PackedColumn:
     """Return a column for `unpack`, with its rows in this order."""
     if pa.types.is_dictionary(column.type):
         coded = DictionaryColumn.encode(column)
-        return DictionaryColumn(coded.codes.astype(np.min_scalar_type(len(coded.values)))[order], coded.values)
+        return DictionaryColumn(coded.codes.astype(np.min_scalar_type(len(coded.values))).take(order), coded.values)
     if pa.types.is_list_view(column.type):
         return _pack_lists(column, order)
     if not pa.types.is_primitive(column.type):
@@ -43,11 +40,11 @@ def pack(column: pa.ChunkedArray, order: Integers) -> PackedColumn:
     numbers = column.to_numpy()
     if len(numbers) and numbers.min() == numbers.max():
         return _Constant(numbers[0])
-    return _Narrowed(_narrow(numbers)[order], numbers.dtype)
+    return _Narrowed(_narrow(numbers).take(order), numbers.dtype)
 
 
 def unpack(column: PackedColumn, rows: Rows) -> Any:  # noqa: ANN401 - the type depends on the column
-    """Return some rows of a column.
+    """Return some rows of a column. A slice must have a start and a stop.
 
     Numbers become a NumPy array, with NaN for no value. Dictionary-encoded texts become a `DictionaryColumn`. IDs and
     lists stay Arrow arrays, and the numbers in lists keep their smaller type.
@@ -55,7 +52,7 @@ def unpack(column: PackedColumn, rows: Rows) -> Any:  # noqa: ANN401 - the type 
     if isinstance(column, _Constant):
         return np.full(count_rows(rows), column.value)
     if isinstance(column, _Narrowed):
-        return column.numbers[rows].astype(column.original_type, copy=False)
+        return take_rows(column.numbers, rows).astype(column.original_type, copy=False)
     if isinstance(column, DictionaryColumn):
         return column.take(rows)
     return column[rows] if isinstance(rows, slice) else column.take(rows)
@@ -73,7 +70,7 @@ def _pack_lists(column: pa.ChunkedArray, order: Integers) -> pa.ListViewArray:
     sizes = lists.sizes.to_numpy()
 
     pieces = (slice(first, first + _LISTS_PER_PIECE) for first in range(0, len(lists) + 1, _LISTS_PER_PIECE))
-    ordered = np.concatenate([numbers[expand_ranges(starts[piece], sizes[piece])] for piece in pieces])
+    ordered = np.concatenate([numbers.take(expand_ranges(starts[piece], sizes[piece])) for piece in pieces])
     return pa.ListViewArray.from_arrays(np.cumsum(sizes, dtype=np.int32) - sizes, sizes, ordered, mask=lists.is_null())
 
 

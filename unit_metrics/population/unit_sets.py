@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
-from itertools import product
+from itertools import islice, product
 from threading import Lock
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
@@ -123,7 +123,8 @@ def _summarise_blocks(function: Callable[[EntryTable], _Result], blocks: Scratch
 def _call_with_block(
     function: Callable[[EntryTable], _Result], number: int, blocks: ScratchBlocks[EntryTable]
 ) -> _Result:
-    return function(blocks[number])
+    [result] = map(function, islice(blocks, number, number + 1))
+    return result
 
 
 def _call_with_groups(

@@ -40,17 +40,12 @@ class WeightedDistribution:
         """Return the exact distribution of values, which have one weight each or the same weight."""
         weights = np.atleast_1d(weights)
         weight_range = Extent(float(weights.min()), float(weights.max()))
-        values = values.astype(np.promote_types(values.dtype, np.float32), copy=False)  # small integers sort slowly
-        order = None if weight_range.is_constant else np.argsort(values)
-        values = np.sort(values) if order is None else values[order]
-
-        starts = np.flatnonzero(is_run_start(values))
-        distinct = values[starts].astype(float) + 0.0  # turns -0.0 into 0.0, whose bits differ
-        counts = np.diff(starts, append=len(values))
-        if order is None:
+        if weight_range.is_constant:
             weight = weight_range.low
+            distinct, counts, _ = _tally(values, None)
             return cls(distinct, distinct, counts, counts * weight, weight_range, len(values) * weight**2)
-        totals = np.add.reduceat(weights[order], starts)
+
+        distinct, counts, totals = _tally(values, weights)
         return cls(distinct, distinct, counts, totals, weight_range, float(np.square(weights).sum()))
 
     def compact(self) -> "WeightedDistribution":
@@ -127,3 +122,19 @@ class WeightedDistribution:
         rank_in_bucket = ranks - (counts_through[buckets] - counts)
         width = self.highest[buckets] - self.lowest[buckets]
         return np.asarray(self.lowest[buckets] + width * rank_in_bucket / np.maximum(counts - 1, 1))
+
+
+def _tally(values: npt.NDArray[np.number], weights: Floats | None) -> tuple[Floats, Integers, Floats]:
+    """Return the distinct values in ascending order, with the number and the total weight of each. None weighs 1."""
+    if np.can_cast(values.dtype, np.uint16):  # such as latencies in ms; counting takes a quarter of the time of sorting
+        counts = np.bincount(values)
+        used = np.flatnonzero(counts)
+        totals = counts if weights is None else np.bincount(values, weights)
+        return used.astype(float), counts[used], totals[used].astype(float)
+
+    order = None if weights is None else np.argsort(values)
+    values = np.sort(values) if order is None else values[order]
+    starts = np.flatnonzero(is_run_start(values))
+    distinct = values[starts].astype(float) + 0.0  # turns -0.0 into 0.0, whose bits differ
+    counts = np.diff(starts, append=len(values))
+    return distinct, counts, counts.astype(float) if weights is None else np.add.reduceat(weights[order], starts)

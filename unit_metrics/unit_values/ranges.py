@@ -37,7 +37,7 @@ class UnitEvents:
     def __getitem__(self, name: str) -> npt.NDArray[Any]:
         """Return a column. Null becomes NaN."""
         if name not in self._columns:
-            self._columns[name] = self.table[name].to_numpy()[self.rows]
+            self._columns[name] = self.table[name].to_numpy().take(self.rows)
         return self._columns[name]
 
     def has_value(self, name: str) -> Booleans:
@@ -90,8 +90,9 @@ class EventRanges:
             return self
         if not is_kept.any():
             return self._empty
-        kept_before = np.append(0, np.cumsum(is_kept))
-        return EventRanges(kept_before[self.start], kept_before[self.stop])
+        kept_before = np.zeros(len(is_kept) + 1, np.int64)
+        np.cumsum(is_kept, out=kept_before[1:])
+        return EventRanges(kept_before.take(self.start), kept_before.take(self.stop))
 
     def count(self, is_marked: Booleans) -> Counts:
         """Return the number of marked events in each range."""
