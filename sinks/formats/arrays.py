@@ -22,8 +22,6 @@ Rows = slice | Integers
 _ZEROS: Final[Integers] = np.broadcast_to(np.int64(0), 2**48)
 """Read-only zeros that take no memory."""
 
-_FALSE_AND_TRUE: Final = pa.array([False, True])
-
 
 @dataclass(frozen=True, slots=True)
 class DictionaryColumn:
@@ -38,8 +36,11 @@ class DictionaryColumn:
         array = as_array(column)
         if array.null_count == len(array):
             return cls(_ZEROS[: len(array)], [None] if len(array) else [])
+        if pa.types.is_signed_integer(array.type) and not array.null_count:
+            numbers, codes = number_distinct(array.to_numpy())
+            return cls(codes, numbers.tolist())
         if pa.types.is_boolean(array.type):  # needs no hash table
-            array = pa.DictionaryArray.from_arrays(array.cast(pa.int8()), _FALSE_AND_TRUE, safe=False)
+            array = pa.DictionaryArray.from_arrays(array.cast(pa.int8()), pa.array([False, True]), safe=False)
 
         coded = array if pa.types.is_dictionary(array.type) else array.dictionary_encode()
         values = coded.dictionary.to_pylist()
@@ -134,7 +135,7 @@ def as_array(column: pa.ChunkedArray | pa.Array) -> pa.Array:
 
 def to_microseconds(column: pa.ChunkedArray | pa.Array) -> Integers:
     """Return times as µs since the epoch."""
-    return column.cast(pa.int64()).to_numpy()  # type: ignore[no-any-return]
+    return as_array(column).view(pa.int64()).to_numpy(zero_copy_only=False)  # type: ignore[no-any-return]
 
 
 def filter_array(array: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]:

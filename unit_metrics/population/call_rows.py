@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -63,7 +63,7 @@ class CallConverter:
     has_old_events: bool
     """Whether any exposure was stored in the lake formats 1 and 2."""
 
-    @property
+    @cached_property
     def schema(self) -> pa.Schema:
         """The columns of calls."""
         query = self.query
@@ -170,7 +170,7 @@ class CallConverter:
         """Return which exposures the flag file leaves out, or which name another assignment unit."""
         assignment_unit = DictionaryColumn.encode(exposures["assignment_unit"])
         is_left_out = assignment_unit.where(partial(is_other_unit, self.contract))
-        is_left_out |= is_excluded(self.contract, pa.table(exposures))
+        is_left_out |= is_excluded(self.contract, exposures)
         if _is_from_facts(exposures):
             is_left_out |= np.asarray(exposures["was_excluded"])
         return is_left_out

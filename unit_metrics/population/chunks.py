@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from sinks.formats.parquet import BUFFER_BYTES
 from unit_metrics.unit_values.duplicates import find_duplicates
 
 CALLS_PER_CHUNK: Final = 150_000
@@ -46,6 +47,7 @@ class UnitChunks:
             return
 
         self._writer.close()
+        self._buffer.flush()
         self._file.flush()
         yield from map(self._read, range(self._count))
 
@@ -63,8 +65,13 @@ class UnitChunks:
         return self._scratch.enter_context(TemporaryFile())
 
     @cached_property
+    def _buffer(self) -> pa.BufferedOutputStream:
+        """Arrow writes each column of each piece separately, and each write to the file takes the GIL."""
+        return self._scratch.enter_context(pa.BufferedOutputStream(pa.PythonFile(self._file, "w"), BUFFER_BYTES))
+
+    @cached_property
     def _writer(self) -> pa.RecordBatchFileWriter:
-        return pa.ipc.new_file(self._file, self._schema)
+        return pa.ipc.new_file(self._buffer, self._schema)
 
 
 def drop_duplicates(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Final
 
 import numpy as np
@@ -41,7 +42,7 @@ class ReadingConverter:
     events_since: int
     """Earlier events were deleted because of their age; their facts stand in for them."""
 
-    @property
+    @cached_property
     def schema(self) -> pa.Schema:
         """The columns of readings. `metrics.sql` explains most of them."""
         metrics = [column for source in self.sources for column in source.columns]

@@ -1,6 +1,5 @@
 """Combines and filters Arrow batches of records."""
 
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
@@ -11,41 +10,46 @@ import pyarrow.compute as pc
 
 from sinks.formats.arrays import Booleans
 
-BATCH_ROWS: Final = 125_000
+BATCH_ROWS: Final = 250_000
 """Small batches are combined up to this size, because each batch takes a few milliseconds, however small it is."""
 
-_BATCH_BYTES: Final = 32 * 2**20
+_BATCH_BYTES: Final = 48 * 2**20
 
 
 @dataclass
 class _Pending:
     """Batches of one schema that will be concatenated."""
 
+    schema: pa.Schema
     batches: list[pa.RecordBatch] = field(default_factory=list)
     rows: int = 0
     size: int = 0
 
-    def add(self, batch: pa.RecordBatch) -> None:
+    def add(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+        """Add a batch. If it does not fit, first yield the earlier batches as one."""
+        size = batch.get_total_buffer_size()
+        if self.batches and (self.rows + len(batch) > BATCH_ROWS or self.size + size > _BATCH_BYTES):
+            yield self.take_all()
         self.batches.append(batch)
         self.rows += len(batch)
-        self.size += batch.get_total_buffer_size()
+        self.size += size
 
-    def has_room_for(self, batch: pa.RecordBatch) -> bool:
-        return self.rows + len(batch) <= BATCH_ROWS and self.size + batch.get_total_buffer_size() <= _BATCH_BYTES
-
-    def concatenate(self) -> pa.RecordBatch:
-        return self.batches[0] if len(self.batches) == 1 else pa.concat_batches(self.batches)
+    def take_all(self) -> pa.RecordBatch:
+        batches = self.batches
+        self.batches, self.rows, self.size = [], 0, 0
+        return batches[0] if len(batches) == 1 else pa.concat_batches(batches)
 
 
 def combine_batches(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
     """Concatenate batches that have the same schema, in their order. Never yields an empty batch."""
-    pending = defaultdict[tuple[pa.Field, ...], _Pending](_Pending)
+    groups: list[_Pending] = []  # not a dictionary, because hashing a schema takes 0.1 ms
     for batch in filter(len, batches):
-        schema = tuple(batch.schema)
-        if schema in pending and not pending[schema].has_room_for(batch):
-            yield pending.pop(schema).concatenate()
-        pending[schema].add(batch)
-    yield from map(_Pending.concatenate, pending.values())
+        group = next((group for group in groups if group.schema == batch.schema), None)
+        if group is None:
+            group = _Pending(batch.schema)
+            groups.append(group)
+        yield from group.add(batch)
+    yield from map(_Pending.take_all, groups)
 
 
 def filter_batch(rows: pa.RecordBatch, is_kept: Booleans) -> pa.RecordBatch:

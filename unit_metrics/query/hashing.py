@@ -19,14 +19,20 @@ def hash_ids(ids: pa.Array) -> Hashes:
     if ids.null_count == len(ids):
         return np.zeros(len(ids), np.uint64)
     if pa.types.is_dictionary(ids.type):
-        codes = ids.indices.fill_null(len(ids.dictionary)).to_numpy()
-        return np.asarray(np.append(hash_ids(ids.dictionary), np.uint64(0))[codes])
+        codes = ids.indices.fill_null(0) if ids.null_count else ids.indices
+        hashes = hash_ids(ids.dictionary).take(codes.to_numpy())
+    else:
+        texts = pa.table({"id": ids})  # noqa: F841 - the query names it, which takes a third of the time of `register`
+        with _database().cursor() as cursor:
+            hashes = cursor.execute(_hash_query()).fetchnumpy()["hash"]
+    return np.where(ids.is_valid(), hashes, 0) if ids.null_count else hashes
 
-    texts = pa.table({"id": ids})  # noqa: F841 - the query names it, which takes a third of the time of `register`
-    with _database().cursor() as cursor:
-        result = cursor.execute("SELECT if(id IS NULL, 0, hash(id))::UBIGINT AS hash FROM texts").fetchnumpy()
-    hashes: Hashes = result["hash"]
-    return hashes
+
+@cache
+def _hash_query() -> duckdb.Statement:
+    """Return the parsed query. Parsing takes a third of the time for a small array."""
+    [statement] = _database().extract_statements("SELECT hash(id) AS hash FROM texts")
+    return statement
 
 
 @cache

@@ -11,7 +11,6 @@ import pyarrow.compute as pc
 
 from contracts.columns import EVENT
 from sinks.committing.manifest import Manifest, SegmentRef
-from sinks.formats.arrays import as_array
 from sinks.formats.segments import SegmentReader, open_segment
 from sinks.snapshot import LakeSnapshot, missing_error
 from sinks.storage import Storage, parallel_map
@@ -34,6 +33,8 @@ def _as_list(field: pa.Field) -> pa.Field:
     kind = field.type
     return field.with_type(pa.list_(pa.struct([kind.key_field, kind.item_field]))) if pa.types.is_map(kind) else field
 
+
+_MAPS: Final = {field.name for field in EVENT if pa.types.is_map(field.type)}
 
 _ORIGINS: Final = {"generation": "origin_generation", "record_partition": "origin_partition"}
 """The columns that say where a record was read.
@@ -75,16 +76,18 @@ class QueryableSegment:
         in_file = [*(name for name in names if name not in constants), *origins.values()] or ["offset"]
         schema = pa.schema(map(COLUMNS.field, names or ["partition"]))
 
-        def column(rows: pa.Table, field: pa.Field) -> pa.Array:
+        def column(rows: pa.RecordBatch, field: pa.Field) -> pa.Array:
+            if field.name in _MAPS:
+                return rows[field.name].view(field.type)
             if field.name not in constants:
-                return as_array(rows[field.name]).view(field.type)
+                return rows[field.name]
             value = pa.scalar(constants[field.name], field.type)
-            if field.name in origins:
-                return as_array(rows[origins[field.name]]).fill_null(value)
-            return pa.repeat(value, len(rows))
+            return rows[origins[field.name]].fill_null(value) if field.name in origins else pa.repeat(value, len(rows))
 
-        for rows in self.source.tables(in_file):
-            yield pa.RecordBatch.from_arrays([column(rows, field) for field in schema], schema=schema)
+        fields = [*schema]
+        for read_batch in self.source.batches:
+            rows = read_batch(in_file)
+            yield pa.RecordBatch.from_arrays([column(rows, field) for field in fields], schema=schema)
 
 
 class SmallSegments:

@@ -9,7 +9,7 @@ import pyarrow.compute as pc
 
 from contracts.exclusions import AttributeValue, Exclusion
 from contracts.flags import Contract, unit_kind
-from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup
+from sinks.formats.arrays import Booleans, DictionaryColumn, as_array, map_lookup
 from sinks.sql_text import literal
 
 
@@ -18,9 +18,9 @@ def exclusion_columns(contract: Contract) -> set[str]:
     return {"attributes"} if contract.excluded_values else set()
 
 
-def find_excluded(contract: DictionaryColumn, exposures: pa.Table) -> Booleans:
+def find_excluded(contract: DictionaryColumn, exposures: pa.Table | pa.RecordBatch) -> Booleans:
     """Return which exposures match an exclusion, or name segments but not the eligible segment."""
-    segments = exposures["segments"].combine_chunks()
+    segments = as_array(exposures["segments"])
     row = pc.list_parent_indices(segments).to_numpy()
     named = contract.take(row).zip_with(DictionaryColumn.encode(segments.flatten()))
     is_excluded = np.zeros(len(segments), bool)

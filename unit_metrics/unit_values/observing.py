@@ -139,7 +139,7 @@ def states_at(contract: Contract, time: Integers) -> DictionaryColumn:
     return DictionaryColumn(np.searchsorted([since for _, since in contract.states], time, side="right"), names)
 
 
-def is_excluded(contract: Contract, events: pa.Table) -> Booleans:
+def is_excluded(contract: Contract, events: pa.Table | pa.RecordBatch) -> Booleans:
     if not contract.exclusions and contract.eligible_segment is None:
         return np.zeros(len(events), bool)
     return find_excluded(DictionaryColumn(np.zeros(len(events), np.int64), [contract]), events)
