@@ -28,7 +28,8 @@ class _Pending:
     def add(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         """Add a batch. If it does not fit, first yield the earlier batches as one."""
         size = batch.get_total_buffer_size()
-        if self.batches and (self.rows + len(batch) > BATCH_ROWS or self.size + size > _BATCH_BYTES):
+        is_large = 4 * len(batch) >= BATCH_ROWS  # copying it would take longer than processing it alone
+        if self.batches and (is_large or self.rows + len(batch) > BATCH_ROWS or self.size + size > _BATCH_BYTES):
             yield self.take_all()
         self.batches.append(batch)
         self.rows += len(batch)

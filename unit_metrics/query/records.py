@@ -122,7 +122,7 @@ class LakeRecords:
 
     def _read_decided(self) -> DecidedOffsets:
         positions = (rows for table in DECIDED_TABLES for rows in self._read_table(table, {None: POSITION_COLUMNS}))
-        return DecidedOffsets(combine_batches(positions), self.snapshot)
+        return DecidedOffsets(positions, self.snapshot)
 
     def _may_lack_keys(self) -> bool:
         if self.index.may_lack_keys is None:
