@@ -4,17 +4,20 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from sinks.formats.arrays import DictionaryColumn, expand_ranges, map_lookup, number_distinct
+from sinks.formats.arrays import DictionaryColumn, expand_ranges, map_lookup, number_distinct, rows_of, take_rows
 
 
-@pytest.mark.parametrize("keys", [[], [5, 5], [7, 4, 7], [7, 4, 6, 5], [7, 4, 7, 7, 4], [-2, 0, -1], [2**40, 0, 2**40]])
+@pytest.mark.parametrize(
+    "keys", [[], [5, 5], [5, 4], [6, 4, 6], [7, 4, 7], [7, 4, 6, 5], [7, 4, 7, 7, 4], [-2, 0, -1], [2**40, 0, 2**40]]
+)
 def test_each_key_gets_its_index_among_the_distinct_keys(keys):
     distinct, codes = number_distinct(np.array(keys, np.int64))
     assert (sorted(distinct), distinct[codes].tolist()) == (sorted({*keys}), keys)
 
 
 @pytest.mark.parametrize(
-    "values", [[], [None], ["a", "a"], ["b", None, "a", "b"], [True, None], [False, True], [1.5, 2]]
+    "values",
+    [[], [None], ["a", "a"], ["b", None, "a", "b"], [True, None], [False, True], [1.5, 2], [7, 4, 7], [7, None]],
 )
 def test_a_column_has_exactly_the_values_that_occur(values):
     for array in (pa.array(values), pa.array(values[:1] + values).dictionary_encode()[1:] if values else pa.array([])):
@@ -46,3 +49,16 @@ def test_a_key_is_found_in_maps_and_in_lists_of_entries(key_type):
 
 def test_ranges_may_be_empty_and_overlap():
     assert expand_ranges(np.array([7, 9, 6]), np.array([2, 0, 3])).tolist() == [7, 8, 6, 7, 8]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "is_slice"),
+    [("", True), ("...", True), ("xxx", True), (".xx.", True), ("x.x", False), (".xx.x", False)],
+)
+def test_consecutive_rows_become_a_slice(pattern, is_slice):
+    is_selected = np.array([letter == "x" for letter in pattern], bool)
+    numbers = np.arange(len(pattern)) * 10
+    rows = rows_of(is_selected)
+    assert isinstance(rows, slice) == is_slice
+    assert take_rows(numbers, rows).tolist() == numbers[is_selected].tolist()
+    assert take_rows(numbers, rows, slice(1, None)).tolist() == numbers[is_selected][1:].tolist()

@@ -2,15 +2,17 @@
 
 from collections import Counter
 from contextlib import closing
+from dataclasses import replace
 
 import pyarrow as pa
 import pytest
 
 from contracts.columns import KINDS
 from contracts.errors import DamagedFile
+from contracts.relay_markers import VERSION_MARKER
 from contracts.times import to_microseconds
 from sinks.formats.arrays import map_lookup
-from sinks.snapshot import take_snapshot
+from sinks.snapshot import take_snapshot, with_newer_files
 from tests.support.lake.released import RELEASES, Release
 from tests.support.readout.releases import MINUTE, Play, at
 from unit_metrics.population.call_reports import REPORT_COLUMNS
@@ -100,17 +102,63 @@ def test_arrow_reads_the_files_of_every_release(tmp_path, monkeypatch, name):
             assert (rows, copies) == describe(records.query(selection.sql()))
 
 
-def test_a_second_reader_with_the_same_index_needs_no_database(tmp_path):
-    play = Play(tmp_path)
-    play.traffic(0, 1, 30)
-    play.work(close=False)
-    selection = RecordSelection("route", KINDS, [*COLUMNS, *MAPS])
-    index = RecordIndex()
+@pytest.mark.parametrize(("spare_files", "is_connected"), [(0, False), (-1, True)])
+def test_only_many_small_files_need_a_database(tmp_path, monkeypatch, spare_files, is_connected):
+    play = play_all_fates(tmp_path)
+    play.call(9, "closes all earlier windows", "control")
+    play.work()
+    most_files = max(Counter(file.table for file in take_snapshot(play.storage).files).values())
+    monkeypatch.setattr("unit_metrics.query.records.MAX_SMALL_FILES", most_files + spare_files)
 
+    with open_reader(play) as records:
+        assert [*records.read(RecordSelection("route", KINDS, COLUMNS))]
+        assert [*records.read_facts(["window_end"])]
+        assert ("tables" in vars(records)) == is_connected
+
+
+def test_a_second_reader_takes_the_open_events_from_the_index(tmp_path):
+    play = play_all_fates(tmp_path)
+    index = RecordIndex()
+    count_open = "SELECT count(*) FROM source.open_events"
     with open_reader(play, index=index) as first, open_reader(play, index=index) as second:
-        expected = describe(batch for _, batch in first.read(selection))
-        assert describe(batch for _, batch in second.read(selection)) == expected
-        assert ("tables" in vars(first), "tables" in vars(second)) == (True, False)
+        assert first.connection.sql(count_open).fetchall() > [(0,)]
+        index.is_open.update({name: pa.array([False] * len(marks)) for name, marks in index.is_open.items()})
+        assert second.connection.sql(count_open).fetchall() == [(0,)]
+
+
+@pytest.mark.usefixtures("either_decoder")
+def test_duplicates_are_left_out_unless_they_are_versions_of_a_row(tmp_path):
+    play = Play(tmp_path)
+    play.expose(0, "unit", "control")
+    for event_id, marker in [("repeated", {}), ("updated", {VERSION_MARKER: 1}), ("updated", {VERSION_MARKER: 2})] * 2:
+        play.send("outcomes", MINUTE, "unit", "control", event="done", eventId=event_id, **marker)
+    play.expose(9, "closes all earlier windows", "control")
+    play.work()
+
+    selection = RecordSelection("route", OUTCOME_KINDS, ["event_id"])
+    with open_reader(play) as records:
+        ids = Counter(text for _, batch in records.read(selection) for text in batch["event_id"].to_pylist())
+        assert ids == Counter(text for (text,) in records.connection.sql(selection.sql()).fetchall())
+    assert ids == {"repeated": 1, "updated": 4}
+
+
+@pytest.mark.usefixtures("either_decoder")
+def test_facts_are_those_of_the_snapshot(tmp_path):
+    play = play_all_fates(tmp_path)
+    snapshot = take_snapshot(play.storage, "route")
+    play.call(9, "closes all earlier windows", "control")
+    play.work()
+
+    def read_units(snapshot, checkpoints=None):
+        with closing(LakeRecords(str(tmp_path), snapshot, checkpoints)) as records:
+            return sorted(unit for rows in records.read_facts(["unit_id"]) for unit in rows["unit_id"].to_pylist())
+
+    units = read_units(snapshot)
+    newest = take_snapshot(play.storage, "route")
+    assert 0 < len(units) < len(read_units(newest))
+    assert read_units(with_newer_files(play.storage, snapshot)) == units
+    assert read_units(newest, {manifest.partition: manifest.seq for manifest in snapshot.manifests}) == units
+    assert not read_units(replace(snapshot, flag="rout"))
 
 
 @pytest.mark.usefixtures("either_decoder")

@@ -72,7 +72,7 @@ class CallClassifier:
         variations = np.array([self.numbered.index(report.variation) for report in distinct], np.uint16)
         marks = np.array([*map(self._marks, distinct)], np.uint8)
         routes = np.array([self._bits(self._routes_run(report)) for report in distinct], self.routes_type)
-        return ClassifiedCalls(*(by_report.take(reports.codes) for by_report in (variations, marks, routes)))
+        return ClassifiedCalls(variations.take(reports.codes), marks.take(reports.codes), routes.take(reports.codes))
 
     @property
     def routes_type(self) -> np.dtype[np.unsignedinteger]:

@@ -26,19 +26,24 @@ class _Pending:
     size: int = 0
 
     def add(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        """Add a batch. If it does not fit, first yield the earlier batches as one."""
+        """Add a batch, and yield the batches that are complete."""
         size = batch.get_total_buffer_size()
-        is_large = 4 * len(batch) >= BATCH_ROWS  # copying it would take longer than processing it alone
-        if self.batches and (is_large or self.rows + len(batch) > BATCH_ROWS or self.size + size > _BATCH_BYTES):
-            yield self.take_all()
+        is_large = len(batch) >= BATCH_ROWS // 4  # copying it would take longer than processing it alone
+        if is_large or self.rows + len(batch) > BATCH_ROWS or self.size + size > _BATCH_BYTES:
+            yield from self.flush()
+
         self.batches.append(batch)
         self.rows += len(batch)
         self.size += size
+        if is_large:
+            yield from self.flush()
 
-    def take_all(self) -> pa.RecordBatch:
+    def flush(self) -> list[pa.RecordBatch]:
+        """Remove all batches, and return them as at most one batch."""
         batches = self.batches
-        self.batches, self.rows, self.size = [], 0, 0
-        return batches[0] if len(batches) == 1 else pa.concat_batches(batches)
+        self.batches = []
+        self.rows = self.size = 0
+        return [pa.concat_batches(batches)] if len(batches) > 1 else batches
 
 
 def combine_batches(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
@@ -50,7 +55,8 @@ def combine_batches(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatc
             group = _Pending(batch.schema)
             groups.append(group)
         yield from group.add(batch)
-    yield from map(_Pending.take_all, groups)
+    for group in groups:
+        yield from group.flush()
 
 
 def filter_batch(rows: pa.RecordBatch, is_kept: Booleans) -> pa.RecordBatch:

@@ -73,8 +73,8 @@ class DecidedOffsets:
     def query(cls, connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot) -> Self:
         """Read the offsets from a connection that has the `DECIDED_TABLES`. It skips files that are too old."""
         first_time = min(segment.min_event_time for _, segment in snapshot.segments)
-        positions = connection.sql(_POSITIONS, params={"first_offset": _first_offset(snapshot), "first_time": first_time})
-        return cls(positions.to_arrow_reader(BATCH_ROWS), snapshot)
+        limits = {"first_offset": _first_offset(snapshot), "first_time": first_time}
+        return cls(connection.sql(_POSITIONS, params=limits).to_arrow_reader(BATCH_ROWS), snapshot)
 
     def contains(self, log: PartitionLog, offsets: Integers) -> Booleans:
         return self._bitmaps[log].contains(offsets) if log in self._bitmaps else np.zeros(len(offsets), bool)

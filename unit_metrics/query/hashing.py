@@ -23,22 +23,21 @@ def hash_ids(ids: pa.Array) -> Hashes:
         hashes = hash_ids(ids.dictionary).take(codes.to_numpy())
     else:
         texts = pa.table({"id": ids})  # noqa: F841 - the query names it, which takes a third of the time of `register`
-        with _database().cursor() as cursor:
-            hashes = cursor.execute(_hash_query()).fetchnumpy()["hash"]
+        database, query = _prepare()
+        with database.cursor() as cursor:
+            hashes = cursor.execute(query).fetchnumpy()["hash"]
     return np.where(ids.is_valid(), hashes, 0) if ids.null_count else hashes
 
 
 @cache
-def _hash_query() -> duckdb.Statement:
-    """Return the parsed query. Parsing takes a third of the time for a small array."""
-    [statement] = _database().extract_statements("SELECT hash(id) AS hash FROM texts")
-    return statement
+def _prepare() -> tuple[duckdb.DuckDBPyConnection, duckdb.Statement]:
+    """Return a database and the query of `texts`. Parsing the query each time would take a third longer.
+
+    The database has no threads of its own. Each query runs in its caller's thread, and keeps the row order.
+    """
+    database = duckdb.connect(config={"threads": 1})
+    [query] = database.extract_statements("SELECT hash(id) AS hash FROM texts")
+    return database, query
 
 
-@cache
-def _database() -> duckdb.DuckDBPyConnection:
-    """Return a database without threads of its own. Each query runs in its caller's thread, and keeps the row order."""
-    return duckdb.connect(config={"threads": 1})
-
-
-atexit.register(_database.cache_clear)  # DuckDB prints a warning if a connection outlives the interpreter
+atexit.register(_prepare.cache_clear)  # DuckDB prints a warning if its objects outlive the interpreter

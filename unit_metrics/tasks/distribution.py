@@ -42,8 +42,8 @@ class WeightedDistribution:
         weight_range = Extent(float(weights.min()), float(weights.max()))
         if weight_range.is_constant:
             weight = weight_range.low
-            distinct, counts, _ = _tally(values, None)
-            return cls(distinct, distinct, counts, counts * weight, weight_range, len(values) * weight**2)
+            distinct, counts, totals = _tally(values, None)
+            return cls(distinct, distinct, counts, totals * weight, weight_range, len(values) * weight**2)
 
         distinct, counts, totals = _tally(values, weights)
         return cls(distinct, distinct, counts, totals, weight_range, float(np.square(weights).sum()))

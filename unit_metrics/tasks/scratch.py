@@ -41,7 +41,9 @@ class ScratchBlocks(Generic[_Block]):
             self._mapped = writer.map()
 
         file = memoryview(self._mapped or b"")
-        self._blocks: list[_Block] = [block.load(file) if isinstance(block, _StoredBlock) else block for block in stored]
+        self._blocks: list[_Block] = [
+            block.load(file) if isinstance(block, _StoredBlock) else block for block in stored
+        ]
 
     def __len__(self) -> int:
         return len(self._blocks)

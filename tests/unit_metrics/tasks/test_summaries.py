@@ -1,6 +1,9 @@
 """Summaries of slices merge into the summary of all units, however the units were divided."""
 
 import pickle
+import re
+import sys
+from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
@@ -91,6 +94,17 @@ def test_quantiles_do_not_depend_on_the_slices(count):
     assert quantiles[0] == quantiles[1] == quantiles[2]
 
 
+@pytest.mark.parametrize("number_type", [np.uint8, np.uint16, np.uint32, np.float32])
+@pytest.mark.parametrize("has_equal_weights", [True, False])
+def test_a_distribution_does_not_depend_on_the_type_of_its_values(number_type, has_equal_weights):
+    rng = np.random.default_rng(1)
+    values = rng.integers(100, size=300) * 2
+    weights = 0.5 if has_equal_weights else rng.integers(1, 9, size=300) / 4
+    narrow, wide = (WeightedDistribution.of(values.astype(dtype), weights) for dtype in (number_type, float))
+    for name in ("lowest", "highest", "counts", "weights"):
+        assert getattr(narrow, name).tolist() == getattr(wide, name).tolist()
+
+
 def test_a_distribution_does_not_grow_with_its_values():
     values = np.random.default_rng(1).uniform(1, 4, 500_000)
     assert len(merged_distribution(values, np.ones(len(values)), 3).counts) <= 2 * 1_024  # per doubling
@@ -106,3 +120,20 @@ def test_blocks_survive_the_scratch_file_and_a_move_to_another_machine(rows):
     for block, expected in zip(moved, blocks, strict=True):
         assert np.array_equal(block["numbers"], expected["numbers"])
         assert block["texts"] == expected["texts"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_blocks_take_memory_only_while_they_are_used_and_no_disk_once_closed():
+    def mapped_megabytes():
+        return int(re.search(r"RssFile:\s+(\d+)", Path("/proc/self/status").read_text())[1]) / 1024
+
+    def deleted_files():
+        return Path("/proc/self/maps").read_text().count("(deleted)")
+
+    files_before = deleted_files()
+    stored = ScratchBlocks(np.ones(2**20) for _ in range(10))  # 8 MB each
+    memory_before = mapped_megabytes()
+    assert max(mapped_megabytes() for block in stored if block.sum() == 2**20) < memory_before + 20
+    assert deleted_files() == files_before + 1
+    stored.close()
+    assert deleted_files() == files_before
