@@ -146,7 +146,6 @@ def filter_array(array: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]
 def take_rows(array: npt.NDArray[Any], *selections: Rows) -> npt.NDArray[Any]:
     """Like `array[first][second]` for two selections, but up to twice as fast."""
     for rows in selections:
-        assert isinstance(rows, slice) or rows.dtype.kind != "b"  # TEMP
         array = array[rows] if isinstance(rows, slice) else array.take(rows)
     return array
 
