@@ -138,6 +138,13 @@ def to_microseconds(column: pa.ChunkedArray | pa.Array) -> Integers:
     return as_array(column).view(pa.int64()).to_numpy(zero_copy_only=False)  # type: ignore[no-any-return]
 
 
+def to_mask(column: pa.BooleanArray) -> Booleans:
+    """Convert booleans without nulls. Arrow's own conversion takes ten times as long."""
+    _, bits = column.buffers()
+    is_set = np.unpackbits(np.frombuffer(bits or b"", np.uint8), count=column.offset + len(column), bitorder="little")
+    return is_set[column.offset :].view(np.bool_)
+
+
 def filter_array(array: npt.NDArray[Any], is_kept: Booleans) -> npt.NDArray[Any]:
     """Like `array[is_kept]`, but without a copy if all rows are kept."""
     return array if is_kept.all() else array[is_kept]
@@ -213,7 +220,7 @@ def _as_entry_lists(maps: pa.ChunkedArray | pa.Array) -> pa.ListArray:
 def _find_text(texts: pa.Array, text: str) -> Integers:
     """Return the rows that have a text. `texts` must have no nulls."""
     if not pa.types.is_dictionary(texts.type):
-        return np.flatnonzero(pc.equal(texts, text))
+        return np.flatnonzero(to_mask(pc.equal(texts, text)))
     code = texts.dictionary.index(text).as_py()
     return np.flatnonzero(texts.indices.to_numpy() == code) if code >= 0 else np.zeros(0, np.int64)
 

@@ -183,6 +183,16 @@ def origin_of_replacement(files: Mapping[str, str], origin: FileOrigin) -> FileO
     )
 
 
+def leaf_paths(field: pa.Field) -> list[str]:
+    """Return the Parquet paths of a field's leaf columns.
+
+    Handles one level of nesting, which is all that tables use.
+    """
+    if pa.types.is_map(field.type):
+        return [f"{field.name}.key_value.key", f"{field.name}.key_value.value"]
+    return [f"{field.name}.list.element" if pa.types.is_list(field.type) else field.name]
+
+
 def _row_group_bounds(rows: pa.Table) -> list[int]:
     """Return the first row of each Parquet row group, followed by the end of the last group.
 
@@ -203,7 +213,7 @@ def _high_cardinality_columns(rows: pa.Table) -> frozenset[str]:
 
 
 def _writer_options(first_rows: pa.Table) -> dict[str, Any]:
-    leaves = [(field, leaf) for field in first_rows.schema for leaf in _leaves(field)]
+    leaves = [(field, leaf) for field in first_rows.schema for leaf in leaf_paths(field)]
     deltas = {leaf for field, leaf in leaves if pa.types.is_timestamp(field.type) or field.name == "offset"}
     without_dictionary = _high_cardinality_columns(first_rows) | deltas
     return {
@@ -215,13 +225,3 @@ def _writer_options(first_rows: pa.Table) -> dict[str, Any]:
         "write_statistics": [leaf for field, leaf in leaves if field.name in FILTER_COLUMNS],
         "store_schema": False,  # Parquet's own types suffice, and Arrow's copy takes 3 KB per file
     }
-
-
-def _leaves(field: pa.Field) -> list[str]:
-    """Return the Parquet paths of a field's leaf columns.
-
-    Handles one level of nesting, which is all that tables use.
-    """
-    if pa.types.is_map(field.type):
-        return [f"{field.name}.key_value.key", f"{field.name}.key_value.value"]
-    return [f"{field.name}.list.element" if pa.types.is_list(field.type) else field.name]

@@ -4,7 +4,15 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from sinks.formats.arrays import DictionaryColumn, expand_ranges, map_lookup, number_distinct, rows_of, take_rows
+from sinks.formats.arrays import (
+    DictionaryColumn,
+    expand_ranges,
+    map_lookup,
+    number_distinct,
+    rows_of,
+    take_rows,
+    to_mask,
+)
 
 
 @pytest.mark.parametrize(
@@ -62,3 +70,9 @@ def test_consecutive_rows_become_a_slice(pattern, is_slice):
     assert isinstance(rows, slice) == is_slice
     assert take_rows(numbers, rows).tolist() == numbers[is_selected].tolist()
     assert take_rows(numbers, rows, slice(1, None)).tolist() == numbers[is_selected][1:].tolist()
+
+
+@pytest.mark.parametrize("part", [slice(0, 0), slice(0, 20), slice(3, 5), slice(9, 20), slice(20, 20)])
+def test_booleans_become_a_mask_at_any_offset(part):
+    values = [number % 3 == 0 for number in range(20)]
+    assert to_mask(pa.array(values)[part]).tolist() == values[part]

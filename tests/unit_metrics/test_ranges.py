@@ -55,3 +55,16 @@ def test_a_range_has_the_events_of_the_window(window, min_age, grows_until, mark
 
     ranges = EntryWindows(readings, entries.unit, entries["time"], grows_until).ranges(window, min_age)
     assert ranges.count(is_marked).tolist() == expected
+
+
+@pytest.mark.parametrize("units", [1_000, 2_100], ids=["integer keys", "too many units for integer keys"])
+def test_the_first_event_from_a_time_on_is_found_in_a_long_span(units):
+    times = np.array([5, 6, 2**52])
+    events = pa.table({"unit": np.repeat(np.arange(units, dtype=np.uint64), 3), "time": np.tile(times, units)})
+    for name in ("variation", "copy", "checksum"):
+        events = events.append_column(name, events["unit"])
+    _, readings = sort_by_unit(events, events)
+
+    unit = np.arange(units)
+    for time, earlier_events in [(0, 0), (5, 0), (6, 1), (7, 2), (2**52, 2), (2**52 + 1, 3), (2**52 + 9, 3)]:
+        assert readings.find(unit, np.full(units, time)).tolist() == (3 * unit + earlier_events).tolist()

@@ -55,8 +55,9 @@ class OpenEvents:
 
     def mark_all(self) -> None:
         """Find the open events of all segments now, so that `read` never calls `read_decided`."""
-        for segment in self.rows.segments():
-            self._mark(segment)
+        if len(self._marks) < len(self.rows):
+            for segment in self.rows.segments():
+                self._mark(segment)
 
     def _mark(self, segment: QueryableSegment | SmallSegments) -> pa.BooleanArray:
         if segment.name not in self._marks:

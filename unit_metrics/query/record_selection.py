@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.columns import KINDS, Kind
-from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask, to_microseconds
 from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.query.batches import filter_batch
 from unit_metrics.query.hashing import Hashes, hash_ids
@@ -38,7 +38,7 @@ class RecordSelection:
         """Return the selected events among stored rows; None if there are none."""
         is_selected = _is_any_of(rows["flag_key"], [self.flag_key]) & _is_any_of(rows["kind"], self.kinds)
         if "is_open" in rows.column_names:
-            is_selected &= np.asarray(rows["is_open"])
+            is_selected &= to_mask(rows["is_open"])
         if self.since and is_selected.any():
             is_selected &= to_microseconds(rows[dated_at]) >= self.since
         if not is_selected.any():

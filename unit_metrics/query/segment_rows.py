@@ -129,6 +129,10 @@ class SegmentRows:
         self._small = [SmallSegments(partial(self._open, small))] if small else []
         self._large = [(manifest, file) for manifest, file in snapshot.segments if file.size > _MAX_SMALL_BYTES]
 
+    def __len__(self) -> int:
+        """Return how many items `segments` yields."""
+        return len(self._small) + len(self._large)
+
     def all(self) -> LazyDataset:
         def read(schema: pa.Schema) -> Iterator[pa.RecordBatch]:
             return combine_batches(batch for segment in self.segments() for batch in segment.read(schema.names))

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
@@ -10,6 +10,7 @@ import pyarrow.parquet as pq
 
 from contracts.columns import EVENT, Kind
 from sinks.committing.manifest import FileRef
+from sinks.formats.parquet import leaf_paths
 from sinks.formats.positions import POSITION_COLUMNS, is_before_ends
 from sinks.formats.tables import TABLES, absent_column
 from sinks.snapshot import LakeSnapshot
@@ -44,7 +45,7 @@ class TableFileReader:
         A row group has the columns of the kinds that it may contain.
         """
         name = file.staged or file.name
-        with translated_file_errors(self.location, name), self._open(name) as source:
+        with translated_file_errors(self.location, name), self._open(name, file.table) as source:
             for number in range(source.num_row_groups):
                 group = _RowGroup(source, number, TABLES[file.table])
                 kinds = [kind for kind in by_kind if group.may_have("kind", kind)]
@@ -59,14 +60,11 @@ class TableFileReader:
         is_before = is_before_ends(group.read(POSITION_COLUMNS), self.snapshot.end_offsets)
         return rows if is_before.all() else rows.filter(is_before)
 
-    def _open(self, name: str) -> pq.ParquetFile:
+    def _open(self, name: str, table: str) -> pq.ParquetFile:
         path = f"{self.location}/{name}"
-        source = self._bucket.open(path) if is_bucket(self.location) else pa.OSFile(path)
-        metadata = pq.read_metadata(source)
         return pq.ParquetFile(
-            source,
-            metadata=metadata,
-            read_dictionary=[*_DICTIONARY_LEAVES.intersection(column.path for column in metadata.schema)],
+            self._bucket.open(path) if is_bucket(self.location) else pa.OSFile(path),
+            read_dictionary=_dictionary_positions(table),
             pre_buffer=is_bucket(self.location),  # downloads neighbouring columns in one request
         )
 
@@ -102,3 +100,10 @@ class _RowGroup:
         for name in {*columns}.difference(rows.column_names):
             rows = rows.append_column(name, absent_column(self.schema.field(name), len(rows)))
         return rows.select(columns)
+
+
+@cache
+def _dictionary_positions(table: str) -> list[int]:
+    """Return the positions of a table's `_DICTIONARY_LEAVES`. Arrow would refuse a name that an older file lacks."""
+    paths = [path for field in TABLES[table] for path in leaf_paths(field)]
+    return [position for position, path in enumerate(paths) if path in _DICTIONARY_LEAVES]

@@ -52,11 +52,24 @@ class UnitEvents:
 
     def find(self, unit: Integers, time: Integers) -> Integers:
         """Return the position of each unit's first event at or after a time."""
-        return np.searchsorted(self._sort_keys, unit_time_keys(unit, time))
+        return np.searchsorted(self._event_keys, self._sort_keys(unit, time))
+
+    def _sort_keys(self, unit: Integers, time: Integers) -> Integers | npt.NDArray[np.complex128]:
+        """Return keys that sort by unit and time among the events. Integers are searched twice as fast, if they fit."""
+        first, last = self._time_limits
+        keys_per_unit = last - first + 2
+        if self.unit_count * keys_per_unit >= 2**63:  # for example, 300,000 units in a year
+            return unit_time_keys(unit, time)
+        return unit * keys_per_unit + (time - first).clip(0, keys_per_unit - 1)
 
     @cached_property
-    def _sort_keys(self) -> npt.NDArray[np.complex128]:
-        return unit_time_keys(self.unit, self["time"])
+    def _event_keys(self) -> Integers | npt.NDArray[np.complex128]:
+        return self._sort_keys(self.unit, self["time"])
+
+    @cached_property
+    def _time_limits(self) -> tuple[int, int]:
+        time = self["time"]
+        return (int(time.min()), int(time.max())) if len(time) else (0, 0)
 
 
 def sort_by_unit(calls: pa.Table, readings: pa.Table) -> tuple[UnitEvents, UnitEvents]:
