@@ -1,6 +1,6 @@
 """Measures time, memory and scratch space of readouts, and the CPU time of a plain query for comparison.
 
-python -m benchmarks.readout_size [--keep FOLDER] [LAKE ...]
+python -m benchmarks.readout_size [--keep FOLDER] [--runs N] [LAKE ...]
 
 The lakes of open units and of facts have the example flag, and one call per unit. Those of users are of a chat product
 whose users return. All are filled through real checkpoints.
@@ -67,22 +67,31 @@ class Cost(NamedTuple):
     scratch: float
 
 
-def main(folder: Path, names: Sequence[str]) -> None:
-    """Print a line for each lake; create the lakes that are not in the folder yet."""
+def main(folder: Path, names: Sequence[str], runs: int) -> None:
+    """Print a line for each run on each lake; create the lakes that are not in the folder yet."""
     for name in names:
         lake, flag_key = folder / name, LAKES[name].flag_key
         if not lake.exists():
             lake.mkdir(parents=True)
             LAKES[name].fill(lake)
 
-        cost = _measure_readout(lake, flag_key)
-        line = (
-            f"{name}: {cost.wall:.1f} s, {cost.cpu:.1f} s CPU ({cost.main_thread_cpu / cost.cpu:.0%} coordinator), "
-            f"{cost.memory / 1e6:,.0f} MB of memory, {cost.scratch / 1e6:,.0f} MB of scratch"
-        )
-        if flag_key == CHAT.flag_key:
-            line += f", {cost.cpu / _time_plain_query(lake):.1f} times the CPU of a plain query"
-        print(line, flush=True)
+        for _ in range(runs):
+            print(f"{name}: {_describe_run(lake, flag_key)}", flush=True)
+
+
+def _describe_run(lake: Path, flag_key: str) -> str:
+    """Measure one readout. The plain query runs before and after it, because the speed of shared cores drifts."""
+    has_plain_query = flag_key == CHAT.flag_key
+    plain_before = _time_plain_query(lake) if has_plain_query else 0
+    cost = _measure_readout(lake, flag_key)
+    line = (
+        f"{cost.wall:.1f} s, {cost.cpu:.1f} s CPU ({cost.main_thread_cpu / cost.cpu:.0%} coordinator), "
+        f"{cost.memory / 1e6:,.0f} MB of memory, {cost.scratch / 1e6:,.0f} MB of scratch"
+    )
+    if has_plain_query:
+        plain = (plain_before + _time_plain_query(lake)) / 2
+        line += f", {cost.cpu / plain:.1f} times the CPU of a plain query"
+    return line
 
 
 def _measure_readout(lake: Path, flag_key: str) -> Cost:
@@ -151,8 +160,9 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("lakes", nargs="*", metavar="LAKE", help=f"Of {', '.join(LAKES)}. Default: all.")
     parser.add_argument("--keep", type=Path, help="Keep the lakes in this folder, for further runs.")
+    parser.add_argument("--runs", type=int, default=1, help="How often to measure each lake.")
     options = parser.parse_args()
     if unknown := set(options.lakes) - LAKES.keys():
         parser.error(f"there is no lake {min(unknown)}; name one of {', '.join(LAKES)}")
     with TemporaryDirectory(prefix="readout-size-") as scratch:
-        main(options.keep or Path(scratch), options.lakes or [*LAKES])
+        main(options.keep or Path(scratch), options.lakes or [*LAKES], options.runs)

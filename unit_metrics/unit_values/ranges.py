@@ -60,7 +60,8 @@ class UnitEvents:
         keys_per_unit = last - first + 2
         if self.unit_count * keys_per_unit >= 2**63:  # for example, 300,000 units in a year
             return unit_time_keys(unit, time)
-        return unit * keys_per_unit + (time - first).clip(0, keys_per_unit - 1)
+        elapsed: Integers = (time - first).clip(0, keys_per_unit - 1)
+        return unit * keys_per_unit + elapsed
 
     @cached_property
     def _event_keys(self) -> Integers | npt.NDArray[np.complex128]:
