@@ -217,12 +217,13 @@ def sum_calls_up_to(
     weights = take_rows(weights, valued)
     call_counts = calls.counts.astype(float)
     for subset, limit in zip(subsets, limits, strict=True):
-        is_member = np.zeros(len(has_value), bool)
-        is_member[subset] = True
-        is_member = take_rows(is_member, valued)
+        is_in_subset = np.zeros(len(has_value), bool)
+        is_in_subset[subset] = True
+        is_member = take_rows(is_in_subset, valued)
         if limit is None or not is_member.any():
             yield None
             continue
+
         members = rows_of(is_member)
         calls_up_to = take_rows(counter.count_up_to(limit), members).astype(float)
         yield RatioSums.of(calls_up_to, take_rows(call_counts, members), take_rows(weights, members))

@@ -114,8 +114,10 @@ def number_distinct(keys: npt.NDArray[np.integer]) -> tuple[Integers, Integers]:
         return coded.dictionary.to_numpy().astype(np.int64), coded.indices.to_numpy().astype(np.int64)
 
     numbers = np.subtract(keys, lowest, dtype=np.int64) if lowest else keys.astype(np.int64, copy=False)
+    if highest == lowest + 1:  # as for two variations
+        return np.array([lowest, highest], np.int64), numbers
     is_used = np.zeros(highest - lowest + 1, bool)
-    is_used[numbers if len(is_used) > 2 else slice(None)] = True  # noqa: PLR2004 - the lowest and the highest occur
+    is_used[numbers] = True
     return np.flatnonzero(is_used) + lowest, numbers if is_used.all() else (np.cumsum(is_used) - 1).take(numbers)
 
 

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from contextlib import closing
-from dataclasses import replace
 
 import pyarrow as pa
 import pytest
@@ -112,7 +111,7 @@ def test_only_many_small_files_need_a_database(tmp_path, monkeypatch, spare_file
 
     with open_reader(play) as records:
         assert [*records.read(RecordSelection("route", KINDS, COLUMNS))]
-        assert [*records.read_facts(["window_end"])]
+        assert [*records.read_facts("route", ["window_end"])]
         assert ("tables" in vars(records)) == is_connected
 
 
@@ -149,16 +148,17 @@ def test_facts_are_those_of_the_snapshot(tmp_path):
     play.call(9, "closes all earlier windows", "control")
     play.work()
 
-    def read_units(snapshot, checkpoints=None):
+    def read_units(snapshot, checkpoints=None, flag_key="route"):
         with closing(LakeRecords(str(tmp_path), snapshot, checkpoints)) as records:
-            return sorted(unit for rows in records.read_facts(["unit_id"]) for unit in rows["unit_id"].to_pylist())
+            batches = records.read_facts(flag_key, ["unit_id"])
+            return sorted(unit for rows in batches for unit in rows["unit_id"].to_pylist())
 
     units = read_units(snapshot)
     newest = take_snapshot(play.storage, "route")
     assert 0 < len(units) < len(read_units(newest))
     assert read_units(with_newer_files(play.storage, snapshot)) == units
     assert read_units(newest, {manifest.partition: manifest.seq for manifest in snapshot.manifests}) == units
-    assert not read_units(replace(snapshot, flag="rout"))
+    assert not read_units(snapshot, flag_key="other")
 
 
 @pytest.mark.usefixtures("either_decoder")

@@ -123,14 +123,14 @@ def _survey_part(
     return _PartSurvey(
         traffic=traffic_query.finish_part(call_counts, records),
         events=merge_all([{}, *event_counts]),
-        closed=[*_describe_closed_windows(records)],
+        closed=[*_describe_closed_windows(flag_key, records)],
         attributes=sketch_attributes(flag_key, records) if with_attributes else {},
     )
 
 
-def _describe_closed_windows(records: LakeRecords) -> Iterator[ClosedWindows]:
+def _describe_closed_windows(flag_key: str, records: LakeRecords) -> Iterator[ClosedWindows]:
     columns = ["window_end", "last_exposure_at"]
-    for facts in filter(len, records.read_facts(columns)):
+    for facts in filter(len, records.read_facts(flag_key, columns)):
         yield ClosedWindows(*(int(to_microseconds(facts[name]).max()) for name in columns))
 
 

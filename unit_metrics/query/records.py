@@ -71,6 +71,8 @@ class LakeRecords:
     @cached_property
     def metadata(self) -> duckdb.DuckDBPyConnection:
         """The connection `tables`, with all views added."""
+        with translated_file_errors(self.location):
+            self._open_events.mark_all()  # that may need the connection, which is busy when a view reads open events
         arguments = (self.location, self.snapshot, self._open_events, self.checkpoints)
         create_views(self.tables, *arguments, new_metrics=self.new_metrics)
         return self.tables
@@ -101,24 +103,22 @@ class LakeRecords:
         """Yield the rows of a query of the views. It starts when the first batch is requested."""
         yield from self.connection.sql(sql).to_arrow_reader(BATCH_ROWS)
 
-    def read_facts(self, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
-        """Yield some columns of the view `source.facts`."""
-        if self.checkpoints is not None or self.snapshot.end_offsets:  # only the view leaves out later facts
-            yield from self._select("FROM source.facts", columns)
-            return
-        for rows in self._read_table("facts", {None: [*columns, "flag_key"]}):
-            flags = DictionaryColumn.encode(rows["flag_key"])
-            yield filter_batch(rows, flags.where(lambda flag: self.snapshot.flag in {flag, None}))
+    def read_facts(self, flag_key: str, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
+        """Yield some columns of a flag's rows in the view `source.facts`."""
+        names = [*columns, "flag_key"]
+        if self.checkpoints is not None or self.snapshot.end_offsets:
+            batches = self._select("FROM source.facts", names)  # only the view leaves out later facts
+        else:
+            batches = self._read_table("facts", {None: names})
+        for rows in batches:
+            yield filter_batch(rows, DictionaryColumn.encode(rows["flag_key"]).where(lambda key: key == flag_key))
 
     def has_files(self, table: str) -> bool:
         return any(file.table == table for file in self.snapshot.files)
 
     @cached_property
     def _open_events(self) -> OpenEvents:
-        open_events = OpenEvents(open_storage(self.location), self.snapshot, self._read_decided, self.index.is_open)
-        with translated_file_errors(self.location):
-            open_events.mark_all()  # later, the connection may be busy with a query of the open events
-        return open_events
+        return OpenEvents(open_storage(self.location), self.snapshot, self._read_decided, self.index.is_open)
 
     def _read_decided(self) -> DecidedOffsets:
         positions = (rows for table in DECIDED_TABLES for rows in self._read_table(table, {None: POSITION_COLUMNS}))

@@ -73,7 +73,9 @@ class TableFileReader:
         """Downloads only the ranges that are read, and shares its cache with DuckDB's queries."""
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
-        return BucketFiles(self.location, self.snapshot.files)
+        files = BucketFiles(self.location, self.snapshot.files)
+        files.fetch_small()  # in parallel
+        return files
 
 
 @dataclass(frozen=True)
@@ -88,10 +90,7 @@ class _RowGroup:
         """Return whether a text is between the lowest and the highest text of a column. None matches any text."""
         if text is None:
             return True
-        try:
-            position = self.source.reader.column_name_idx(column)
-        except KeyError:
-            return False
+        position = self.source.reader.column_name_idx(column)
         statistics = self.source.metadata.row_group(self.number).column(position).statistics
         return not (statistics and statistics.has_min_max) or statistics.min <= text <= statistics.max
 
