@@ -120,6 +120,10 @@ def test_a_second_reader_takes_the_open_events_from_the_index(tmp_path):
     index = RecordIndex()
     count_open = "SELECT count(*) FROM source.open_events"
     with open_reader(play, index=index) as first, open_reader(play, index=index) as second:
+        selection = RecordSelection("route", KINDS, [*COLUMNS, *MAPS])
+        expected = describe(batch for _, batch in first.read(selection))
+        assert describe(batch for _, batch in second.read(selection)) == expected
+
         assert first.connection.sql(count_open).fetchall() > [(0,)]
         index.is_open.update({name: pa.array([False] * len(marks)) for name, marks in index.is_open.items()})
         assert second.connection.sql(count_open).fetchall() == [(0,)]

@@ -10,12 +10,11 @@ from functools import cached_property
 from typing import Final
 
 import duckdb
-import numpy as np
 import pyarrow as pa
 
 from contracts.flags import Metric
 from contracts.relay_markers import VERSION_MARKER
-from sinks.formats.arrays import DictionaryColumn, map_lookup
+from sinks.formats.arrays import DictionaryColumn, map_lookup, to_mask
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.snapshot import LakeSnapshot
 from sinks.sql_text import quote_identifier
@@ -176,5 +175,5 @@ class LakeRecords:
 def _without_duplicates(unjoined: pa.RecordBatch) -> pa.RecordBatch:
     """Leave out duplicates, as `source.unjoined_records` does. A later version of a relayed row is no duplicate."""
     is_first_copy = DictionaryColumn.encode(unjoined["reason"]).where(lambda reason: reason != "duplicate")
-    is_version = np.asarray(map_lookup(unjoined["values"], VERSION_MARKER).is_valid())
+    is_version = to_mask(map_lookup(unjoined["values"], VERSION_MARKER).is_valid())
     return filter_batch(unjoined, is_first_copy | is_version)
