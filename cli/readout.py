@@ -58,7 +58,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
 
 
 def _read_lake(flag: str, experiment: str | None) -> "ObservedRelease":
-    from operations.local_flag import local_flag_file  # noqa: PLC0415
+    from operations.readouts.local_flag import local_flag_file  # noqa: PLC0415
     from pipeline.runtime.allocator import retain_freed_memory  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415

@@ -14,18 +14,18 @@ from cli.console import JsonOption, print_result
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.text import safe_text
+from operations.flag_services import SERVICE_NAMES, ServiceName, flag_service
+from operations.flag_services.rollback import FlagService
+from operations.flag_services.splits import SplitService
+from operations.notifications.notifier import Notifier
 from operations.release.conductor import ReleaseConductor, ReleaseUpdate
 from operations.release.readouts import ReleaseReadouts
 from operations.respond.access import AccessChecks
 from operations.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
 from operations.respond.next_steps import NextStepWatcher, StepChange
-from operations.respond.notifications import Notifier
 from operations.respond.presence import PresenceRecorder
 from operations.respond.readouts import ResponderReadouts
 from operations.respond.responder import STATUS_TITLES, IncidentUpdate, Responder, ResponsePolicy
-from operations.respond.rollback import FlagService
-from operations.respond.services import SERVICE_NAMES, ServiceName, flag_service
-from operations.respond.splits import SplitService
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.logs import configure

@@ -16,13 +16,13 @@ from contracts.errors import EvidenceError
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.times import to_datetime
+from operations.flag_services.rollback import RollbackRefused, malformed_answers_as_outage
+from operations.flag_services.splits import SplitService
+from operations.notifications.notifier import Notification, Notifier
 from operations.release.decision import ReleaseSituation, applied_record, decide, refused_record
 from operations.release.notices import notices
 from operations.release.readouts import ReleaseReadouts
 from operations.release.tracker import ReleaseTracker
-from operations.respond.notifications import Notification, Notifier
-from operations.respond.rollback import RollbackRefused, malformed_answers_as_outage
-from operations.respond.splits import SplitService
 from readout.show import release_words as words
 from signals.store import SignalStore
 from sinks.committing.step_store import log_id

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import BY_PLAN, WRITE_TIME, Split, Step
+from operations.flag_services.splits import ServiceSplit
 from operations.release.approvals import new_step, verify_by_traffic
-from operations.respond.splits import ServiceSplit
 from readout.release_result import ReleaseProgress
 from readout.result import STOP_STEPS, NextStep
 

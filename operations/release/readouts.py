@@ -9,9 +9,9 @@ import msgspec
 from contracts.durations import MINUTE
 from contracts.planned_flags import PlannedFlag
 from contracts.times import to_datetime, to_microseconds
-from operations.freshness import ReadoutInputs, ReadoutInputsReader
+from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
+from operations.readouts.lake_progress import LakeProgress
 from operations.release.decision import ReleaseReadout, ReleaseSituation, evidence_needed_through
-from operations.release.lake_progress import LakeProgress
 from operations.respond.next_steps import MAX_CPU_SHARE
 from operations.respond.readouts import ComputedReadout
 from pipeline.runtime.kafka.topic_reader import TopicReader

@@ -1,4 +1,4 @@
 """`evidence respond`: follows rollback signals, changes the flag, verifies the effect and notifies people.
 
-Start with `responder.py`. `services/` has a module for each flag service.
+Start with `responder.py`.
 """

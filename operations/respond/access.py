@@ -11,8 +11,7 @@ from typing import Final
 
 from contracts.durations import DAY, MINUTE
 from contracts.flags import UNUSED_STATES, Contract, ContractBook
-from operations.respond.notifications import Notification, Notifier
-from operations.respond.rollback import (
+from operations.flag_services.rollback import (
     DryRun,
     FlagService,
     FlagServiceUnavailable,
@@ -21,6 +20,7 @@ from operations.respond.rollback import (
     roll_back,
     rollback_target,
 )
+from operations.notifications.notifier import Notification, Notifier
 from signals.signal import Evidence, Signal
 
 log = logging.getLogger(__name__)

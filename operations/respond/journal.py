@@ -7,7 +7,7 @@ from functools import partial
 import msgspec
 
 from contracts.errors import StorageUnavailable
-from operations.respond.deadline import CallDeadline
+from operations.lake_deadline import CallDeadline
 from signals.responses import RollbackRecord
 from signals.signal import Signal
 from sinks.storage import Storage

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from contracts.durations import MINUTE
+from operations.notifications.notifier import Notifier
 from operations.release.readouts import ReleaseReadouts
 from operations.respond.access import AccessChecks
 from operations.respond.next_steps import NextStepWatcher
-from operations.respond.notifications import Notifier
 from operations.respond.responder import Responder
 from pipeline.runtime.monitor import PrometheusMetric, PrometheusSample
 

@@ -15,8 +15,8 @@ import msgspec
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, StorageUnavailable
 from contracts.formatting import amount
-from operations.freshness import ReadoutInputs, ReadoutInputsReader
-from operations.respond.notifications import Notification, Notifier
+from operations.notifications.notifier import Notification, Notifier
+from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
 from operations.respond.readouts import ComputedReadout
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.settings import Settings

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from contracts.errors import EvidenceError
-from operations.isolation.processes import ReadoutProcesses
-from operations.local_flag import local_flag_file
+from operations.readouts.isolation.processes import ReadoutProcesses
+from operations.readouts.local_flag import local_flag_file
 from pipeline.runtime.settings import Settings
 
 

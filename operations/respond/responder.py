@@ -19,12 +19,7 @@ from contracts.errors import EvidenceError, KafkaError
 from contracts.flags import Contract, ContractBook
 from contracts.formatting import duration
 from contracts.times import to_datetime
-from operations.release.rollbacks import DoneRollback, ReleaseRollbacks, is_stop
-from operations.release.tracker import ReleaseTracker
-from operations.respond.deadline import CallDeadline
-from operations.respond.journal import ResponseJournal
-from operations.respond.notifications import Notification, Notifier
-from operations.respond.rollback import (
+from operations.flag_services.rollback import (
     ChangeUnconfirmed,
     FlagService,
     FlagServiceUnavailable,
@@ -34,8 +29,13 @@ from operations.respond.rollback import (
     roll_back,
     rollback_target,
 )
-from operations.respond.topics import RecentExposures, RecentHeartbeats, read_signals
-from operations.respond.traffic import RollbackEvidence, weigh_traffic
+from operations.lake_deadline import CallDeadline
+from operations.notifications.notifier import Notification, Notifier
+from operations.release.rollbacks import DoneRollback, ReleaseRollbacks, is_stop
+from operations.release.tracker import ReleaseTracker
+from operations.respond.journal import ResponseJournal
+from operations.traffic.rollbacks import RollbackEvidence, weigh_traffic
+from operations.traffic.topics import RecentExposures, RecentHeartbeats, read_signals
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.flags_in_use import ReleasedFlags, read_released
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail

@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 
 from contracts.errors import SettingsError
 from contracts.times import to_microseconds
-from operations.fingerprint import ReadoutFingerprint
+from operations.readouts.fingerprint import ReadoutFingerprint
 from operations.results.tables import metrics_table
 from readout.decide.readout import readout
 from readout.observe.lake import observe_snapshot

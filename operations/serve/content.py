@@ -10,7 +10,7 @@ import msgspec
 
 from contracts.errors import DamagedFile
 from contracts.flags import Contract
-from operations.freshness import ReadoutInputs, ReadoutInputsReader
+from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings

@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any, Final
 
 from contracts.errors import ReadoutAborted
-from operations.fingerprint import ReadoutFingerprint
-from operations.freshness import ReadoutInputs
-from operations.isolation.processes import ReadoutProcesses
+from operations.readouts.fingerprint import ReadoutFingerprint
+from operations.readouts.inputs import ReadoutInputs
+from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.serve.cache import CachedResult
 from operations.serve.content import RenderedReadout, SiteCatalog, render_readout
 from pipeline.runtime.clock import Clock

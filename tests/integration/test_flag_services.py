@@ -9,11 +9,11 @@ import pytest
 
 from contracts.durations import MINUTE
 from evidence_client import Evidence, KafkaPublisher
-from operations.respond.notifications import Notifier
+from operations.flag_services import SERVICE_NAMES, flag_service
+from operations.flag_services.api import ApiClient
+from operations.flag_services.rollback import RollbackRefused, RollbackRequest
+from operations.notifications.notifier import Notifier
 from operations.respond.responder import Responder, ResponsePolicy
-from operations.respond.rollback import RollbackRefused, RollbackRequest
-from operations.respond.services import SERVICE_NAMES, flag_service
-from operations.respond.services.api import ApiClient
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from tests.support.flag_services import sdks

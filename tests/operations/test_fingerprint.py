@@ -5,7 +5,7 @@ import pytest
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
 from contracts.times import to_datetime
-from operations.fingerprint import ReadoutFingerprint
+from operations.readouts.fingerprint import ReadoutFingerprint
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage

@@ -7,8 +7,8 @@ import pytest
 
 from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.times import to_microseconds
+from operations.notifications.notifier import Notifier
 from operations.respond.next_steps import NextStepWatcher
-from operations.respond.notifications import Notifier
 from operations.respond.readouts import ComputedReadout
 from pipeline.runtime.settings import Settings
 from readout.decide.explain import explanation

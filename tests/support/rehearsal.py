@@ -9,6 +9,7 @@ import numpy as np
 
 from contracts.durations import HOUR, MINUTE
 from contracts.times import format_time, to_datetime
+from operations.flag_services.splits import SplitService
 from operations.release.approvals import new_step, split_without, step_to_advance
 from operations.release.conductor import ReleaseConductor
 from operations.release.desk import ReleaseDesk
@@ -16,7 +17,6 @@ from operations.release.readouts import ReleaseReadouts
 from operations.release.tracker import ReleaseTracker
 from operations.respond.readouts import ComputedReadout
 from operations.respond.responder import Responder, ResponsePolicy
-from operations.respond.splits import SplitService
 from pipeline.flags_in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout

@@ -16,8 +16,8 @@ from operations.dev.event_log import EventLog
 from operations.dev.sample_release import SampleRelease
 from operations.dev.session import DevOptions, DevSession
 from operations.dev.starter import StarterFlag
-from operations.respond.rollback import RollbackRequest
-from operations.respond.services.flagd import FlagdFile
+from operations.flag_services.flagd import FlagdFile
+from operations.flag_services.rollback import RollbackRequest
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from tests.support.commands import run

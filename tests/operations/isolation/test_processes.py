@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from contracts.errors import ContractError, EvidenceError, ReadoutAborted
-from operations.isolation.processes import MAX_IDLE_MEMORY, MEMORY_RESERVE, ReadoutProcesses
-from operations.isolation.usage import memory_left_in
+from operations.readouts.isolation.processes import MAX_IDLE_MEMORY, MEMORY_RESERVE, ReadoutProcesses
+from operations.readouts.isolation.usage import memory_left_in
 from tests.support import ROOT
 from tests.support.waiting import until
 
@@ -137,7 +137,8 @@ def test_stopping_ends_a_running_readout_silently(processes, caplog):
 
 def test_a_busy_child_does_not_outlive_a_killed_parent():
     code = (
-        "import os, signal, threading; from operations.isolation.processes import ReadoutProcesses as P; p = P(1, None)"
+        "import os, signal, threading; from operations.readouts.isolation.processes import ReadoutProcesses as P"
+        "; p = P(1, None)"
         "; print(p.run('a', os.getpid), flush=True); threading.Timer(0.3, signal.raise_signal, [9]).start()"
         "; p.run('a', signal.pause)"
     )

@@ -3,8 +3,8 @@
 import pytest
 
 from contracts.exclusions import AttributeValue
-from operations.respond.rollback import FlagServiceUnavailable
-from operations.respond.services import flag_service
+from operations.flag_services import flag_service
+from operations.flag_services.rollback import FlagServiceUnavailable
 from tests.support.flag_services.apis import webhook
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import Process, ScriptedRehearsal

@@ -4,9 +4,9 @@ import pytest
 
 from contracts.durations import DAY, HOUR
 from contracts.flags import ContractBook, load_contract
+from operations.flag_services import flag_service
+from operations.notifications.notifier import Notifier
 from operations.respond.access import AccessChecks
-from operations.respond.notifications import Notifier
-from operations.respond.services import flag_service
 from tests.support.flag_services.apis import DOUBLES, webhook
 from tests.support.pipeline.lab import FLAG, NOON
 from tests.support.waiting import until

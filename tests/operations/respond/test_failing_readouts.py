@@ -2,8 +2,8 @@
 
 import pytest
 
+from operations.notifications.notifier import Notifier
 from operations.respond.metrics import ResponderHealth
-from operations.respond.notifications import Notifier
 from operations.respond.readouts import ComputedReadout
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import ScriptedRehearsal

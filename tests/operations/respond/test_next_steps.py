@@ -3,8 +3,8 @@
 import pytest
 
 from contracts.durations import HOUR, MINUTE
+from operations.notifications.notifier import Notifier
 from operations.respond.next_steps import NextStepWatcher
-from operations.respond.notifications import Notifier
 from operations.respond.readouts import ComputedReadout, ResponderReadouts
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake

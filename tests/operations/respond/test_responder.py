@@ -8,10 +8,10 @@ from contracts.durations import HOUR, MINUTE
 from contracts.times import format_time
 from evidence_client import Assignment, Evidence, MemoryPublisher
 from operations.demo.broker import free_port
+from operations.flag_services import flag_service
+from operations.notifications.notifier import Notifier
 from operations.respond.metrics import RESPONDER_METRICS, ResponderHealth
-from operations.respond.notifications import Notifier
 from operations.respond.responder import Responder, ResponsePolicy
-from operations.respond.services import flag_service
 from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import Settings
 from signals.responses import RollbackReader
@@ -185,7 +185,7 @@ def test_a_rollback_does_not_wait_for_a_lake_that_hangs_and_is_recorded_later(sc
     scene.after(0.1)
     storage.on_call = lambda *_: is_back.wait(60)
     with monkeypatch.context() as patch:
-        patch.setattr("operations.respond.deadline.TIMEOUT_S", 0.05)
+        patch.setattr("operations.lake_deadline.TIMEOUT_S", 0.05)
         scene.signal()
         assert scene.after(2) == ["changed", "rolled_back"]
     is_back.set()

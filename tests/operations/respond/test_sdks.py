@@ -16,9 +16,9 @@ from openfeature.evaluation_context import EvaluationContext
 from yggdrasil_engine.engine import UnleashEngine
 
 from contracts.flags import load_contract
-from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
-from operations.respond.services import flag_service
-from operations.respond.services.flagd import FlagdFile
+from operations.flag_services import flag_service
+from operations.flag_services.flagd import FlagdFile
+from operations.flag_services.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
 from tests.support.flag_services import apis
 from tests.support.signals.example import SIGNAL
 

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
-from operations.respond.services import SERVICE_NAMES, flag_service
-from operations.respond.services.flagd import FlagdFile
+from operations.flag_services import SERVICE_NAMES, flag_service
+from operations.flag_services.flagd import FlagdFile
+from operations.flag_services.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
 from tests.support.flag_services.apis import DOUBLES
 from tests.support.signals.example import SIGNAL
 
@@ -120,7 +120,7 @@ def test_optimizely_must_permit_and_apply_the_change():
 def test_requests_obey_the_rate_limit_and_retry_after(monkeypatch):
     pauses = []
     clock = SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
-    monkeypatch.setattr("operations.respond.services.api.time", clock)
+    monkeypatch.setattr("operations.flag_services.api.time", clock)
     double = DOUBLES["optimizely"](BEFORE)
     double.status = 429
     with double.serving() as url:

@@ -6,8 +6,8 @@ import pytest
 
 from contracts.flags import load_contract
 from contracts.times import format_time
-from operations.respond.rollback import DryRun, FlagServiceUnavailable, RollbackRefused, RollbackRequest
-from operations.respond.services import flag_service
+from operations.flag_services import flag_service
+from operations.flag_services.rollback import DryRun, FlagServiceUnavailable, RollbackRefused, RollbackRequest
 from signals.rules.kinds import detectors_of
 from tests.support.flag_services import apis
 from tests.support.flag_services.splits import FeatBitFlag, LaunchDarklyFlag, UnleashFlag

@@ -10,7 +10,7 @@ import pytest
 
 from contracts.errors import DamagedFile, ReadoutAborted, StorageUnavailable
 from contracts.flags import load_contract
-from operations.isolation.processes import ReadoutProcesses
+from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.serve.content import RenderedReadout
 from operations.serve.readouts import SLOW_READOUT_S
 from operations.serve.server import warn_if_exposed
@@ -124,7 +124,7 @@ def test_the_old_page_is_served_during_a_refresh(lake: Path, readouts: Readouts,
     with served(lake) as address:
         assert "Updated " in get(address + "answers").text
         readouts.may_finish.clear()
-        monkeypatch.setattr("operations.fingerprint.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
         monkeypatch.setattr("operations.serve.cache.CachedResult.staleness", 61)
         until(lambda: get(address + "answers") and len(readouts.calls) == 2, 30, "a refresh")
         assert "computation 1." in get(address + "answers").text
@@ -173,7 +173,7 @@ def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, mo
         until(lambda: "Computing…" not in get(address).text, 30, "all readouts")
         readouts.may_finish.clear()
         readouts.calls.clear()
-        monkeypatch.setattr("operations.fingerprint.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
         for key in readouts.durations:
             until(lambda key=key: "Computing an update" in get(address + key).text, 30, "the note")
         until(lambda: "Right now</a> is live" in get(address + "large").text, 30, "the last hour")
@@ -188,7 +188,7 @@ def test_a_page_outlives_an_aborted_refresh(lake: Path, readouts: Readouts, monk
     with served(lake) as address:
         get(address + "answers")
         readouts.error = ReadoutAborted("it was killed")
-        monkeypatch.setattr("operations.fingerprint.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
         until(lambda: "refresh has failed: it was killed" in get(address + "answers").text, 30, "the note")
         assert "computation 1." in get(address + "answers").text
 
@@ -227,7 +227,7 @@ def test_a_cached_page_is_served_during_an_outage_but_not_after_damage(
     with served(lake) as address:
         get(address + "answers")
         readouts.error = StorageUnavailable("no answer")
-        monkeypatch.setattr("operations.fingerprint.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
         until(lambda: "refresh has failed: no answer" in get(address + "answers").text, 30, "the note")
         readouts.error = DamagedFile("a file is missing")
         until(lambda: get(address + "api/readouts/answers") == (503, '{"error": "a file is missing"}'), 30, "the error")

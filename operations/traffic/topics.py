@@ -16,7 +16,7 @@ from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS
 from contracts.records import Record
 from contracts.surrogates import replace_half_pairs
 from contracts.times import record_time
-from operations.respond.traffic import ReportedRoute, VariationTraffic
+from operations.traffic.rollbacks import ReportedRoute, VariationTraffic
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_names
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail

@@ -4,8 +4,8 @@ import json
 from http import HTTPStatus
 from typing import Final
 
-from operations.respond.rollback import RollbackRefused, RollbackRequest
-from operations.respond.services.base import HttpService, Json, find_target, parse_timestamp, url_path
+from operations.flag_services.base import HttpService, Json, find_target, parse_timestamp, url_path
+from operations.flag_services.rollback import RollbackRefused, RollbackRequest
 
 _SWITCH: Final = {"on": True, "off": False}  # the variations that every flag has
 

@@ -10,14 +10,14 @@ from uuid import uuid4
 from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from operations.respond.rollback import (
+from operations.flag_services.base import HttpService, Json, find_harmful, find_target, parse_timestamp, url_path
+from operations.flag_services.rollback import (
     FlagServiceUnavailable,
     RollbackRefused,
     RollbackRequest,
     malformed_answers_as_outage,
 )
-from operations.respond.services.base import HttpService, Json, find_harmful, find_target, parse_timestamp, url_path
-from operations.respond.splits import (
+from operations.flag_services.splits import (
     ServiceSplit,
     Targeting,
     TargetingNotUnderstood,

@@ -8,7 +8,7 @@ from contracts.durations import DAY
 from contracts.errors import LakeError, UnreadableTable
 from contracts.flags import Contract, Metric
 from contracts.times import to_datetime
-from operations.freshness import MAX_AGE, ReadoutInputsReader
+from operations.readouts.inputs import MAX_AGE, ReadoutInputsReader
 from readout.observe.live.protection import running_responders
 from readout.observe.metadata import FlagMetadata
 from signals.responses import read_presences

@@ -4,8 +4,8 @@ import json
 from collections.abc import Sequence
 from typing import Final
 
-from operations.respond.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
-from operations.respond.services.base import HttpService, Json, parse_timestamp, url_path
+from operations.flag_services.base import HttpService, Json, parse_timestamp, url_path
+from operations.flag_services.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
 
 _TOTAL_WEIGHT: Final = 100
 _FLAGSMITH_FIELDS: Final = {"unicode": "string_value", "int": "integer_value", "bool": "boolean_value"}

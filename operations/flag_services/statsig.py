@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 
-from operations.respond.rollback import RollbackRefused, RollbackRequest
-from operations.respond.services.api import NotFound
-from operations.respond.services.base import HttpService, Json, url_path
+from operations.flag_services.api import NotFound
+from operations.flag_services.base import HttpService, Json, url_path
+from operations.flag_services.rollback import RollbackRefused, RollbackRequest
 
 _DEFAULTS: Final = (
     "Statsig's default values, which the responder cannot read and which may differ from control's values"

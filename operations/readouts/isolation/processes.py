@@ -21,8 +21,8 @@ from tempfile import mkdtemp
 from typing import Final, TypeVar
 
 from contracts.errors import EvidenceError, ReadoutAborted
-from operations.isolation.child import MODULE, Reply
-from operations.isolation.usage import CONTAINER, memory_left_in, memory_of, temporary_files_of
+from operations.readouts.isolation.child import MODULE, Reply
+from operations.readouts.isolation.usage import CONTAINER, memory_left_in, memory_of, temporary_files_of
 from sinks.storage.file_cache import sharing_environment
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 

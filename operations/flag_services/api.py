@@ -11,7 +11,7 @@ from typing import Any, Final
 from urllib.error import HTTPError
 from urllib.request import HTTPRedirectHandler, Request, build_opener
 
-from operations.respond.rollback import ChangeUnconfirmed, FlagServiceUnavailable, RollbackRefused
+from operations.flag_services.rollback import ChangeUnconfirmed, FlagServiceUnavailable, RollbackRefused
 
 _TIMEOUT_S: Final = 10
 _MAX_RETRY_AFTER_S: Final = 900

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Split
-from operations.respond.services.base import Json
-from operations.respond.services.flagd_targeting import Rule, variant_name
-from operations.respond.splits import (
+from operations.flag_services.base import Json
+from operations.flag_services.flagd_targeting import Rule, variant_name
+from operations.flag_services.splits import (
     Targeting,
     TargetingNotUnderstood,
     TargetingRule,

@@ -6,8 +6,8 @@ from typing import Final
 from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Split
-from operations.respond.services.base import Json
-from operations.respond.splits import (
+from operations.flag_services.base import Json
+from operations.flag_services.splits import (
     Targeting,
     TargetingNotUnderstood,
     TargetingRule,

@@ -14,7 +14,7 @@ from contracts.exclusions import AttributeValue
 from contracts.flags import variations_serving
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Split, Step
-from operations.respond.rollback import RollbackRefused, rollback_target
+from operations.flag_services.rollback import RollbackRefused, rollback_target
 
 
 class TargetingNotUnderstood(RollbackRefused):

@@ -6,11 +6,11 @@ from typing import Final
 
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
-from operations.respond.services.api import BadRequest
-from operations.respond.services.base import HttpService, Json, check_environment, find_harmful, find_target, url_path
-from operations.respond.services.launchdarkly_splits import read_targeting, write_targeting
-from operations.respond.splits import ServiceSplit, interpret_targeting
+from operations.flag_services.api import BadRequest
+from operations.flag_services.base import HttpService, Json, check_environment, find_harmful, find_target, url_path
+from operations.flag_services.launchdarkly_splits import read_targeting, write_targeting
+from operations.flag_services.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
+from operations.flag_services.splits import ServiceSplit, interpret_targeting
 
 _SEMANTIC_PATCH: Final = "application/json; domain-model=launchdarkly.semanticpatch"
 _DEPENDENTS: Final = "and the off variation of any flag that has this one as a prerequisite"

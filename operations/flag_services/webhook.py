@@ -6,8 +6,8 @@ import msgspec
 
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from operations.respond.rollback import RollbackRequest
-from operations.respond.services.base import HttpService
+from operations.flag_services.base import HttpService
+from operations.flag_services.rollback import RollbackRequest
 
 
 class Webhook(HttpService):

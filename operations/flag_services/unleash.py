@@ -6,9 +6,10 @@ from typing import Final
 
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from operations.respond.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
-from operations.respond.services.base import HttpService, Json, check_environment, parse_timestamp, url_path
-from operations.respond.services.unleash_splits import (
+from operations.flag_services.base import HttpService, Json, check_environment, parse_timestamp, url_path
+from operations.flag_services.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
+from operations.flag_services.splits import ServiceSplit, Targeting, TargetingRule, interpret_targeting, rules_for
+from operations.flag_services.unleash_splits import (
     TOTAL_WEIGHT,
     active_strategies,
     new_strategy,
@@ -16,7 +17,6 @@ from operations.respond.services.unleash_splits import (
     variant_value,
     weighted_variants,
 )
-from operations.respond.splits import ServiceSplit, Targeting, TargetingRule, interpret_targeting, rules_for
 
 
 class Unleash(HttpService):

@@ -16,11 +16,11 @@ from ruamel.yaml.error import YAMLError
 from contracts.errors import SettingsError
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from operations.respond.rollback import CODE_DEFAULT, FlagServiceUnavailable, RollbackRefused, RollbackRequest
-from operations.respond.services.base import find_harmful, find_target
-from operations.respond.services.flagd_splits import read_targeting, write_targeting
-from operations.respond.services.flagd_targeting import gives_only, replace_variants, variant_name
-from operations.respond.splits import ServiceSplit, interpret_targeting, name_variations
+from operations.flag_services.base import find_harmful, find_target
+from operations.flag_services.flagd_splits import read_targeting, write_targeting
+from operations.flag_services.flagd_targeting import gives_only, replace_variants, variant_name
+from operations.flag_services.rollback import CODE_DEFAULT, FlagServiceUnavailable, RollbackRefused, RollbackRequest
+from operations.flag_services.splits import ServiceSplit, interpret_targeting, name_variations
 
 _LOCK: Final = threading.Lock()  # rollbacks, access checks and release steps each have a thread
 

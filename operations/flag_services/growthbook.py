@@ -3,9 +3,9 @@
 from http import HTTPStatus
 from typing import Final
 
-from operations.respond.rollback import CODE_DEFAULT, RollbackRequest
-from operations.respond.services.api import NotFound
-from operations.respond.services.base import HttpService, Json, check_environment, parse_timestamp, url_path
+from operations.flag_services.api import NotFound
+from operations.flag_services.base import HttpService, Json, check_environment, parse_timestamp, url_path
+from operations.flag_services.rollback import CODE_DEFAULT, RollbackRequest
 
 _SERVED: Final = f"{CODE_DEFAULT}, also for any feature that has this one as a prerequisite"
 

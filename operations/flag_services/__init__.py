@@ -5,18 +5,18 @@ from pathlib import Path
 from typing import Final, Literal, get_args
 
 from contracts.errors import SettingsError
-from operations.respond.rollback import FlagService
-from operations.respond.services.api import ApiClient
-from operations.respond.services.base import HttpService
-from operations.respond.services.featbit import FeatBit
-from operations.respond.services.flagd import FlagdFile
-from operations.respond.services.flagsmith import Flagsmith
-from operations.respond.services.growthbook import GrowthBook
-from operations.respond.services.launchdarkly import LaunchDarkly
-from operations.respond.services.optimizely import Optimizely
-from operations.respond.services.statsig import Statsig
-from operations.respond.services.unleash import Unleash
-from operations.respond.services.webhook import Webhook
+from operations.flag_services.api import ApiClient
+from operations.flag_services.base import HttpService
+from operations.flag_services.featbit import FeatBit
+from operations.flag_services.flagd import FlagdFile
+from operations.flag_services.flagsmith import Flagsmith
+from operations.flag_services.growthbook import GrowthBook
+from operations.flag_services.launchdarkly import LaunchDarkly
+from operations.flag_services.optimizely import Optimizely
+from operations.flag_services.rollback import FlagService
+from operations.flag_services.statsig import Statsig
+from operations.flag_services.unleash import Unleash
+from operations.flag_services.webhook import Webhook
 
 ServiceName = Literal[
     "featbit", "flagd", "flagsmith", "growthbook", "launchdarkly", "optimizely", "statsig", "unleash", "webhook"

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from typing import Any, ClassVar
 from urllib.parse import quote
 
-from operations.respond.rollback import RollbackRefused, RollbackRequest
-from operations.respond.services.api import ApiClient
+from operations.flag_services.api import ApiClient
+from operations.flag_services.rollback import RollbackRefused, RollbackRequest
 
 Json = Mapping[str, Any]
 

@@ -1,0 +1,1 @@
+"""Tells people what the responder has done, and what they must do."""
