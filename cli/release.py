@@ -1,37 +1,43 @@
-"""The commands `evidence release status`, `advance`, `exclude`, `stop` and `freeze`."""
+"""The commands `evidence release status`, `advance`, `exclude`, `stop`, `adopt` and `freeze`."""
 
 import getpass
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 import typer
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import JsonOption, confirm, decode_argument, print_result, print_table
+from cli.console import ExitCode, JsonOption, confirm, decode_argument, print_result, print_table
 from cli.progress import delayed_progress
 from contracts.errors import SettingsError
 from contracts.exclusions import AttributeValue
 from contracts.limits import MAX_NAME_LENGTH
 from contracts.lookalikes import hidden_in_name
 from contracts.planned_flags import PlannedFlag
-from contracts.release_plan import Stage
-from contracts.release_steps import Step
+from contracts.release_plan import Stage, read_share
+from contracts.release_steps import Split, Step
 from contracts.text import safe_text
 from operations.new_flag_file import save_flag_file
-from operations.release.approvals import StepNotPossible, new_step, split_without, step_to_advance, verify_by_traffic
+from operations.readouts.compute import compute_readout
+from operations.release.approvals import (
+    StepNotPossible,
+    adoption,
+    new_step,
+    split_without,
+    step_to_advance,
+    verify_by_traffic,
+)
 from operations.release.desk import ReleaseDesk
 from pipeline.flag_directory import read_flag_files
 from pipeline.runtime.settings import load
-from readout.decide.readout import readout as compute
-from readout.observe.lake import observe
 from readout.release_result import ReleaseProgress
 from readout.result import BaseReadout
 from readout.show import release_words as words
+from signals.responses import read_presences
 from sinks.storage import open_storage
-from unit_metrics.tasks.choice import engine_for
 
 release_app = typer.Typer(
     name="release",
@@ -39,6 +45,8 @@ release_app = typer.Typer(
     no_args_is_help=True,
     help="Take the steps of a release plan. The commands record approvals in the lake; evidence respond applies them.",
 )
+
+STOP_TIMEOUT_S: Final = 30
 
 FlagArgument = Annotated[str, typer.Argument(help="The key of the flag.")]
 WhyOption = Annotated[
@@ -73,7 +81,9 @@ def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
 def advance(
     flag: FlagArgument,
     *,
-    to: Annotated[Stage | None, typer.Option(help="Take only this stage, which must be the next one.")] = None,
+    to: Annotated[
+        Stage | None, typer.Option(help="Take only this stage: the next one, or the one that a rollback has ended.")
+    ] = None,
     why: WhyOption = None,
     yes: YesOption = False,
 ) -> None:
@@ -140,9 +150,53 @@ def stop(
     why: WhyOption = None,
     _yes: Annotated[bool, typer.Option("--yes", "-y", help="Has no effect: a rollback never asks.")] = False,
 ) -> None:
-    """Roll the candidate back at once. The responder verifies it like any rollback."""
+    """Roll the candidate back, and wait for the flag to change. Exits 4 if the responder has not changed it."""
     desk = _desk(flag)
-    _say_what_follows(desk, desk.stop(_now(), _user(), _reason(why)))
+    step = desk.stop(_now(), _user(), _reason(why))
+    if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
+        print_result(safe_text(f"Approved step {step.number}. The flag is unchanged. {words.instruction(step.split)}"))
+        return
+
+    is_running = any(responder.mode == "rolls_back" for responder in desk.responders(_now()))
+    step = desk.await_attempt(step, STOP_TIMEOUT_S if is_running else 0)
+    if step.is_taken:
+        print_result(safe_text(f"Approved step {step.number}. {step.detail} The responder verifies that by traffic."))
+        return
+    cause = (
+        f"{step.detail} The responder keeps trying."
+        if step.detail
+        else "No responder has answered; check that it runs."
+    )
+    print_result(
+        safe_text(f"Approved step {step.number}, but it has not taken effect. {cause} {words.by_hand(step.split)}")
+    )
+    raise typer.Exit(ExitCode.PARTLY)
+
+
+@release_app.command()
+def adopt(
+    flag: FlagArgument,
+    *,
+    why: WhyOption = None,
+    share: Annotated[
+        str | None,
+        typer.Option(metavar="PERCENT", help="The candidate's share, such as 20%, if no responder can read the flag."),
+    ] = None,
+    yes: YesOption = False,
+) -> None:
+    """Approve the split that the flag has now, and go on from there. Use it after an edit by hand, or in a new lake."""
+    reason = _reason(why)
+    if reason is None:
+        raise SettingsError("no readout has proposed this split, so it needs a reason; add --why REASON")
+    desk = _desk(flag)
+    planned, _, progress = _read(desk)
+    step = adoption(planned, _split_to_adopt(planned, progress.served, share), _now(), by=_user(), why=reason)
+    print_result(safe_text(f"{flag}: Adopt {words.describe_split(step.split)}, as the step {step.kind}."))
+    if step.kind in {"canary", "ab"}:
+        print_result("That stage begins now, so earlier units do not count.")
+    _confirm(yes=yes)
+    desk.record(planned, step)
+    print_result(f"Recorded step {step.number}. The responder verifies it by traffic.")
 
 
 @release_app.command()
@@ -175,11 +229,10 @@ def _desk(flag: str) -> ReleaseDesk:
 def _read(desk: ReleaseDesk) -> tuple[PlannedFlag, BaseReadout, ReleaseProgress]:
     """Return the release, and its readout under the flag file that workers use."""
     settings = load()
-    engine = engine_for(settings.dask_scheduler)
     while True:
         planned = desk.read()
         with delayed_progress() as progress:
-            readout = compute(observe(settings.lake, desk.flag_key, _now(), open_engine=engine, progress=progress))
+            readout = compute_readout(settings, desk.flag_key, now=_now(), progress=progress)
         release = readout.release
         if release and release.version == planned.file.version and planned.history.has_same_outcomes(release.steps):
             return planned, readout, release
@@ -197,12 +250,28 @@ def _steps_table(progress: ReleaseProgress) -> Table:
 def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
     responders = desk.responders(_now())
     if step.kind == "stop" and any(responder.mode_for(step.flag_key) == "rolls_back" for responder in responders):
-        following = "The responder rolls the flag back within seconds, and verifies that."
+        following = "The responder rolls the flag back; evidence release status shows the result."
     elif step.kind != "stop" and any(responder.sets_splits for responder in responders):
         following = "The responder applies it, and verifies it by traffic."
     else:
         following = words.instruction(step.split)
     print_result(safe_text(f"Approved step {step.number}. {following}"))
+
+
+def _split_to_adopt(flag: PlannedFlag, served: Split | None, share: str | None) -> Split:
+    """Return the split that the flag service reports, or else the release's segments with the given share."""
+    if share is None:
+        if served is None:
+            raise StepNotPossible("no responder can read the flag's split now; name its share, such as --share 20%")
+        return served
+    try:
+        stated = read_share(share)
+    except ValueError as error:
+        raise SettingsError(f"--share {error}") from None
+    if served and served.share != stated:
+        raise StepNotPossible(f"the flag serves {words.describe_split(served)}; leave out --share, or change the flag")
+    segments = flag.split_of("canary")
+    return served or Split.of(stated, segments.included, segments.excluded)
 
 
 def _parse_segment(text: str) -> AttributeValue:

@@ -5,7 +5,7 @@ import os
 import signal
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -16,24 +16,19 @@ from contracts.errors import SettingsError
 from contracts.text import safe_text
 from operations.flag_services import SERVICE_NAMES, ServiceName, flag_service
 from operations.flag_services.rollback import FlagService
-from operations.flag_services.splits import SplitService
 from operations.notifications.notifier import Notifier
-from operations.release.conductor import ReleaseConductor, ReleaseUpdate
-from operations.release.readouts import ReleaseReadouts
-from operations.respond.access import AccessChecks
+from operations.notifications.updates import STATUS_TITLES, ReleaseUpdate, StepChange, Update
+from operations.readouts.compute import compute_in_child
+from operations.readouts.isolation.processes import ReadoutProcesses
+from operations.release.policy import ResponsePolicy
 from operations.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
-from operations.respond.next_steps import NextStepWatcher, StepChange
-from operations.respond.presence import PresenceRecorder
-from operations.respond.readouts import ResponderReadouts
-from operations.respond.responder import STATUS_TITLES, IncidentUpdate, Responder, ResponsePolicy
+from operations.respond.process import ResponderConnections, ResponderProcess
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.logs import configure
 from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import load
 from sinks.storage import open_storage
-
-_Update = IncidentUpdate | StepChange | ReleaseUpdate
 
 
 def respond(  # noqa: PLR0913 - the options of the command
@@ -68,7 +63,7 @@ def respond(  # noqa: PLR0913 - the options of the command
         str | None,
         typer.Option(
             metavar="DURATION",
-            help="How often to check a release plan's readout. Default: 1m, or less often if it is slow.",
+            help="How often to check the readouts. Default: 1m, or less often if they are slow.",
         ),
     ] = None,
     readouts: Annotated[bool, typer.Option(help="Also notify when a readout's next step changes.")] = True,
@@ -91,48 +86,39 @@ def respond(  # noqa: PLR0913 - the options of the command
         _parse_duration_option("--grace", grace),
         pages_url,
     )
-    release_interval = _parse_duration_option("--check-every", check_every) if check_every else None
+    interval = _parse_duration_option("--check-every", check_every) if check_every else None
     notifier = Notifier(notify or ())
 
     print_lock = threading.Lock()
 
-    def show(update: _Update) -> None:
+    def show(update: Update) -> None:
         with print_lock:
             print_result(_as_json(update) if as_json else _as_text(update))
             sys.stdout.flush()
 
-    responder = Responder(settings, policy, KafkaReader(settings), notifier, show)
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
     mode = "flags will be changed" if apply else "no flag is changed without --apply"
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
-    clock = Clock().now
-    isolated_readouts = ResponderReadouts(settings, is_urgent=release_interval is not None)
-    steps = NextStepWatcher(settings, isolated_readouts.compute, notifier, pages_url, show) if readouts else None
-    access = AccessChecks(flags, lambda: responder.book, notifier, pages_url) if flags else None
-
-    # Steps get a client of their own, so that they use up nothing that a rollback would wait for.
-    step_service = _flag_service(service, url, project, environment) if apply else None
-    splits = step_service if isinstance(step_service, SplitService) else None
-    storage = open_storage(settings.lake)
-    release_readouts = ReleaseReadouts(
-        settings, KafkaReader(settings), isolated_readouts.compute, ThreadPoolExecutor(1), release_interval
+    children = ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=interval is None)
+    world = ResponderConnections(
+        storage=open_storage(settings.lake),
+        open_reader=partial(KafkaReader, settings),
+        release_service=_flag_service(service, url, project, environment),
+        compute=partial(compute_in_child, children, settings),
+        notifier=notifier,
+        show=show,
+        clock=Clock().now,
     )
-    conductor = ReleaseConductor(storage, responder.tracker, release_readouts, splits, notifier, pages_url, show)
-
-    presence = PresenceRecorder(storage, responder, "rolls_back" if apply else "notifies", access, splits is not None)
-    for background in (steps, access, presence, responder.tracker, conductor):
-        if background is not None:
-            threading.Thread(target=background.run, args=(clock, stop), daemon=True).start()
-
-    health = ResponderHealth(responder, notifier, access, steps, clock, started_at=clock(), releases=release_readouts)
+    process = ResponderProcess(settings, policy, world, readout_interval=interval, announces_readouts=readouts)
+    health = ResponderHealth(process, started_at=world.clock())
     try:
         with ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live).serving(settings, PORT):
-            responder.run(clock, stop)
+            process.run(stop)
     finally:
-        isolated_readouts.stop()
+        children.stop()
 
 
 def _flag_service(name: ServiceName | None, url: str, project: str, environment: str) -> FlagService | None:
@@ -161,7 +147,7 @@ def _parse_duration_option(option: str, text: str) -> int:
     return duration
 
 
-def _as_text(update: _Update) -> str:
+def _as_text(update: Update) -> str:
     if isinstance(update, ReleaseUpdate):
         return safe_text(f"{update.flag_key} release: {update.detail}")
     if isinstance(update, StepChange):
@@ -171,7 +157,7 @@ def _as_text(update: _Update) -> str:
     )
 
 
-def _as_json(update: _Update) -> str:
+def _as_json(update: Update) -> str:
     if isinstance(update, ReleaseUpdate):
         return json.dumps({"signal": None, "status": "release", **update._asdict()})
     if isinstance(update, StepChange):

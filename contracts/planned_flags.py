@@ -16,8 +16,9 @@ from ruamel.yaml.comments import CommentedMap, CommentedSeq
 from contracts.exclusions import AttributeValue
 from contracts.flag_files import State
 from contracts.flags import Contract, load_contract
+from contracts.release_history import ReleaseHistory
 from contracts.release_plan import SHARE_DIGITS, ReleasePlan, Stage
-from contracts.release_steps import ReleaseHistory, Split, Step
+from contracts.release_steps import RouteParts, Split, Step, StepTerms
 from contracts.times import MIN_TIME, format_time, to_microseconds
 from contracts.yaml_lines import read_yaml
 
@@ -44,7 +45,17 @@ class PlannedFlag:
 
     @cached_property
     def history(self) -> ReleaseHistory:
-        return ReleaseHistory(self.records, self.file.experiment_key)
+        return ReleaseHistory(self.records, self.file.experiment_key, self.terms)
+
+    @property
+    def terms(self) -> StepTerms:
+        """What a step that is approved now is for."""
+        return StepTerms(
+            candidate=self.candidate,
+            route=_route_parts(self.file, self.candidate),
+            control_route=_route_parts(self.file, self.control),
+            test_us=self.plan.test,
+        )
 
     @property
     def control(self) -> str:
@@ -87,19 +98,28 @@ class PlannedFlag:
         stages = {step.kind: step for step in self.history.attempt if step.kind in STATE_OF_STAGE}
         experiment.insert(position, "states", _states([*stages.values()]))
         if (test := stages.get("ab")) and test.since:
-            experiment.insert(position, "decisionDate", _decision_date(test.since, self.plan.test).isoformat())
+            length = (test.terms or self.terms).test_us
+            experiment.insert(position, "decisionDate", _decision_date(test.since, length).isoformat())
         if compared := stages.get("ab") or stages.get("canary"):
             share = compared.split.share
             experiment["allocation"] = _inline({self.control: round(1 - share, SHARE_DIGITS), self.candidate: share})
 
         # Internal users keep the candidate. They are not assigned at random, so they are left out from the canary on.
-        unrandomised = stages["canary"].split.included if "canary" in stages else ()
+        unrandomised = compared.split.included if compared else ()
         left_out = [*self.history.split.excluded, *unrandomised]
         _add_exclusions(content["flag"], [segment for segment in left_out if segment not in self.file.exclusions])
         if self.file.attributes is not None:  # an exclusion needs its attribute, even if an edit has removed it
             needed = {segment.attribute for segment in left_out}.difference(self.file.attributes)
             experiment["attributes"].extend(sorted(needed))
         return load_contract(_dump(content), self.file.file)
+
+
+def _route_parts(file: Contract, variation: str) -> RouteParts:
+    """Return what a variation runs. The value of a number flag is its route; `true` and `false` say nothing."""
+    value = file.flag.variations[variation]
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    parts = {"value": str(value)} if is_number else file.variations[variation].parts
+    return tuple(sorted(parts.items()))
 
 
 def _states(stages: Sequence[Step]) -> list[CommentedMap]:

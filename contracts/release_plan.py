@@ -5,7 +5,7 @@ release: {internal: {role: employee}, canary: 5%, test: 14d, automatic: [canary,
 
 import re
 from collections.abc import Mapping
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, get_args
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, WithJsonSchema
 from pydantic.alias_generators import to_camel
@@ -18,6 +18,8 @@ from contracts.wire_forms import as_text
 Stage = Literal["internal", "canary", "ab", "expand"]
 """The steps that give the candidate to more users, in their order."""
 
+STAGES: Final[tuple[Stage, ...]] = get_args(Stage)
+
 StepKind = Literal[Stage, "exclude", "stop"]
 
 SHARE_DIGITS: Final = 3
@@ -25,6 +27,11 @@ SHARE_DIGITS: Final = 3
 
 _PERCENT: Final = r"^[0-9]{1,2}(\.[0-9])? ?%$"
 _MAX_DURATION: Final = 366 * DAY
+
+
+def read_share(text: str) -> float:
+    """Return 0.05 for `5%`. Unlike a canary, this share may be 100%. Raises ValueError."""
+    return 1.0 if text == "100%" else _read_percentage(text)
 
 
 def _read_percentage(value: object) -> float:
@@ -88,7 +95,7 @@ class ReleasePlan(BaseModel):
 
     @property
     def stages(self) -> tuple[Stage, ...]:
-        return ("internal", "canary", "ab", "expand") if self.internal else ("canary", "ab", "expand")
+        return STAGES if self.internal else STAGES[1:]
 
     @property
     def internal_users(self) -> list[AttributeValue]:

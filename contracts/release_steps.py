@@ -3,18 +3,15 @@
 The lake keeps a log of records per flag. Each record is a whole `Step` with a new status, and is never changed.
 """
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable
 from datetime import datetime, timedelta
-from functools import cached_property
-from itertools import pairwise
 from typing import Final, Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from contracts.exclusions import AttributeValue
-from contracts.release_plan import SHARE_DIGITS, Stage, StepKind
+from contracts.release_plan import SHARE_DIGITS, STAGES, Stage, StepKind
 
 StepStatus = Literal["approved", "applying", "applied", "verified", "dropped", "refused"]
 """A step is `approved`, then `applying` while a responder changes the flag, `applied` once the flag service has its
@@ -27,6 +24,12 @@ WRITE_TIME: Final = timedelta(seconds=30)
 
 BY_PLAN: Final = "the plan"
 """The approver of an automatic step."""
+
+BY_RESPONDER: Final = "the responder"
+"""The approver of a stop that takes back what is no longer allowed."""
+
+RouteParts = tuple[tuple[str, str], ...]
+"""The sorted names and values of what a variation runs."""
 
 
 class Split(Struct, frozen=True):
@@ -50,6 +53,18 @@ class Split(Struct, frozen=True):
     def serves_candidate(self) -> bool:
         return bool(self.share or self.included)
 
+    def share_of(self, segment: AttributeValue | None) -> float:
+        """Return the candidate's share of a segment's users. None stands for the users outside of all segments."""
+        if segment in self.excluded:
+            return 0
+        return 1 if segment in self.included else self.share
+
+    def exceeds(self, allowed: "Split") -> bool:
+        """Return whether this split gives the candidate to users to whom `allowed` does not give it."""
+        includes_more = allowed.share < 1 and not {*self.included} <= {*allowed.included}
+        excludes_less = self.serves_candidate and not {*allowed.excluded} <= {*self.excluded}
+        return self.share > allowed.share or includes_more or excludes_less
+
     def without(self, segments: Iterable[AttributeValue]) -> "Split":
         """Return the split with more exclusions. It never gives the candidate to a user who did not have it."""
         return Split.of(self.share, self.included, [*self.excluded, *segments])
@@ -72,6 +87,26 @@ class Split(Struct, frozen=True):
         return " and ".join(audience) + exceptions
 
 
+class StepTerms(Struct, frozen=True, kw_only=True):
+    """What the flag file said when a step was approved. A later edit of the file does not change the approval."""
+
+    candidate: str
+    route: RouteParts
+    control_route: RouteParts
+    test_us: int
+    """The length of the A/B test."""
+    is_inferred: bool = False
+    """Whether the step is of version 0.6.0, which recorded only the version of the flag file."""
+
+    def has_same_candidate(self, other: "StepTerms") -> bool:
+        """Return whether the candidate's route is unchanged, apart from changes that control has got too."""
+        added = {*other.route} - {*self.route}
+        removed = {*self.route} - {*other.route}
+        added_to_control = {*other.control_route} - {*self.control_route}
+        removed_from_control = {*self.control_route} - {*other.control_route}
+        return self.candidate == other.candidate and added <= added_to_control and removed <= removed_from_control
+
+
 class Step(Struct, frozen=True, kw_only=True):
     """One change of a release's split. The field names are those of the JSON, and must not change."""
 
@@ -85,9 +120,11 @@ class Step(Struct, frozen=True, kw_only=True):
 
     approved_at: datetime
     by: str
-    """A user name, `the plan`, or the rollback rule that has fired."""
+    """A user name, `the plan`, `the responder`, or the rollback rule that has fired."""
     version: str
     """The version of the flag file that was approved."""
+    terms: StepTerms | None = None
+    """Null for a step of version 0.6.0 whose flag file the lake lacks."""
     why: str | None = None
     """The reason for a step that the readout did not propose."""
     readout: str | None = None
@@ -106,7 +143,7 @@ class Step(Struct, frozen=True, kw_only=True):
     other_rules: str | None = None
     """A fingerprint of the flag's targeting rules that are not part of the split."""
     detail: str = ""
-    """What was done, or why the step was not taken."""
+    """What was done, or why the step was not taken, or is not applied yet."""
 
     @property
     def is_pending(self) -> bool:
@@ -116,99 +153,27 @@ class Step(Struct, frozen=True, kw_only=True):
     def is_taken(self) -> bool:
         return self.status in {"applied", "verified"}
 
+    @property
+    def stage(self) -> Stage | None:
+        """The stage that the step begins; None for an exclusion or a stop, which give the candidate to nobody new."""
+        return next((stage for stage in STAGES if stage == self.kind), None)
+
+    @property
+    def is_legacy(self) -> bool:
+        """Whether version 0.6.0 has recorded the step."""
+        return self.terms is None or self.terms.is_inferred
+
+    def is_for(self, terms: StepTerms | None, experiment_key: str | None) -> bool:
+        """Return whether the step is about this candidate. If its route is unknown, the experiment key decides."""
+        has_same_key = self.experiment_key == experiment_key
+        if self.terms is None or terms is None:
+            return has_same_key
+        return self.terms.has_same_candidate(terms) and (has_same_key or bool(terms.route))
+
     def settled(self, status: StepStatus, now: datetime, detail: str) -> "Step":
         """Return the step with the result of its approval."""
         since = now if status in {"applied", "verified"} else None
         return replace(self, status=status, since=since, settled_at=now, detail=detail)
-
-
-@dataclass(frozen=True)
-class ReleaseHistory:
-    """The steps of a flag's current experiment."""
-
-    records: Sequence[Step] = ()
-    """The flag's whole log, oldest first."""
-    experiment_key: str | None = None
-
-    @cached_property
-    def steps(self) -> list[Step]:
-        """Each step with its newest status, oldest first. A new step drops an earlier step that is still pending."""
-        newest = {record.number: record for record in self.records if record.experiment_key == self.experiment_key}
-        steps = [*newest.values()]
-        for index, (step, following) in enumerate(pairwise(newest.values())):
-            if step.is_pending:
-                steps[index] = replace(step, status="dropped", detail=f"Step {following.number} has replaced it.")
-        return steps
-
-    @property
-    def next_number(self) -> int:
-        return max((record.number for record in self.records), default=0) + 1
-
-    @property
-    def last(self) -> Step | None:
-        return self.steps[-1] if self.steps else None
-
-    @property
-    def pending(self) -> Step | None:
-        return self.last if self.last and self.last.is_pending else None
-
-    @cached_property
-    def attempt(self) -> list[Step]:
-        """The steps that were taken since the release last began. It begins again with the first step after a stop."""
-        attempt: list[Step] = []
-        for step in self.steps:
-            if step.is_taken:
-                is_restart = bool(attempt) and attempt[-1].kind == "stop" and step.kind != "stop"
-                attempt = [step] if is_restart else [*attempt, step]
-        return attempt
-
-    @property
-    def current(self) -> Step | None:
-        """The step whose split the flag service should have."""
-        return self.attempt[-1] if self.attempt else None
-
-    @property
-    def split(self) -> Split:
-        return self.current.split if self.current else Split()
-
-    @property
-    def stage(self) -> Stage | None:
-        """The furthest stage of the attempt, even if it was stopped."""
-        return next(
-            (step.kind for step in reversed(self.attempt) if step.kind != "exclude" and step.kind != "stop"),  # noqa: PLR1714 - narrows the type
-            None,
-        )
-
-    @property
-    def stop(self) -> Step | None:
-        """The rollback that is pending or in effect."""
-        step = self.pending if self.pending and self.pending.kind == "stop" else self.current
-        return step if step and step.kind == "stop" else None
-
-    @property
-    def restarted_at(self) -> datetime | None:
-        """When the release last began again after a stop."""
-        taken = [step for step in self.steps if step.is_taken]
-        return self.attempt[0].since if len(self.attempt) < len(taken) else None
-
-    @property
-    def raced_step(self) -> Step | None:
-        """The step that a responder was applying during the last rollback, until that rollback is verified."""
-        if len(self.steps) < 2:  # noqa: PLR2004 - the step and the rollback
-            return None
-        step, stop = self.steps[-2:]
-        has_overlapped = step.begun_at is not None and (step.settled_at is None or step.settled_at >= stop.approved_at)
-        return step if has_overlapped and stop.kind == "stop" and stop.status == "applied" else None
-
-    def has_same_outcomes(self, steps: Sequence[Step]) -> bool:
-        """Return whether no step was added, taken or abandoned since the history had these steps."""
-        own, other = ([(step.number, step.is_pending, step.is_taken) for step in each] for each in (self.steps, steps))
-        return own == other
-
-    def split_before(self, step: Step) -> Split:
-        """Return the split that a step has changed, or would change."""
-        earlier = [other for other in self.steps if other.is_taken and other.number < step.number]
-        return earlier[-1].split if earlier else Split()
 
 
 def _in_order(segments: Iterable[AttributeValue]) -> tuple[AttributeValue, ...]:

@@ -6,12 +6,13 @@ within seconds, whichever worker gets it first, and a worker with old files chan
 keeps its last version from the lake.
 
 A file with a release plan is published as the ordinary flag file that its steps have made of it, and again after each
-step. The steps come from the lake, so a worker with an old file cannot undo a step.
+step. The steps come from the lake, so a worker with an old file cannot undo a step. A plan that no worker has any more
+is withdrawn: see `sinks.committing.withdrawals`.
 """
 
 import logging
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -21,7 +22,6 @@ from contracts.planned_flags import PlannedFlag
 from contracts.times import format_time, to_microseconds
 from pipeline.flag_directory import FlagFiles, FlagOrigins, read_flag_files
 from sinks.committing.contract_store import ContractRelease, ContractStore
-from sinks.committing.step_store import StepStore
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -79,8 +79,10 @@ class FlagsInUse:
         """Publish newer local files to the lake, then load the lake's latest versions. Return any problems."""
         releases = self._store.releases()
         problems = list[str]()
+        local_versions: Collection[str] = ()
         try:
             self._local_files = read_flag_files(self._directory, _sources(self._store, _latest_releases(releases)))
+            local_versions = self._local_files.contracts.versions
         except SettingsError as error:
             problems.append(f"{error}; the previous flag files stay in use")
         for contract in self._local_files.contracts:
@@ -90,6 +92,8 @@ class FlagsInUse:
         releases = self._publish_steps(releases)
         self._store.index_releases()
         latest = _latest_releases(releases)
+        if plans := {release.plan for release in latest.values() if release.plan}:
+            self._store.withdrawals.report_missing(plans.difference(local_versions), self._clock())
         self._book = _book_of(self._store, latest)
         self._log_changes(latest)
         return problems + [f"{error}; {_describe_fallback(error.file, latest)}" for error in self._local_files.errors]
@@ -112,8 +116,9 @@ class FlagsInUse:
         """Publish each plan again whose steps have changed its flag file. Return all releases."""
         for flag_key, planned in _planned_flags(self._store, _latest_releases(releases)).items():
             release = _latest_releases(releases)[flag_key]
-            has_new_records = release.plan == planned.file.version and len(planned.records) > release.records
-            if has_new_records and planned.contract().version != release.version:
+            # At the start, also check whether an earlier version of this software read the same steps differently.
+            may_differ = len(planned.records) != release.records or not self._book
+            if release.plan == planned.file.version and may_differ and planned.contract().version != release.version:
                 # The file changes with the step, so that the decision date is fixed before the test's first unit.
                 since = planned.history.current.since if planned.history.current else None
                 changed_at = max(release.changed_at, to_microseconds(since) if since else 0)
@@ -209,7 +214,7 @@ def known_flags(directory: Path, storage: Storage) -> FlagFiles:
 
 def with_steps(file: Contract, storage: Storage) -> Contract:
     """Return a local flag file as workers would use it: with states in place of a release plan."""
-    return PlannedFlag(file, StepStore(storage).read(file.flag_key)).contract() if file.plan else file
+    return PlannedFlag(file, ContractStore(storage).steps.read(file.flag_key)).contract() if file.plan else file
 
 
 def read_released(store: ContractStore) -> ReleasedFlags:

@@ -352,6 +352,8 @@ class ObservedRelease:
     """The text of the flag file."""
     routes: Mapping[str, Route] = field(default_factory=dict)
     """The routes that were tested. After a cleanup, the flag file no longer has them."""
+    untested: Sequence[str] = ()
+    """The candidates that have got another route since their test ended."""
     phase: Phase = "ab"
     units: Mapping[str, int] = field(default_factory=dict)
     """How many units entered the phase, by variation; control is first."""

@@ -45,6 +45,28 @@ class ProposedStep(Struct, frozen=True):
     is_automatic: bool = False
 
 
+ProblemCode = Literal["unapproved", "overdue", "halted", "traffic", "withdrawn"]
+"""More users get the candidate than were approved; a step has passed its deadline; the flag is not as the release left
+it; the traffic does not show the split; no worker has the flag file.
+"""
+
+
+class ReleaseProblem(Struct, frozen=True):
+    """Something about a release that needs a person."""
+
+    code: ProblemCode
+    text: str
+    fix: str
+
+
+class ReleaseCheck(Struct, frozen=True):
+    """What a responder found when it last compared a flag with its release."""
+
+    served: Split | None = None
+    """Who gets the candidate according to the flag service; None if that is unknown."""
+    problems: tuple[ReleaseProblem, ...] = ()
+
+
 class ObservedPlan(Struct, frozen=True):
     """What the lake has about a flag's release plan."""
 
@@ -63,6 +85,10 @@ class ObservedPlan(Struct, frozen=True):
     """For a step that is approved, which a person may have applied."""
     signalled_segments: Sequence[AttributeValue] = ()
     """The candidate's segments about which a signal is open."""
+    is_withdrawn: bool = False
+    """Whether no worker has the flag file any more."""
+    candidate_seen_at: datetime | None = None
+    check: ReleaseCheck = ReleaseCheck()
 
 
 class ReleaseProgress(Struct, frozen=True, kw_only=True):
@@ -86,6 +112,17 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     """The segments that the readout or a rollback rule would exclude, if they are values of attributes."""
     is_current: bool
     has_responder: bool
+    resume: ProposedStep | None = None
+    """After a rollback: the return to the stage that it has ended. That always needs a reason."""
+    candidate_seen_at: datetime | None = None
+    """The time of the candidate's last exposure."""
+    served: Split | None = None
+    """Who gets the candidate according to the flag service; null if no responder can read that."""
+    problems: Sequence[ReleaseProblem] = ()
+
+    def stage_step(self, stage: StepKind) -> ProposedStep | None:
+        """Return the step that would begin a stage; None if that stage cannot come next."""
+        return next((step for step in (self.next_stage, self.resume) if step and step.kind == stage), None)
 
     @property
     def pending(self) -> Step | None:
@@ -99,6 +136,11 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
 
     @property
     def ready(self) -> ProposedStep | None:
-        """The next step, if only its approval is missing."""
-        is_ready = self.is_current and not self.pending and self.next is not None and self.next.status == "ready"
-        return self.next if is_ready else None
+        """The next step, if only its approval is missing. An exclusion or a stop need not wait for a pending stage."""
+        step = self.next
+        if not self.is_current or step is None or step.status != "ready":
+            return None
+        if self.pending is None or step.kind == "stop":
+            return step
+        may_replace = step.kind == "exclude" and self.pending.stage and self.pending.status == "approved"
+        return step if may_replace else None

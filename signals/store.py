@@ -63,6 +63,7 @@ class SignalStore:
         self._storage = storage
         self._files: dict[str, Signal] = {}
         """Cached signals, by file name without `.json`. The end of a signal has its own entry, with `.ended`."""
+        self._versions: dict[str, str] = {}
 
     def all(self, flag_key: str | None = None) -> list[Signal]:
         """Return the signals of a flag, or of all flags, as they are now, oldest first. Raises DamagedFile."""
@@ -158,8 +159,14 @@ class SignalStore:
         self._storage.delete(*(other for other in self._storage.list(_EVALUATED) if other < name))
 
     def _list(self, flag_key: str | None) -> list[str]:
-        """Return the names of the files that may be about a flag."""
-        names = self._storage.list(_DIRECTORY)
+        """Return the names of the files that may be about a flag. Forget signals that a restore has removed."""
+        known_versions = self._versions
+        versions = self._versions = self._storage.versions(_DIRECTORY)
+        for name, version in known_versions.items():
+            if versions.get(name) != version:
+                self._files.pop(name.removesuffix(_SUFFIX), None)
+
+        names = sorted(versions)
         if flag_key is None:
             return names
         tag = flag_tag(flag_key)

@@ -35,11 +35,15 @@ class NotFound(RollbackRefused):
     """The service has nothing at this path."""
 
 
+class Forbidden(RollbackRefused):
+    """The token may not make this request."""
+
+
 class BadRequest(RollbackRefused):
     """The service has rejected the content of a request."""
 
 
-_REFUSALS: Final[Mapping[int, type[RollbackRefused]]] = {400: BadRequest, 404: NotFound}
+_REFUSALS: Final[Mapping[int, type[RollbackRefused]]] = {400: BadRequest, 403: Forbidden, 404: NotFound}
 
 
 @dataclass(slots=True)

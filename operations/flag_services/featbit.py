@@ -1,5 +1,6 @@
 """Rolls a flag back, and sets its split, in FeatBit."""
 
+import hashlib
 import json
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -10,6 +11,7 @@ from uuid import uuid4
 from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
+from operations.flag_services.api import Forbidden
 from operations.flag_services.base import HttpService, Json, find_harmful, find_target, parse_timestamp, url_path
 from operations.flag_services.rollback import (
     FlagServiceUnavailable,
@@ -102,7 +104,8 @@ class FeatBit(HttpService):
         definition = current.targeting.native
         identifiers = _variation_ids(flag, definition)
         # FeatBit gives each variation a range of the users between 0 and 1.
-        (first, first_weight), (second, _) = weights_for(flag, step.split, current.targeting, _TOTAL_WEIGHT)
+        weights = weights_for(flag, step.split, current.targeting, _TOTAL_WEIGHT, first=_safe_first_variation(flag))
+        (first, first_weight), (second, _) = weights
         boundary = first_weight / _TOTAL_WEIGHT
         shares = [_rollout_entry(identifiers[first], 0, boundary), _rollout_entry(identifiers[second], boundary, 1)]
         rules = rules_for(flag, step.split, current.targeting)
@@ -115,7 +118,15 @@ class FeatBit(HttpService):
         }
         comment = f"Release step {step.number}: {step.kind}, approved by {step.by}"
         change = {"revision": current.targeting.revision, "comment": comment, "targeting": targeting}
-        self._send_change("PUT", f"{self._flag_path(flag.file.flag_key)}/targeting", change)
+        path = self._flag_path(flag.file.flag_key)
+        try:
+            self._send_change("PUT", f"{path}/targeting", change)
+        except Forbidden:  # before version 5.3.3, FeatBit allows access tokens only to PATCH
+            patch: list[Json] = [{"op": "test", "path": "/revision", "value": current.targeting.revision}]
+            patch += [
+                {"op": "replace", "path": f"/{part}", "value": targeting[part]} for part in ("rules", "fallthrough")
+            ]
+            self._send_change("PATCH", path, patch)
 
     def _flag_path(self, key: str) -> str:
         return url_path("/api/v1/envs/{}/feature-flags/{}", self.environment, key)
@@ -158,6 +169,16 @@ def _replace_in_rollout(split: list[Json], harmful: set[str], target: str) -> li
     if {share["id"] for share in split} <= {*harmful, target}:
         return [_rollout_entry(target, 0, 1)]
     return [{**share, "id": target} if share["id"] in harmful else share for share in split]
+
+
+def _safe_first_variation(flag: PlannedFlag) -> str:
+    """Return which variation must have the first range, so that users without the dispatch key get control.
+
+    SDKs hash only the flag's key for these users, so they share one position between 0 and 1. Control gets that half.
+    """
+    digest = hashlib.md5(flag.file.flag_key.encode(), usedforsecurity=False).digest()
+    is_in_first_half = abs(int.from_bytes(digest[:4], "little", signed=True)) < 2**30
+    return flag.control if is_in_first_half else flag.candidate
 
 
 def _variation_ids(flag: PlannedFlag, definition: Json) -> dict[str, str]:

@@ -53,7 +53,8 @@ def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> list
     A semantic patch has no such test, and would let the server choose the order of the variations.
     """
     state, names = current.native
-    weights = weights_for(flag, split, current, _TOTAL_WEIGHT)
+    # SDKs put each context that lacks the rollout's kind or attribute into the first range.
+    weights = weights_for(flag, split, current, _TOTAL_WEIGHT, first=flag.control)
     shares = [{"variation": names.index(name), "weight": weight} for name, weight in weights]
     rollout = (state["fallthrough"].get("rollout") or {}) | {"variations": shares}
     rules = [

@@ -20,6 +20,10 @@ class RollbackRefused(EvidenceError):
     """The flag was not changed, and a retry would not help."""
 
 
+class ChangedAfterSignal(RollbackRefused):
+    """Somebody else has changed the flag since the signal: a person, or another responder."""
+
+
 class DryRun(RollbackRefused):
     """A dry run has passed: with --apply, the flag would have been changed."""
 
@@ -95,7 +99,7 @@ class RollbackRequest:
         `changed_at` is the flag's last change, in µs. `change` and `served` describe the rollback for a dry run.
         """
         if self.may_undo_restart(changed_at):
-            raise RollbackRefused("the flag was changed after the signal, so someone may have restarted it")
+            raise ChangedAfterSignal("the flag was changed after the signal, so someone may have restarted it")
         if not self.apply:
             raise DryRun(change, served)
 

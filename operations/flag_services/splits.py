@@ -8,6 +8,7 @@ import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import groupby, takewhile
 from typing import Any, Protocol, runtime_checkable
 
 from contracts.exclusions import AttributeValue
@@ -69,9 +70,15 @@ class ServiceSplit:
     """A fingerprint of the rules that a release keeps as they are."""
     targeting: Targeting
 
+    @property
+    def served(self) -> Split:
+        """Who gets the candidate now."""
+        return self.split if self.targeting.is_on else self.split.stopped()
+
     def serves(self, split: Split) -> bool:
-        """Return whether the flag is on and has exactly this split."""
-        return self.targeting.is_on and self.split == split
+        """Return whether the flag is on and has this split. A person's own rules may exclude further segments."""
+        has_same_users = (self.split.share, self.split.included) == (split.share, split.included)
+        return self.targeting.is_on and has_same_users and {*split.excluded} <= {*self.split.excluded}
 
     def __str__(self) -> str:
         return f"it serves the candidate to {self.split}" if self.targeting.is_on else "it is off"
@@ -106,10 +113,8 @@ def interpret_targeting(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit
 
         if rule.variation == flag.candidate:
             included += rule.segments
-        elif not rule.segments:
+        elif included or not rule.segments:  # the first matching rule wins, so it would miss the included users
             other_rules.append(rule.native)
-        elif included:  # the first matching rule wins, so this exclusion would miss the included users
-            raise TargetingNotUnderstood(f"rule {number} comes after a rule that serves {flag.candidate}; move it up")
         else:
             excluded += rule.segments
 
@@ -119,34 +124,41 @@ def interpret_targeting(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit
 
 
 def rules_for(flag: PlannedFlag, split: Split, current: Targeting) -> list[TargetingRule]:
-    """Return the rules that a split needs: new exclusions, the current rules that stay, and new inclusions.
+    """Return the rules that a split needs: the current rules, with new exclusions and inclusions.
 
-    A current rule is dropped only if it excludes a segment that the split does not exclude. That happens at a restart,
-    because a rollback turns the rule for internal users into an exclusion.
+    A new exclusion goes just before the first rule that serves the candidate. So users whom a person's rule keeps out
+    of the feature stay out. A rollback turns the rule for internal users into an exclusion; only that rule is dropped.
     """
-    kept = [rule for rule in current.rules if rule.variation == flag.candidate or {*rule.segments} <= {*split.excluded}]
+    internal_users = {segment for step in flag.records for segment in step.split.included} - {*split.excluded}
 
-    def new_rules(segments: Iterable[AttributeValue], variation: str) -> list[TargetingRule]:
-        """Return a new rule for each segment that no kept rule already includes or excludes in the same way."""
-        is_inclusion = variation == flag.candidate
-        similar_rules = [rule for rule in kept if (rule.variation == flag.candidate) == is_inclusion]
-        covered = {segment for rule in similar_rules for segment in rule.segments}
-        return [TargetingRule(variation, [segment]) for segment in segments if segment not in covered]
+    def is_left_by_rollback(rule: TargetingRule) -> bool:
+        return rule.variation != flag.candidate and bool(rule.segments) and {*rule.segments} <= internal_users
 
-    return [*new_rules(split.excluded, flag.control), *kept, *new_rules(split.included, flag.candidate)]
+    kept = [rule for rule in current.rules if not is_left_by_rollback(rule)]
+    leading = [*takewhile(lambda rule: rule.variation != flag.candidate, kept)]
+    inclusions = [rule for rule in kept if rule.variation == flag.candidate]
+    return [
+        *leading,
+        *_missing_rules(split.excluded, flag.control, leading),
+        *kept[len(leading) :],
+        *_missing_rules(split.included, flag.candidate, inclusions),
+    ]
 
 
-def weights_for(flag: PlannedFlag, split: Split, current: Targeting, total: int) -> list[tuple[str, int]]:
+def weights_for(
+    flag: PlannedFlag, split: Split, current: Targeting, total: int, *, first: str | None = None
+) -> list[tuple[str, int]]:
     """Return the whole-number weights of a split, which add up to `total`.
 
-    The order of the two variations stays as it is. Otherwise every user who has the candidate would lose it.
+    While both variations have users, their order stays as it is. Otherwise every user of the candidate would lose it.
+    A new split begins with the variation `first`, if the service needs that.
     """
     weights = {flag.candidate: round(split.share * total)}
     weights[flag.control] = total - weights[flag.candidate]
     served = [name for name, weight in current.weights if weight]
-    listed = [name for name, _ in current.weights]
+    preferred = [first, *weights] if first else [name for name, _ in current.weights]
     # Take the order from the first of these lists that has both variations.
-    order = next(names for names in (served, listed, [*weights]) if weights.keys() <= {*names})
+    order = next(names for names in (served, preferred, [*weights]) if weights.keys() <= {*names})
     return [(name, weights[name]) for name in dict.fromkeys(order) if name in weights]
 
 
@@ -181,6 +193,15 @@ def segments_of(attribute: object, values: object) -> list[AttributeValue]:
     if isinstance(attribute, str) and isinstance(values, list) and all(isinstance(value, str) for value in values):
         return [AttributeValue(attribute, value) for value in values]
     return []
+
+
+def _missing_rules(
+    segments: Iterable[AttributeValue], variation: str, existing: Sequence[TargetingRule]
+) -> list[TargetingRule]:
+    """Return the rules for the sorted segments that no existing rule matches, with one rule per attribute."""
+    matched = {segment for rule in existing for segment in rule.segments}
+    missing = [segment for segment in segments if segment not in matched]
+    return [TargetingRule(variation, [*group]) for _, group in groupby(missing, lambda segment: segment.attribute)]
 
 
 def _candidate_share(flag: PlannedFlag, weights: Sequence[tuple[str, float]]) -> float:

@@ -1,14 +1,23 @@
 """Rolls a flag back, and sets its split, in Unleash."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
+from operations.flag_services.api import BadRequest, NotFound
 from operations.flag_services.base import HttpService, Json, check_environment, parse_timestamp, url_path
 from operations.flag_services.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
-from operations.flag_services.splits import ServiceSplit, Targeting, TargetingRule, interpret_targeting, rules_for
+from operations.flag_services.splits import (
+    ServiceSplit,
+    Targeting,
+    TargetingNotUnderstood,
+    TargetingRule,
+    interpret_targeting,
+    rules_for,
+)
 from operations.flag_services.unleash_splits import (
     TOTAL_WEIGHT,
     active_strategies,
@@ -18,9 +27,12 @@ from operations.flag_services.unleash_splits import (
     weighted_variants,
 )
 
+_MAX_STRATEGIES: Final = 30
+"""Unleash's default limit for one flag in one environment."""
+
 
 class Unleash(HttpService):
-    """A rollback disables the flag. If other flags depend on it, the harmful variant is replaced instead.
+    """A rollback disables the flag. If it has a release plan or dependent flags, the harmful variant is replaced.
 
     The time of a flag's last change comes from its event log, since the flag does not record it.
     """
@@ -28,17 +40,22 @@ class Unleash(HttpService):
     _IRRELEVANT_EVENTS: Final = re.compile("tagged|favorited|stale|metadata|link")
 
     def roll_back(self, rollback: RollbackRequest) -> str:
-        """Disable the flag, and say what was done. If other flags depend on it, try to replace the variant instead."""
+        """Disable the flag or replace the harmful variant, and say what was done."""
         key = rollback.signal.flag_key
         flag, environment = self._read(key)
         changed_at = self._changed_at(key)
         dependent_flags = flag.get("children") or ()
-        if dependent_flags and (replacements := _replacement_variants(rollback, active_strategies(environment))):
-            rollback.authorize(changed_at, "replace the variant in Unleash", rollback.target)
-            for strategy_id, variants in replacements.items():
-                patch = [{"op": "replace", "path": "/variants", "value": variants}]
-                self.api.send("PATCH", self._path(key, "strategies", strategy_id), patch)
-            return f"Replaced the variant in Unleash, so its users get {rollback.target}"
+        must_stay_enabled = dependent_flags or rollback.may_restart
+        if must_stay_enabled and not self._has_milestone(key, environment):
+            for request in _with_each_target(rollback):
+                replacements = _replacement_variants(request, active_strategies(environment))
+                if replacements is None:
+                    continue
+                request.authorize(changed_at, "replace the variant in Unleash", request.target)
+                for strategy_id, variants in replacements.items():
+                    patch = [{"op": "replace", "path": "/variants", "value": variants}]
+                    self.api.send("PATCH", self._path(key, "strategies", strategy_id), patch)
+                return f"Replaced the variant in Unleash, so its users get {request.target}"
 
         served = CODE_DEFAULT
         if dependent_flags:
@@ -50,13 +67,14 @@ class Unleash(HttpService):
 
     def read_split(self, flag: PlannedFlag) -> ServiceSplit:
         _, environment = self._read(flag.file.flag_key)
+        if self._has_milestone(flag.file.flag_key, environment):
+            raise TargetingNotUnderstood("a milestone of Unleash comes before its strategies; remove that release plan")
         return interpret_targeting(flag, read_targeting(flag, environment))
 
     def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
         """Change one strategy at a time, exclusions first, so that no state in between serves more than the step.
 
-        Unleash has no revisions. A step enables only a flag that it has found disabled, so it cannot undo a rollback
-        that disables the flag meanwhile.
+        Unleash has no revisions, so the change of the weights tests their old values.
         """
         key = flag.file.flag_key
         targeting = current.targeting
@@ -72,30 +90,37 @@ class Unleash(HttpService):
             self.api.send("POST", self._path(key, "on"))
 
     def _set_rules(self, flag: PlannedFlag, rules: Sequence[TargetingRule], targeting: Targeting) -> None:
-        """Delete and add strategies until the flag has these rules.
-
-        New exclusions go first. New inclusions go just before the last strategy, which has the percentage split.
-        """
+        """Delete and add strategies until the flag has these rules, in this order, before its percentage split."""
         key = flag.file.flag_key
-        split_strategy = targeting.native
-        sort_orders = [rule.native["sortOrder"] for rule in targeting.rules]
-        before_all = min([*sort_orders, split_strategy["sortOrder"]]) - 1
-        after_rules = max([*sort_orders, before_all]) + 1
-        new_strategies = [
-            new_strategy(rule, targeting, after_rules if rule.variation == flag.candidate else before_all)
-            for rule in rules
-            if rule.native is None
-        ]
-
+        new_strategies = [new_strategy(rule, targeting, order) for order, rule in enumerate(rules) if not rule.native]
         for rule in targeting.rules:
             if rule not in rules:
                 self.api.send("DELETE", self._path(key, "strategies", rule.native["id"]))
-        # The split matches everyone, so move it behind the new strategies first.
-        if any(strategy["sortOrder"] >= split_strategy["sortOrder"] for strategy in new_strategies):
-            moved = [{"id": split_strategy["id"], "sortOrder": after_rules + 1}]
-            self.api.send("POST", self._path(key, "strategies", "set-sort-order"), moved)
-        for strategy in new_strategies:
-            self.api.send("POST", self._path(key, "strategies"), strategy)
+        if not new_strategies:
+            return
+
+        # Number the existing strategies first, with a gap for each new strategy.
+        strategies = [*(rule.native for rule in rules), targeting.native]
+        orders = [{"id": strategy["id"], "sortOrder": order} for order, strategy in enumerate(strategies) if strategy]
+        self.api.send("POST", self._path(key, "strategies", "set-sort-order"), orders)
+        try:
+            for strategy in new_strategies:
+                self.api.send("POST", self._path(key, "strategies"), strategy)
+        except BadRequest:
+            if len(strategies) <= _MAX_STRATEGIES:
+                raise
+            fix = "merge strategies that list values of the same attribute"
+            raise RollbackRefused(f"Unleash allows a flag {_MAX_STRATEGIES} strategies; {fix}") from None
+
+    def _has_milestone(self, key: str, environment: Json) -> bool:
+        """Return whether a milestone of Unleash's own release plans is active. The flag hides its strategies."""
+        if any(plan.get("activeMilestoneId") for plan in environment.get("releasePlans") or ()):
+            return True
+        try:
+            strategies = self.api.get(self._path(key, "strategies"))
+        except NotFound:
+            return False
+        return isinstance(strategies, list) and any(strategy.get("milestoneId") for strategy in strategies)
 
     def _path(self, key: str, *parts: str) -> str:
         """Return the API path of the flag in the configured environment, followed by `parts`."""
@@ -124,28 +149,37 @@ class Unleash(HttpService):
         return changed_at
 
 
-def _replacement_variants(rollback: RollbackRequest, strategies: Sequence[Json]) -> dict[str, list[Json]]:
+def _with_each_target(rollback: RollbackRequest) -> Iterator[RollbackRequest]:
+    """Yield the request. For a release plan, also yield it with control, in case its target would shift other users."""
+    yield rollback
+    if rollback.may_restart and rollback.contract and rollback.contract.control:
+        yield replace(rollback, target=rollback.contract.control)
+
+
+def _replacement_variants(rollback: RollbackRequest, strategies: Sequence[Json]) -> dict[str, list[Json]] | None:
     """Return, by strategy ID, the variants that move all weight from the harmful variant to the target.
 
-    The result is empty if that would not stop the harm, or if a third variant has users. Unleash sorts variants by
+    The result is None if that would not stop the harm, or if a third variant has users. Unleash sorts variants by
     name, so moving a weight past a third variant would shift that variant's users.
     """
     variants = [variant for strategy in strategies for variant in strategy.get("variants") or ()]
     target = next(
         (variant for variant in variants if rollback.is_target(variant["name"], variant_value(variant))), None
     )
+    has_harmful = any(rollback.is_harmful(variant["name"], variant_value(variant)) for variant in variants)
     # A strategy without variants of its own cannot be changed this way.
-    if target is None or not all(strategy.get("variants") for strategy in strategies):
-        return {}
+    if target is None or not has_harmful or not all(strategy.get("variants") for strategy in strategies):
+        return None
 
     replacements: dict[str, list[Json]] = {}
     for strategy in strategies:
         non_targets = [variant for variant in strategy["variants"] if variant["name"] != target["name"]]
         harmful = [variant for variant in non_targets if rollback.is_harmful(variant["name"], variant_value(variant))]
         third_variants = [variant for variant in non_targets if variant not in harmful]
-        if harmful and any(variant["weight"] for variant in third_variants):
-            return {}
-        if harmful:
-            unserved = [{**variant, "weight": 0, "weightType": "fix"} for variant in non_targets]
-            replacements[strategy["id"]] = [*unserved, {**target, "weight": TOTAL_WEIGHT, "weightType": "variable"}]
+        if not any(variant["weight"] for variant in harmful):
+            continue
+        if any(variant["weight"] for variant in third_variants):
+            return None
+        unserved = [{**variant, "weight": 0, "weightType": "fix"} for variant in non_targets]
+        replacements[strategy["id"]] = [*unserved, {**target, "weight": TOTAL_WEIGHT, "weightType": "variable"}]
     return replacements

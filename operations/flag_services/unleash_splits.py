@@ -55,7 +55,7 @@ def read_targeting(flag: PlannedFlag, environment: Json) -> Targeting:
         served = {name for name, weight in weights(strategy) if weight}
         if not served:
             raise TargetingNotUnderstood(f"strategy {number} has no variant; give it one")
-        rules.append(TargetingRule(only_variation(served), _segments(strategy), strategy))
+        rules.append(TargetingRule(only_variation(served), _segments(strategy, last), strategy))
 
     conditions = [last.get("constraints") or [], last.get("segments") or [], last.get("parameters")]
     revision = hashlib.sha256(json.dumps([environment["enabled"], strategies]).encode()).hexdigest()[:16]
@@ -77,7 +77,9 @@ def weighted_variants(flag: PlannedFlag, split: Split, current: Targeting) -> li
 
 
 def new_strategy(rule: TargetingRule, current: Targeting, sort_order: int) -> Json:
-    """Return the strategy for a rule, with the variant and the parameters of the last strategy.
+    """Return the strategy for a rule, with the variant, the parameters and the audience of the last strategy.
+
+    A flag is enabled if any strategy matches, so a strategy without that audience would give the feature to new users.
 
     Unleash's SDKs compile strategies from text. A backslash at the end of a value, or a quote in an attribute's name,
     makes them disable the whole flag. So names with these characters are refused.
@@ -87,12 +89,14 @@ def new_strategy(rule: TargetingRule, current: Targeting, sort_order: int) -> Js
     split_strategy = current.native
     variation_names = [name for name, _ in current.weights]
     variant = split_strategy["variants"][variation_names.index(str(rule.variation))]
+    constraint = {"contextName": rule.attribute, "operator": "IN", "values": rule.values}
     return {
         "name": split_strategy["name"],
         "title": f"Release: {rule.variation} by {rule.attribute}",
         "sortOrder": sort_order,
         "parameters": split_strategy.get("parameters") or {},
-        "constraints": [{"contextName": rule.attribute, "operator": "IN", "values": rule.values}],
+        "constraints": [*(split_strategy.get("constraints") or ()), constraint],
+        "segments": split_strategy.get("segments") or [],
         "variants": [variant | {"weight": TOTAL_WEIGHT, "weightType": "variable"}],
     }
 
@@ -108,11 +112,18 @@ def _is_for_everyone(strategy: Json) -> bool:
     return is_full_rollout or strategy["name"] == "default"
 
 
-def _segments(strategy: Json) -> list[AttributeValue]:
-    """Return the segments that a strategy matches; empty unless its only condition lists values of one attribute."""
-    match strategy.get("constraints"):
+def _segments(strategy: Json, split_strategy: Json) -> list[AttributeValue]:
+    """Return the segments that a strategy matches within the split's audience.
+
+    The result is empty unless the strategy's only further condition lists values of one attribute.
+    """
+    audience = split_strategy.get("constraints") or ()
+    constraints = strategy.get("constraints") or []
+    further = [constraint for constraint in constraints if constraint not in audience] or constraints[-1:]
+    has_own_segments = not {*(strategy.get("segments") or ())} <= {*(split_strategy.get("segments") or ())}
+    match further:
         case [{"contextName": attribute, "operator": "IN", "values": values} as constraint]:
-            is_plain = _is_for_everyone(strategy) and not strategy.get("segments") and not constraint.get("inverted")
+            is_plain = _is_for_everyone(strategy) and not has_own_segments and not constraint.get("inverted")
             return segments_of(attribute, values) if is_plain else []
         case _:
             return []

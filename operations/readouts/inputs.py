@@ -12,12 +12,13 @@ from typing import Final
 from contracts.durations import HOUR
 from contracts.flags import Contract
 from readout.observe.gate_results import GATES_DIRECTORY, gate_directory
+from readout.observe.release_checks import CHECKS_DIRECTORY, check_name
 from signals.responses import RollbackReader
 from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted
+from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
-from sinks.committing.step_store import StepStore
 from sinks.storage import open_storage
 
 MAX_DATA_GROWTH: Final = 0.1
@@ -32,20 +33,18 @@ class ReadoutInputs:
 
     at: int
     state: Hashable
-    """Changes with the flag's file, dates, signals, rollbacks, steps or gates, or the lake's deletions or gaps."""
+    """Changes with the flag's file, dates, signals, rollbacks, plan or gates, or the lake's deletions or gaps."""
     records: Mapping[Hashable, int]
     """Approximate record counts; see `_count_records`."""
 
-    def outdate(self, used: "ReadoutInputs | None") -> bool:
+    def outdate(self, used: "ReadoutInputs | None", growth: float = MAX_DATA_GROWTH) -> bool:
         """Return whether a readout that was computed from the inputs `used` must be computed again.
 
-        It must if the state has changed, an hour has passed, or any record count has grown by more than 10%.
+        It must if the state has changed, an hour has passed, or any record count has grown by more than `growth`.
         """
         if used is None or self.state != used.state or self.at - used.at >= MAX_AGE:
             return True
-        return any(
-            count > used.records.get(category, 0) * (1 + MAX_DATA_GROWTH) for category, count in self.records.items()
-        )
+        return any(count > used.records.get(category, 0) * (1 + growth) for category, count in self.records.items())
 
 
 class ReadoutInputsReader:
@@ -59,7 +58,7 @@ class ReadoutInputsReader:
         self._storage = open_storage(lake)
         self._signals = SignalStore(self._storage)
         self._rollbacks = RollbackReader(self._storage)
-        self._steps = StepStore(self._storage)
+        self._contracts = ContractStore(self._storage)
 
     def read(self, contracts: Iterable[Contract], now: int) -> dict[str, ReadoutInputs]:
         """Return the inputs of each flag, from one snapshot of the manifests."""
@@ -71,25 +70,39 @@ class ReadoutInputsReader:
         whole_lake_records = records[None]
         signals = self._read_signals(now)
         gate_results = self._storage.list(GATES_DIRECTORY)
-        self._steps.refresh()
+        plans = self._read_plans(now)
 
         inputs = {}
         for contract in contracts:
             flag = contract.flag_key
             gate_count = sum(name.startswith(gate_directory(flag)) for name in gate_results)
-            step_count = len(self._steps.known(flag))
             state = (
                 contract.version,
                 contract.state_at(now),
                 contract.decision_time is not None and contract.decision_time <= now,
                 frozenset(signals[flag]),
                 gate_count,
-                step_count,
+                plans.get(flag),
                 deleted_at,
                 gap_count,
             )
             inputs[flag] = ReadoutInputs(now, state, records[flag] + whole_lake_records)
         return inputs
+
+    def _read_plans(self, now: int) -> dict[str, Hashable]:
+        """Return, by flag, a tuple that changes with its plan, its steps and the responder's findings."""
+        latest = {release.flag_key: release.plan for release in self._contracts.releases()}
+        plans = {flag: version for flag, version in latest.items() if version}
+        if not plans:
+            return {}
+        steps = self._contracts.steps
+        steps.refresh()
+        withdrawn = self._contracts.withdrawals.withdrawn(now)
+        checks = self._storage.versions(CHECKS_DIRECTORY)
+        return {
+            flag: (version, version in withdrawn, steps.known(flag), checks.get(check_name(flag)))
+            for flag, version in plans.items()
+        }
 
     def _read_signals(self, now: int) -> defaultdict[str, list[Hashable]]:
         """Return, by flag, a tuple for each signal that changes when it ends, is acknowledged or is rolled back."""

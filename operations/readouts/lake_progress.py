@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from contracts.durations import MINUTE
+from operations.retrying import ErrorLog
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage
@@ -22,14 +23,21 @@ class LakeProgress:
         self._topics = topics
         self._storage = storage
         self._marks: dict[int, _Offsets] = {}
-        self._read_through = 0
+        self._next_look_at = 0
+        self._errors = ErrorLog()
+        self.read_through = 0
+        """A time before which all published records are in the lake; 0 if none is known yet."""
 
-    def read_through(self, now: int) -> int:
-        """Return a time before which all published records are in the lake; 0 if none is known yet.
+    def has_reached(self, time: int, now: int) -> bool:
+        """Return whether the lake has all records that were published before a time. Call it until it has."""
+        if self.read_through < time and now >= self._next_look_at:
+            self._next_look_at = now + min((now - time) // 10, MINUTE)  # workers may be down for days
+            with self._errors.catching("the offsets of the topics and the lake"):
+                self._look(now)
+        return self.read_through >= time
 
-        Each call notes the current end offsets of the topics as a mark. The result is the time of the newest mark that
-        the lake has passed, so call it until that is late enough. Raises KafkaError or StorageUnavailable.
-        """
+    def _look(self, now: int) -> None:
+        """Note the end offsets of the topics as a mark, and find the newest mark that the lake has passed."""
         spans = {(topic, number): span for topic in self._topics for number, span in self._reader.spans(topic).items()}
         self._marks[now] = {partition: span.end for partition, span in spans.items() if span.first < span.end}
 
@@ -40,8 +48,7 @@ class LakeProgress:
         }
         for time, end_offsets in self._marks.items():
             if all(lake_offsets.get(partition, 0) >= end for partition, end in end_offsets.items()):
-                self._read_through = max(self._read_through, time)
+                self.read_through = max(self.read_through, time)
         # Drop the marks that the lake has passed, and those that are too old.
-        oldest = max(self._read_through, now - _MAX_MARK_AGE)
+        oldest = max(self.read_through, now - _MAX_MARK_AGE)
         self._marks = {time: end_offsets for time, end_offsets in self._marks.items() if time > oldest}
-        return self._read_through

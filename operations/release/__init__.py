@@ -1,5 +1,6 @@
-"""Takes the steps of release plans. Git holds the plan, the lake the steps, and the flag service the current split.
+"""Keeps what users get within what was approved, and takes the steps of release plans.
 
-Commands record approvals, in `approvals`. In the responder, `conductor` does what the pure `decision` says, and sends
-the `notices`. Rollbacks never wait for it: they stay with the responder's own loop, which uses `rollbacks`.
+Git holds the plan, the lake the steps, and the flag service the split. Commands record approvals at the `desk`. In the
+responder, the `conductor` visits each flag in turn: `witnesses` reads its `situation`, the pure `decision` and
+`problems` say what to do, and `notices` words that. A rule's rollback does not wait for this loop.
 """

@@ -8,8 +8,9 @@ from msgspec.structs import replace
 from contracts.errors import EvidenceError, SettingsError
 from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
+from contracts.release_history import ReleaseHistory
 from contracts.release_plan import Stage, StepKind
-from contracts.release_steps import ReleaseHistory, Split, Step
+from contracts.release_steps import Split, Step
 from readout.release_result import ProposedStep, ReleaseProgress
 from readout.show import release_words as words
 from sinks.committing.step_store import log_id
@@ -41,18 +42,54 @@ def new_step(  # noqa: PLR0913 - the parts of an approval
         approved_at=now,
         by=by,
         version=file.version,
+        terms=flag.terms,
         why=why,
         readout=readout,
         signal_id=f"stop-{log_id(file.flag_key)}-{number}" if kind == "stop" else None,
     )
 
 
+def new_stop(flag: PlannedFlag, now: datetime, *, by: str, why: str | None) -> Step:
+    """Return the approval of a stop. It replaces a pending step, so it keeps that step's exclusions for a restart."""
+    history = flag.history
+    split = history.split.without(history.pending.split.excluded if history.pending else ())
+    return new_step(flag, "stop", split.stopped(), now, by=by, why=why)
+
+
+def lost_stop(before: PlannedFlag, after: PlannedFlag) -> Step | None:
+    """Return the stop that a restore of the lake has removed from a flag's log, as a new approval."""
+    stop = before.history.open_stop or before.history.stop
+    if stop is None or any(step.kind == "stop" and step.approved_at >= stop.approved_at for step in after.records):
+        return None
+    return new_stop(after, stop.approved_at, by=stop.by, why=stop.why)
+
+
+def adoption(flag: PlannedFlag, split: Split, now: datetime, *, by: str, why: str) -> Step:
+    """Return the record that makes a split, which the flag already has, a stage of the release.
+
+    A share below the A/B test's is a canary, unless it reduces a running test. Raises StepNotPossible.
+    """
+    history = flag.history
+    if not split.serves_candidate:
+        raise StepNotPossible("nobody has the candidate; use evidence release advance, or evidence release stop")
+    if split == history.split and not history.stop:
+        raise StepNotPossible("the flag already has the split of the release; see: evidence release status")
+
+    stage: Stage = "canary" if split.share else "internal"
+    is_reduced_test = history.stage == "ab" and not history.stop and split.share > flag.plan.canary
+    if split.share >= flag.file.allocation[flag.candidate] or is_reduced_test:
+        stage = "expand" if split.share == 1 else "ab"
+    only_excludes = not history.stop and split == history.split.without(split.excluded)
+    step = new_step(flag, "exclude" if only_excludes else stage, split, now, by=by, why=why)
+    return step.settled("applied", now, "Adopted from the flag.")
+
+
 def step_to_advance(progress: ReleaseProgress, stage: Stage | None, why: str | None) -> ProposedStep:
     """Return the step that the readout proposes, or else the named stage. Raises StepNotPossible."""
     # An earlier step is not applied yet, or the readout does not reflect the last step or edit.
-    if progress.pending or not progress.is_current:
+    if (progress.pending and (stage or not progress.ready)) or not progress.is_current:
         raise StepNotPossible(f"wait, and try again. {words.describe_next(progress)}")
-    step = progress.next_stage if stage else progress.next
+    step = (progress.stage_step(stage) or progress.next_stage) if stage else progress.next
     if step is None:
         raise StepNotPossible("the release is complete; for the next release, change experiment.key")
     if stage and step.kind != stage:

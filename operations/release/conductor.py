@@ -1,195 +1,230 @@
-"""Takes the steps of all release plans: reads the situation, and carries out what `decision` says. Times are µs.
+"""The control loop of releases: visits each flag, reads its situation, and does what `decision` says. Times are µs.
 
-It runs beside the responder's loop, in a thread and with connections of its own, so it never delays a rollback.
+It runs beside the responder's loop for signals, in a thread and with connections of its own.
 """
 
-import logging
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, field
-from typing import Final, NamedTuple
-from urllib.parse import quote
-from uuid import uuid4
+import math
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
 
+from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from contracts.times import to_datetime
-from operations.flag_services.rollback import RollbackRefused, malformed_answers_as_outage
+from contracts.times import to_datetime, to_microseconds
+from operations.flag_services.rollback import (
+    FlagService,
+    FlagServiceUnavailable,
+    RollbackRefused,
+    malformed_answers_as_outage,
+    roll_back,
+)
 from operations.flag_services.splits import SplitService
 from operations.notifications.notifier import Notification, Notifier
-from operations.release.decision import ReleaseSituation, applied_record, decide, refused_record
-from operations.release.notices import notices
-from operations.release.readouts import ReleaseReadouts
-from operations.release.tracker import ReleaseTracker
+from operations.notifications.outbox import Outbox
+from operations.notifications.updates import IncidentUpdate, ReleaseUpdate, Update, flag_link
+from operations.release.approvals import lost_stop
+from operations.release.decision import applied_record, decide, needs_rollback
+from operations.release.notices import ReleaseNotice, problems_directory, requests_to_act, step_notice
+from operations.release.problems import find_problems, sentence
+from operations.release.rollbacks import rollback_request
+from operations.release.situation import ReleaseSituation, RollbackAttempt
+from operations.release.witnesses import ReleaseWitnesses
+from operations.retrying import ErrorLog
+from readout.observe.release_checks import write_check
+from readout.release_result import ReleaseCheck, ReleaseProblem
 from readout.show import release_words as words
-from signals.store import SignalStore
-from sinks.committing.step_store import log_id
-from sinks.storage import Storage
 
-log = logging.getLogger(__name__)
+PASS_TIME: Final = 2_000_000
+"""The pause between two passes. After this time, a pass also begins no further visit, so a new stop comes first."""
 
-_PAUSE_S: Final = 1
-_RETRY_AFTER: Final = 5_000_000
-"""How often a release that waits asks the flag service, which leaves most of its rate limit to rollbacks."""
+_MIN_ROUTINE_INTERVAL: Final = 15_000_000
+_TIME_PER_FLAG: Final = 1_200_000
+"""Up to 50 flags cause 50 routine visits per minute at most. That leaves most of a rate limit to rollbacks."""
 
-
-class ReleaseUpdate(NamedTuple):
-    """News about a release, as it is shown to people."""
-
-    flag_key: str
-    detail: str
-    link: str
-
-
-class _Visit(NamedTuple):
-    """What a release was last decided on."""
-
-    inputs: object
-    time: int
+_PASSES_PER_ROUND: Final = 20
+"""Visits that are due together are spread over this many passes."""
 
 
 @dataclass(slots=True)
+class _Visit:
+    """The last visit of a flag."""
+
+    flag: PlannedFlag
+    next_at: int = 0
+    problems: Sequence[ReleaseProblem] | None = None
+    """None until a visit has ended."""
+
+
 class ReleaseConductor:
     """Follows the flags that have a release plan. Any number of conductors may share a lake."""
 
-    storage: Storage
-    tracker: ReleaseTracker
-    readouts: ReleaseReadouts
-    service: SplitService | None
-    """None unless this responder may and can set splits."""
-    notifier: Notifier
-    pages_url: str
-    show: Callable[[ReleaseUpdate], None]
-    _visits: dict[str, _Visit] = field(default_factory=dict)
-    _problems: dict[str, str] = field(default_factory=dict)
+    def __init__(self, witnesses: ReleaseWitnesses, notifier: Notifier, show: Callable[[Update], None]) -> None:
+        self._witnesses = witnesses
+        self._policy = witnesses.policy
+        self._tracker = witnesses.tracker
+        self._outbox = Outbox(witnesses.storage, notifier)
+        self._show = show
+        self._errors = ErrorLog()
+        self._visits: dict[str, _Visit] = {}
+        self.failed_at: dict[str, int] = {}
+        """By flag: when a stop last failed."""
+        self.is_lake_readable = True
 
-    def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
-        """Follow the releases until stopped."""
-        while not stop.wait(_PAUSE_S):
-            self.step(clock)
+    def problems_of(self, flag_key: str) -> Sequence[ReleaseProblem]:
+        """Return the problems that the last visit of a flag has found. Any thread may call it."""
+        visit = self._visits.get(flag_key)
+        return (visit.problems if visit else None) or ()
 
     def step(self, clock: Callable[[], int]) -> None:
-        """Do what is due for each release."""
-        flags = self.tracker.flags()
-        with self._logging_errors("the readouts of releases"):
-            self.readouts.update(flags, clock())
-        for flag in flags:
-            if self._is_due(flag, clock()):
-                with self._logging_errors(_log_subject(flag)):
-                    self._conduct(flag, clock)
+        """Make one pass: visit each flag with a stop that is due, and then some of the other flags that are due."""
+        began = clock()
+        is_lake_readable = False
+        with self._errors.catching("the plans and steps in the lake"):
+            self._witnesses.refresh(began)
+            is_lake_readable = True
+        self.is_lake_readable = is_lake_readable
+        self._outbox.flush(began)
 
-    def _is_due(self, flag: PlannedFlag, now: int) -> bool:
-        """Return whether to decide on a release now, and if so, record this visit.
+        flags = self._tracker.flags()
+        due = sorted((flag for flag in flags if self._due_at(flag) <= began), key=self._due_at)
+        for flag in filter(_has_pending_stop, due):
+            self._visit(flag, len(flags), clock)
 
-        It is due when its flag file, steps or readout have changed, and every 5 s while it waits for the flag service.
-        """
-        key = flag.file.flag_key
-        inputs = (flag, self.readouts.newest.get(key))
-        last_visit = self._visits.get(key)
-        # It waits for a step to be applied, for a step that overlapped a rollback to be checked, or after an error.
-        is_waiting = flag.history.pending or flag.history.raced_step or _log_subject(flag) in self._problems
-        is_unchanged = last_visit is not None and last_visit.inputs == inputs
-        is_retry_due = last_visit is not None and is_waiting and now - last_visit.time >= _RETRY_AFTER
-        if is_unchanged and not is_retry_due:
-            return False
-        self._visits[key] = _Visit(inputs, now)
-        return True
+        deadline = clock() + PASS_TIME
+        others = [flag for flag in due if not _has_pending_stop(flag)]
+        for flag in others[: math.ceil(len(flags) / _PASSES_PER_ROUND)]:
+            if clock() < deadline:
+                self._visit(flag, len(flags), clock)
 
-    def _conduct(self, flag: PlannedFlag, clock: Callable[[], int]) -> None:
-        """Advance one release: send its notices, record what `decide` returns, and apply it in the flag service.
+    def _due_at(self, flag: PlannedFlag) -> int:
+        """Return when to visit a flag: at once if its file or its log has changed."""
+        visit = self._visits.get(flag.file.flag_key)
+        return visit.next_at if visit and visit.flag == flag else 0
 
-        Repeats until there is nothing to do, or another process has added a record first.
-        """
-        while True:
-            situation = self._read_situation(flag, clock)
-            self._notify(situation)
+    def _visit(self, flag: PlannedFlag, flag_count: int, clock: Callable[[], int]) -> None:
+        """Conduct a release, and schedule its next visit. Visits are frequent after an approval, and then slow down."""
+        flag_key = flag.file.flag_key
+        visit = self._visits.setdefault(flag_key, _Visit(flag))
+        with self._errors.catching(f"the release of {flag_key}"):
+            self._conduct(visit, clock)
+
+        last = visit.flag.history.last
+        age = clock() - (to_microseconds(last.approved_at) if last else 0)
+        routine_interval = min(max(flag_count * _TIME_PER_FLAG, _MIN_ROUTINE_INTERVAL), MINUTE)
+        visit.next_at = clock() + min(age // 4, routine_interval)
+
+    def _conduct(self, visit: _Visit, clock: Callable[[], int]) -> None:
+        """Record and carry out decisions until there is nothing left to do, and then tell people what remains."""
+        attempts: dict[int, RollbackAttempt] = {}  # by the number of the stop; a visit tries each stop once
+        while flag := self._tracker.flag(visit.flag.file.flag_key):
+            if stop := lost_stop(visit.flag, flag):
+                self._append(flag, stop)
+                continue
+            visit.flag = flag
+            situation = self._read(visit, attempts, clock)
+            if situation is None:
+                continue
+
+            stop = flag.history.open_stop
+            if stop and self._policy.service and needs_rollback(situation) and stop.number not in attempts:
+                attempts[stop.number] = self._roll_back(self._policy.service, situation, stop)
+                continue
             step = decide(situation)
-            if step is None or not self._append(flag, step):
+            if step is None or step.number == flag.history.next_number:  # the last step has got as far as it can
+                self._send(situation, filter(None, [step_notice(situation)]))
+            if step is None:
+                self._report(visit, situation)
                 return
-            flag = PlannedFlag(flag.file, (*flag.records, step))
-            if step.status == "applying" and self.service:
-                self._apply(self.service, situation, flag, clock)
-            flag = PlannedFlag(flag.file, self.tracker.steps.read(flag.file.flag_key))
+            if self._append(flag, step) and step.status == "applying" and self._policy.splits:
+                with self._errors.catching(f"step {step.number} of {step.flag_key}"):
+                    self._set_split(self._policy.splits, situation, step, clock)
 
-    def _read_situation(self, flag: PlannedFlag, clock: Callable[[], int]) -> ReleaseSituation:
-        """Read the flag service, and then the signals, so that any harm up to the last moment stops a step."""
-        key = flag.file.flag_key
-        history = flag.history
-        split = refusal = None
-        # After a rollback, the flag service is not read until a new step is approved, unless a step overlapped the
-        # rollback and may have undone it.
-        is_rolled_back = history.stop is not None and history.stop is history.last and not history.raced_step
-        if self.service and not is_rolled_back:
-            try:
-                with malformed_answers_as_outage():
-                    split = self.service.read_split(flag)
-            except RollbackRefused as error:
-                refusal = str(error)
+    def _read(
+        self, visit: _Visit, attempts: dict[int, RollbackAttempt], clock: Callable[[], int]
+    ) -> ReleaseSituation | None:
+        """Return the situation of a flag, confirmed if it calls for action; None if the flag has changed meanwhile."""
+        stop = visit.flag.history.open_stop
+        situation = replace(self._witnesses.read(visit.flag, clock), rollback=attempts.get(stop.number if stop else 0))
+        if situation.rollback is None and _has_pending_stop(visit.flag):
+            with suppress(EvidenceError):  # a stop does not wait for the lake
+                return self._witnesses.confirm(situation, clock())
+            return situation
+        is_routine = not (needs_rollback(situation) or decide(situation)) and find_problems(situation) == visit.problems
+        return situation if is_routine else self._witnesses.confirm(situation, clock())
 
-        has_open_signal = any(
-            signal.severity == "severe" and signal.ended is None and signal.variation in {flag.candidate, None}
-            for signal in SignalStore(self.storage).all(key)
-        )
-        readout = self.readouts.newest.get(key)
-        sets_splits = self.service is not None
-        return ReleaseSituation(flag, to_datetime(clock()), readout, sets_splits, split, refusal, has_open_signal)
+    def _roll_back(self, service: FlagService, situation: ReleaseSituation, stop: Step) -> RollbackAttempt:
+        recommendation = situation.readout.result.next_step if situation.readout else None
+        request = rollback_request(self._witnesses.as_stopped(situation.flag), stop, recommendation, situation.now)
+        try:
+            change = roll_back(service, request)
+        except (FlagServiceUnavailable, RollbackRefused) as error:
+            self.failed_at[stop.flag_key] = request.signal.time
+            return RollbackAttempt(problem=str(error), needs_person=isinstance(error, RollbackRefused))
+        self.failed_at.pop(stop.flag_key, None)
+        self._show(IncidentUpdate(request.signal, "changed", f"{change}."))
+        return RollbackAttempt(change)
 
-    def _apply(
-        self, service: SplitService, situation: ReleaseSituation, flag: PlannedFlag, clock: Callable[[], int]
+    def _set_split(
+        self, service: SplitService, situation: ReleaseSituation, step: Step, clock: Callable[[], int]
     ) -> None:
-        """Change the flag, read it back, and record the result. Without a clear result, the step stays `applying`."""
-        step = flag.records[-1]
+        """Change the flag. The step stays `applying` until the service is seen to have its split."""
+        flag = PlannedFlag(situation.flag.file, (*situation.flag.records, step))
         try:
             with malformed_answers_as_outage():
-                service.set_split(flag, step, situation.service_split)
+                service.set_split(flag, step, situation.service.split)
         except RollbackRefused as error:
-            self._append(flag, refused_record(step, str(error), to_datetime(clock())))
+            self._append(flag, step.settled("refused", to_datetime(clock()), sentence(str(error))))
             return
-
-        with malformed_answers_as_outage():
-            result = service.read_split(flag)
-        if result is None or result.serves(step.split):  # None: the service cannot be read, like a webhook
-            self._append(flag, applied_record(step, result, to_datetime(clock())))
+        if situation.service.split is None:  # the service cannot be read, like a webhook
+            self._append(flag, applied_record(step, None, to_datetime(clock())))
 
     def _append(self, flag: PlannedFlag, step: Step) -> bool:
         """Add a record to the release's log, and print it. Return False if another process added a record first."""
-        is_added = self.tracker.steps.append(step, flag.records)
+        is_added = self._tracker.steps.append(step, flag.records)
         if is_added and step.status != "applying":
-            self.show(ReleaseUpdate(step.flag_key, words.describe_record(step), self._link(step.flag_key)))
+            link = flag_link(self._policy.pages_url, step.flag_key)
+            self._show(ReleaseUpdate(step.flag_key, words.describe_record(step), link))
         return is_added
 
-    def _notify(self, situation: ReleaseSituation) -> None:
-        """Send each notice that no responder has sent. A dry run keeps its own record of them."""
-        file = situation.flag.file
-        directory = "responses/releases" if self.service else "responses/dry-run/releases"
-        for notice in notices(situation):
-            name = f"{directory}/{log_id(file.flag_key)}/{log_id(file.experiment_key or '')}-{notice.key}"
-            # Only the responder that creates the notice's file sends the notice.
-            if self.storage.exists(name) or not self.storage.create_once(name, uuid4().bytes):
-                continue
-            link = self._link(file.flag_key)
-            if notice.needs_action:
-                self.show(ReleaseUpdate(file.flag_key, " ".join(notice.lines), link))
-            self.notifier.send(Notification(notice.title, notice.lines, link, notice.needs_action))
+    def _report(self, visit: _Visit, situation: ReleaseSituation) -> None:
+        """Publish a release's problems in the metrics, in notifications and in the lake."""
+        flag_key = situation.flag.file.flag_key
+        problems = find_problems(situation)
+        notices = [*requests_to_act(situation, problems)]
+        self._send(situation, notices)
+        if situation.service.outage:  # it is unknown whether earlier problems of the flag are solved
+            codes = {problem.code for problem in problems}
+            problems += [known for known in visit.problems or () if known.code in {"unapproved", "halted"} - codes]
+        elif problems != visit.problems:
+            directory = self._policy.directory
+            unsolved = [f"{directory}/{notice.name}" for notice in notices]
+            self._outbox.forget(f"{directory}/{problems_directory(flag_key)}", keep=unsolved)
 
-    def _link(self, flag_key: str) -> str:
-        return f"{self.pages_url.rstrip('/')}/{quote(flag_key, safe='')}"
+        visit.problems = problems
+        if self._policy.apply:
+            write_check(self._witnesses.storage, flag_key, ReleaseCheck(situation.served, tuple(problems)))
 
-    @contextmanager
-    def _logging_errors(self, subject: str) -> Iterator[None]:
-        """Catch any error of the block, and log it unless it repeats the subject's last error."""
-        try:
-            yield
-        except Exception as error:
-            if self._problems.get(subject) != str(error):
-                is_unforeseen = not isinstance(error, EvidenceError | OSError)
-                log.warning("retrying %s: %s", subject, error, exc_info=is_unforeseen)
-            self._problems[subject] = str(error)
-        else:
-            self._problems.pop(subject, None)
+    def _send(self, situation: ReleaseSituation, notices: Iterable[ReleaseNotice]) -> None:
+        flag_key = situation.flag.file.flag_key
+        link = flag_link(self._policy.pages_url, flag_key)
+        for notice in notices:
+            notification = Notification(notice.title, notice.lines, link, notice.needs_action)
+            name = f"{self._policy.directory}/{notice.name}"
+            self._outbox.send(
+                name, notification, to_microseconds(situation.now), partial(self._print, flag_key, notice)
+            )
+
+    def _print(self, flag_key: str, notice: ReleaseNotice) -> None:
+        """Print a notice, unless it only repeats a record."""
+        if notice.update:
+            self._show(notice.update)
+        elif notice.needs_action:
+            self._show(ReleaseUpdate(flag_key, " ".join(notice.lines), flag_link(self._policy.pages_url, flag_key)))
 
 
-def _log_subject(flag: PlannedFlag) -> str:
-    return f"the release of {flag.file.flag_key}"
+def _has_pending_stop(flag: PlannedFlag) -> bool:
+    return flag.history.pending is not None and flag.history.pending.kind == "stop"

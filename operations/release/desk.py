@@ -2,16 +2,16 @@
 
 from dataclasses import dataclass
 from datetime import datetime
+from time import monotonic, sleep
 
 from contracts.errors import EvidenceError, UnknownFlag
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from operations.release.approvals import StepNotPossible, new_step
+from operations.release.approvals import StepNotPossible, new_stop
 from readout.observe.live.protection import running_responders
 from signals.responses import ResponderPresence, read_presences
-from sinks.committing.contract_store import planned_flag, releases_of
+from sinks.committing.contract_store import ContractStore, planned_flag, releases_of
 from sinks.committing.lineage import read_lake_id
-from sinks.committing.step_store import StepStore
 from sinks.storage import Storage
 
 
@@ -36,7 +36,7 @@ class ReleaseDesk:
 
     def record(self, flag: PlannedFlag, step: Step) -> None:
         """Add a step to the release's log. Raises StepNotPossible if another step came after `flag` was read."""
-        while not StepStore(self.storage).append(step, flag.records):
+        while not ContractStore(self.storage).steps.append(step, flag.records):
             # Another writer was first. Try again if its record has not added, taken or abandoned a step.
             known_steps = flag.history.steps
             flag = self.read()
@@ -44,17 +44,30 @@ class ReleaseDesk:
                 raise StepNotPossible("the release has just taken another step, so nothing was recorded; look again")
 
     def stop(self, now: datetime, by: str, why: str | None) -> Step:
-        """Record the approval of a rollback, and return it. If a rollback is already pending, return that instead."""
+        """Record and return the approval of a rollback. A pending rollback is kept, unless it has failed before."""
         while True:
             flag = self.read()
-            history = flag.history
-            if history.pending and history.pending.kind == "stop":
-                return history.pending
-            pending_exclusions = history.pending.split.excluded if history.pending else ()
-            split = history.split.without(pending_exclusions).stopped()
-            step = new_step(flag, "stop", split, now, by=by, why=why)
-            if StepStore(self.storage).append(step, flag.records):
+            stop = flag.history.stop
+            if stop and stop.is_pending and not stop.detail:
+                return stop
+            step = new_stop(flag, now, by=by, why=why)
+            if ContractStore(self.storage).steps.append(step, flag.records):
                 return step
 
     def responders(self, now: datetime) -> list[ResponderPresence]:
         return running_responders(read_presences(self.storage), now)
+
+    def await_attempt(self, step: Step, timeout_s: float) -> Step:
+        """Return the step's newest record, as soon as a responder has tried to apply it or the time is over."""
+        steps = ContractStore(self.storage).steps
+        deadline = monotonic() + timeout_s
+        while True:
+            # A later stop may have replaced this stop.
+            records = steps.read(self.flag_key)
+            newest = [
+                step,
+                *(record for record in records if record.number >= step.number and record.kind == step.kind),
+            ][-1]
+            if newest.is_taken or newest.detail or monotonic() >= deadline:
+                return newest
+            sleep(0.5)

@@ -1,127 +1,134 @@
-"""Says what people must be told about a release. Pure; the conductor sends each notice once."""
+"""Words the notifications about a release. Pure; the conductor sends each notice once."""
 
-from collections.abc import Iterator, Sequence
-from datetime import timedelta
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from contracts.release_plan import StepKind
 from contracts.release_steps import BY_PLAN, Step
-from operations.release.decision import ReleaseSituation, describe_takeover
+from operations.notifications.updates import STATUS_TITLES, IncidentStatus, IncidentUpdate, response_name
+from operations.release.problems import is_overdue
+from operations.release.rollbacks import is_requested, stop_as_signal
+from operations.release.situation import ReleaseSituation
 from readout.decide.explain import release_steps
-from readout.release_result import ProposedStep, ReleaseProgress
+from readout.release_result import ProblemCode, ReleaseProblem
 from readout.show import release_words as words
+from sinks.committing.step_store import log_id
 
-PROPAGATION_TIME: Final = timedelta(minutes=10)
-"""How long the traffic may differ from a new split before people are told."""
+_PROBLEM_TITLES: Final[Mapping[ProblemCode, str]] = {
+    "unapproved": release_steps.UNAPPROVED,
+    "overdue": "Step overdue",
+    "halted": "Release halted",
+    "traffic": "The traffic differs from the split",
+    "withdrawn": "Plan withdrawn",
+}
 
 
 class ReleaseNotice(NamedTuple):
     """A notification about a release."""
 
-    key: str
-    """Notices with the same key are sent once. A step's request for approval and its result share a key."""
+    name: str
+    """Notices with the same name are sent once. A step's request for approval and its result share a name."""
     title: str
     lines: Sequence[str]
-    needs_action: bool = False
+    needs_action: bool = True
+    update: IncidentUpdate | None = None
+    """For a stop: the line to print, which has the same form as for a rule's rollback."""
 
 
-def notices(situation: ReleaseSituation) -> Iterator[ReleaseNotice]:
-    """Yield the notices that apply now: the result of the last step, and at most one request to act.
-
-    That request is about a halted release, a step that needs approval, or traffic that differs from the split. The
-    responder's own loop reports rollbacks.
-    """
-    flag = situation.flag
-    history = flag.history
-    progress = situation.progress
-    last = history.last
-    if last and last.kind != "stop" and (notice := _step_notice(situation, last)):
-        yield notice
-    is_complete = flag.next_stage is None and history.current is not None and history.current.status == "verified"
-    if history.pending or (is_complete and not (progress and progress.ready)):
-        return
-
-    problem = situation.refusal or (
-        describe_takeover(flag, situation.service_split) if situation.service_split else None
-    )
-    # During harm or after a stop, the change of the flag is expected: it may be the rollback.
-    if problem and not situation.has_open_signal and not history.stop:
-        yield _halt_notice(situation, f"{problem[0].upper()}{problem[1:]}.")
-    elif progress and (step := progress.ready) and not step.is_automatic:
-        yield _approval_notice(situation, progress, step)
-    elif progress and (notice := _traffic_notice(situation, progress)):
-        yield notice
+def problems_directory(flag_key: str) -> str:
+    """Return where the names of a flag's problems are. Once a problem is solved, its name may be used again."""
+    return f"releases/{log_id(flag_key)}/problems"
 
 
-def _step_notice(situation: ReleaseSituation, step: Step) -> ReleaseNotice | None:
-    """Return the notice that a step was taken, refused or dropped, or must be applied by hand; otherwise None."""
+def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
+    """Return the notice about the flag's last step: its result, or that it must be applied by hand."""
+    step = situation.history.last
+    if step is None:
+        return None
+    if step.kind == "stop":
+        return _stop_notice(situation, step) if is_requested(step) else None  # an incident reports a rule's rollback
+
     action = words.ACTIONS[step.kind]
-    key = _notice_key(step.number, step.kind)
+    name = _name(step.flag_key, step.experiment_key, f"{step.number}-{step.kind}")
     if step.is_taken:
         lines = [f"The flag serves {words.describe_split(step.split)}.", release_steps.describe_approval(step)]
-        return ReleaseNotice(key, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines)
-    if step.status == "refused":
-        return _halt_notice(situation, step.detail)
-    if step.status == "dropped" and step.by != BY_PLAN:  # only a person's approval is worth a notice
-        return ReleaseNotice(
-            f"{key}-dropped", f"Step not taken: {step.flag_key}", [f"{action}: {step.detail}"], needs_action=True
-        )
+        return ReleaseNotice(name, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines, needs_action=False)
+    # If the plan's approval is dropped, the plan approves the step again when it is due.
+    if step.status == "refused" or (step.status == "dropped" and step.by != BY_PLAN):
+        lines = [
+            f"{action}: {step.detail}",
+            "The flag is unchanged. To try again, approve the step with evidence release.",
+        ]
+        return ReleaseNotice(f"{name}-{step.status}", f"Step not taken: {step.flag_key}", lines)
 
     progress = situation.progress
     must_be_applied_by_hand = progress and not (situation.sets_splits or progress.has_responder)
     if step.is_pending and step.by == BY_PLAN and must_be_applied_by_hand:
-        return ReleaseNotice(key, f"{action}: {step.flag_key}", [words.instruction(step.split)], needs_action=True)
+        return ReleaseNotice(name, f"{action}: {step.flag_key}", [words.instruction(step.split)])
     return None
 
 
-def _approval_notice(situation: ReleaseSituation, progress: ReleaseProgress, step: ProposedStep) -> ReleaseNotice:
-    """Return the notice that asks the flag's owner to approve a step, with the command to run."""
+def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProblem]) -> Iterator[ReleaseNotice]:
+    """Yield a notice for each problem, and for a step that awaits approval."""
     file = situation.flag.file
-    lines = [
-        *filter(None, [step.because]),
-        words.describe_next(progress),
-        f"The flag is unchanged; {file.owner or 'a person'} decides:",
-        words.approval_command(file.flag_key, step),
-    ]
-    key = _notice_key(situation.flag.history.next_number, step.kind)
-    return ReleaseNotice(key, f"Approval needed: {file.flag_key}", lines, needs_action=True)
+    history = situation.history
+    for problem in problems:
+        is_about_stop = problem.code == "overdue" or (problem.code == "unapproved" and not situation.has_excess)
+        if history.open_stop and history.open_stop is history.last and is_about_stop:
+            continue  # the stop's own notices report that
+        name = f"{problems_directory(file.flag_key)}/{log_id(problem.text)}"
+        if problem.code in {"unapproved", "traffic"} and not situation.service_exceeds:
+            # Findings in the traffic come and go with chance, so they are notified once per step and day.
+            name = _name(file.flag_key, problem.text, f"{history.next_number}-{situation.now.date()}")
+        yield ReleaseNotice(name, f"{_PROBLEM_TITLES[problem.code]}: {file.flag_key}", [problem.text, problem.fix])
+
+    progress = situation.progress
+    step = progress.ready if progress else None
+    if progress and step and not step.is_automatic and (step.kind in {"exclude", "stop"} or not problems):
+        lines = [
+            *filter(None, [step.because]),
+            f"{words.describe_action(progress, step)} It waits for approval.",
+            f"The flag is unchanged; {file.owner or 'a person'} decides:",
+            words.approval_command(file.flag_key, step),
+        ]
+        name = _name(file.flag_key, file.experiment_key, f"{history.next_number}-{step.kind}")
+        yield ReleaseNotice(name, f"Approval needed: {file.flag_key}", lines)
 
 
-def _halt_notice(situation: ReleaseSituation, problem: str) -> ReleaseNotice:
-    """Return the notice that the release cannot change the flag, because of `problem`.
-
-    Its key changes with each step that is taken and each approval that is refused, so only these cause a new notice.
-    """
-    history = situation.flag.history
-    flag_key = situation.flag.file.flag_key
-    fix = (
-        "Correct that, and approve the next step with evidence release advance. Or end this attempt with evidence "
-        "release stop."
-    )
-    current_number = history.current.number if history.current else 0
-    refused_approvals = sum(step.status == "refused" and step.by != BY_PLAN for step in history.steps)
-    lines = [problem, "The flag was left as it is, and rollbacks still work.", fix]
-    return ReleaseNotice(
-        f"{current_number}-halted-{refused_approvals}", f"Release halted: {flag_key}", lines, needs_action=True
-    )
-
-
-def _traffic_notice(situation: ReleaseSituation, progress: ReleaseProgress) -> ReleaseNotice | None:
-    """Return a notice if the traffic still differs from the split 10 minutes after a step; otherwise None."""
-    step = situation.flag.history.current
-    if step is None or step.since is None or step.kind == "stop" or situation.now < step.since + PROPAGATION_TIME:
+def _stop_notice(situation: ReleaseSituation, stop: Step) -> ReleaseNotice | None:
+    news = _stop_status(situation, stop)
+    if news is None:
         return None
-    if progress.traffic is None or progress.traffic.status != "differs":
-        return None
-    lines = [
-        f"The flag should serve {words.describe_split(step.split)}.",
-        f"The candidate has: {release_steps.describe_traffic(progress.traffic)}.",
-        "Check cached flags, and that the flag's SDK and the exposures get the same attributes, as text.",
-    ]
+    status, detail = news
+    signal = stop_as_signal(situation.flag, stop, situation.now)
     return ReleaseNotice(
-        f"{step.number}-differs", f"The traffic differs from the split: {step.flag_key}", lines, needs_action=True
+        response_name(signal.id, "closed" if status == "rolled_back" else status),
+        f"{STATUS_TITLES[status]}: {signal.variation} of {stop.flag_key}",
+        [f"The release was {signal.summary}.", detail],
+        needs_action=status != "rolled_back",
+        update=IncidentUpdate(signal, status, detail),
     )
 
 
-def _notice_key(number: int, kind: StepKind) -> str:
-    return f"{number}-{kind}"
+def _stop_status(situation: ReleaseSituation, stop: Step) -> tuple[IncidentStatus, str] | None:
+    """Return how far a stop has got, if people should know that."""
+    if stop.status == "verified":
+        return "rolled_back", f"{stop.detail} The traffic shows it."
+    if stop.is_taken:
+        verdict = situation.traffic.stop_verdict
+        is_bad_news = verdict and verdict.status != "rolled_back"
+        return (verdict.status, verdict.describe(stop.detail.rstrip("."))) if verdict and is_bad_news else None
+
+    by_hand = words.by_hand(stop.split)
+    if not situation.rolls_back:
+        return "needs_action", f"No automatic rollback: this responder runs without --apply. {by_hand}"
+    attempt = situation.rollback
+    if attempt is None or not stop.detail:
+        return None
+    detail = f"{stop.detail} The responder keeps trying. {by_hand}"
+    if attempt.needs_person:
+        return "needs_action", detail
+    return ("retrying", detail) if is_overdue(situation) else None
+
+
+def _name(flag_key: str, subject: str | None, key: str) -> str:
+    return f"releases/{log_id(flag_key)}/{log_id(subject or '')}-{key}"

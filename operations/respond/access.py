@@ -4,7 +4,6 @@ A check is the dry run of a rollback. It reads the flag, so it cannot show that 
 """
 
 import logging
-import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
@@ -20,13 +19,14 @@ from operations.flag_services.rollback import (
     roll_back,
     rollback_target,
 )
-from operations.notifications.notifier import Notification, Notifier
+from operations.notifications.notifier import Notification
+from operations.notifications.outbox import Outbox
 from signals.signal import Evidence, Signal
+from sinks.committing.step_store import log_id
 
 log = logging.getLogger(__name__)
 
 _RETRY_INTERVAL: Final = 5 * MINUTE
-_PAUSE_S: Final = 2  # the pause between two checks, which leaves most of the flag service's rate limit to rollbacks
 
 
 @dataclass(slots=True)
@@ -35,24 +35,15 @@ class AccessChecks:
 
     service: FlagService
     flags: Callable[[], ContractBook]
-    notifier: Notifier
+    outbox: Outbox
     pages_url: str
     results: dict[str, bool] = field(default_factory=dict)
     """By live flag: whether its last check has passed."""
     _due_at: dict[str, int] = field(default_factory=dict)  # by version of a flag file
-    # Keyed by problem and not by flag, so that an expired token causes one notification for all flags.
-    _notified_at: dict[str, int] = field(default_factory=dict)
-
-    def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
-        """Check flags until stopped."""
-        while not stop.wait(_PAUSE_S):
-            try:
-                self.step(clock())
-            except Exception:
-                log.exception("cannot check the access to a flag; retrying in 5 minutes")
 
     def step(self, now: int) -> None:
         """Check the flag that has been due for longest, if any."""
+        self.outbox.flush(now)
         live = {contract.flag_key: contract for contract in self.flags() if _is_live(contract, now)}
         self.results = {flag: has_passed for flag, has_passed in self.results.items() if flag in live}
         contract = min(live.values(), key=self._next_check_at, default=None)
@@ -78,12 +69,10 @@ class AccessChecks:
 
     def _notify(self, flag_key: str, problem: str, now: int) -> None:
         """Notify people that a rollback would fail, at most once a day for the same problem."""
-        if now - self._notified_at.get(problem, 0) < DAY:
-            return
-        self._notified_at[problem] = now
+        name = f"responses/access/{log_id(problem)}-{now // DAY}"  # an expired token is one problem for all flags
         lines = [f"A routine check has failed: {problem}.", "There is no incident, and the flag is unchanged."]
         link = f"{self.pages_url.rstrip('/')}/docs/alerts.md#evidenceflagaccessfailing"
-        self.notifier.send(Notification(f"Rollbacks would fail: {flag_key}", lines, link, needs_action=True))
+        self.outbox.send(name, Notification(f"Rollbacks would fail: {flag_key}", lines, link, needs_action=True), now)
 
 
 def _is_live(contract: Contract, now: int) -> bool:

@@ -1,6 +1,5 @@
 """Records in the lake what was done about each signal, so that a restart repeats neither a change nor a message."""
 
-import hashlib
 import logging
 from functools import partial
 
@@ -8,6 +7,7 @@ import msgspec
 
 from contracts.errors import StorageUnavailable
 from operations.lake_deadline import CallDeadline
+from operations.notifications.updates import response_name
 from signals.responses import RollbackRecord
 from signals.signal import Signal
 from sinks.storage import Storage
@@ -18,16 +18,16 @@ log = logging.getLogger(__name__)
 class ResponseJournal:
     """One small file per signal and step. While the lake is unavailable, entries wait in memory."""
 
-    def __init__(self, storage: Storage, deadline: CallDeadline, *, apply: bool) -> None:
+    def __init__(self, storage: Storage, deadline: CallDeadline, directory: str) -> None:
         self._storage = storage
         self._deadline = deadline
-        self._directory = "responses" if apply else "responses/dry-run"
+        self._directory = directory
         self._unsaved: dict[str, str] = {}
         self._has_warned = False
 
     def read(self, signal: Signal, step: str) -> str | None:
         """Return the text that was recorded for a step of a signal; None if there is none, or the lake is down."""
-        name = self._file_name(signal, step)
+        name = self.file_name(signal, step)
         try:
             return self._unsaved.get(name) or self._deadline.call(partial(self._storage.read, name)).decode()
         except FileNotFoundError:
@@ -38,7 +38,7 @@ class ResponseJournal:
 
     def write(self, signal: Signal, step: str, text: str) -> None:
         """Add an entry, from any thread. It is durable after the next `save` that reaches the lake."""
-        self._unsaved.setdefault(self._file_name(signal, step), text)
+        self._unsaved.setdefault(self.file_name(signal, step), text)
 
     def write_rollback(self, record: RollbackRecord) -> None:
         """Add the record from which readouts and pages show a rollback."""
@@ -59,6 +59,5 @@ class ResponseJournal:
             log.warning("responding without the lake, so a restart may repeat a response: %s", error)
         self._has_warned = True
 
-    def _file_name(self, signal: Signal, step: str) -> str:
-        """Return the name of an entry's file in the lake. The signal's ID is hashed, so that it is safe in a path."""
-        return f"{self._directory}/{hashlib.sha256(signal.id.encode()).hexdigest()[:16]}.{step}"
+    def file_name(self, signal: Signal, step: str) -> str:
+        return f"{self._directory}/{response_name(signal.id, step)}"

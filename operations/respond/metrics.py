@@ -1,16 +1,14 @@
 """The responder's metrics for Prometheus. All values are read from its parts at each scrape."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, get_args
 
 from contracts.durations import MINUTE
-from operations.notifications.notifier import Notifier
-from operations.release.readouts import ReleaseReadouts
-from operations.respond.access import AccessChecks
-from operations.respond.next_steps import NextStepWatcher
-from operations.respond.responder import Responder
+from contracts.times import to_microseconds
+from operations.respond.process import ResponderProcess
 from pipeline.runtime.monitor import PrometheusMetric, PrometheusSample
+from readout.release_result import ProblemCode
 
 PORT: Final = 6064
 """The default for `EVIDENCE_WEB_PORT`."""
@@ -31,6 +29,12 @@ RESPONDER_METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_responder_failing_readouts": PrometheusMetric(
         "gauge", (), "Flags whose last readout has failed; at least 1 while the lake is unreadable."
     ),
+    "evidence_responder_pending_step_seconds": PrometheusMetric(
+        "gauge", ("flag_key", "step"), "Time since the approval of a release step that is not applied yet."
+    ),
+    "evidence_responder_release_problem": PrometheusMetric(
+        "gauge", ("flag_key", "problem"), "1 while a release has this problem, otherwise 0."
+    ),
 }
 
 _STUCK_AFTER: Final = 5 * MINUTE
@@ -40,39 +44,41 @@ _STUCK_AFTER: Final = 5 * MINUTE
 class ResponderHealth:
     """Collects the responder's metrics. Its parts run in other threads, so collections are copied before iterating."""
 
-    responder: Responder
-    notifier: Notifier
-    access: AccessChecks | None
-    next_steps: NextStepWatcher | None
-    clock: Callable[[], int]
+    process: ResponderProcess
     started_at: int
-    releases: ReleaseReadouts | None = None
 
     def samples(self) -> Iterator[PrometheusSample]:
         """Yield the name, label values and current value of each metric in `RESPONDER_METRICS`."""
-        yield "evidence_responder_lag_seconds", [], self._elapsed_since(self.responder.succeeded_at) / 1e6
-        for flag, time in self.responder.failed_at.copy().items():
+        process = self.process
+        yield "evidence_responder_lag_seconds", [], self._elapsed_since(process.responder.succeeded_at) / 1e6
+        for flag, time in (process.responder.failed_at | process.conductor.failed_at).items():
             yield "evidence_responder_rollback_failure_timestamp_seconds", [flag], time / 1e6
-        for channel, seconds in self.notifier.failed_at.copy().items():
+        for channel, seconds in process.notifier.failed_at.copy().items():
             yield "evidence_responder_notification_failure_timestamp_seconds", [str(channel)], seconds
-        if self.access is not None:
-            for flag, has_passed in self.access.results.copy().items():
+        if process.access is not None:
+            for flag, has_passed in process.access.results.copy().items():
                 yield "evidence_responder_flag_access", [flag], has_passed
-        yield "evidence_responder_failing_readouts", [], self._count_failing_readouts()
+        failing = max(len(process.readouts.failing), int(not process.conductor.is_lake_readable))
+        yield "evidence_responder_failing_readouts", [], failing
+        yield from self._release_samples()
 
     def why_not_live(self) -> list[str]:
         """Return why the liveness probe should fail. A Kafka outage does not count, since a restart would not help."""
-        silence = self._elapsed_since(self.responder.attempted_at)
+        silence = self._elapsed_since(self.process.responder.attempted_at)
         if silence > _STUCK_AFTER:
             return [f"the responder has been stuck for {silence // 1_000_000} s; restart it"]
         return []
 
-    def _count_failing_readouts(self) -> int:
-        """Return how many flags lack a readout for their notifications or their release; at least 1 without a lake."""
-        flags = {flag for part in (self.next_steps, self.releases) if part for flag in part.failing}
-        is_broken = self.next_steps is not None and not self.next_steps.is_working
-        return max(len(flags), int(is_broken))
+    def _release_samples(self) -> Iterator[PrometheusSample]:
+        for flag in self.process.tracker.flags():
+            flag_key = flag.file.flag_key
+            if step := flag.history.pending:
+                waited = self.process.clock() - to_microseconds(step.approved_at)
+                yield "evidence_responder_pending_step_seconds", [flag_key, step.kind], waited / 1e6
+            codes = {problem.code for problem in self.process.conductor.problems_of(flag_key)}
+            for code in get_args(ProblemCode):
+                yield "evidence_responder_release_problem", [flag_key, code], code in codes
 
     def _elapsed_since(self, time: int) -> int:
         """Return the µs since a time, or since the responder started if that was later."""
-        return self.clock() - max(time, self.started_at)
+        return self.process.clock() - max(time, self.started_at)

@@ -1,22 +1,18 @@
 """Records in the lake that a responder is running, so that readouts can say what would happen after a signal."""
 
 import logging
-import threading
-from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
 
 from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.times import to_datetime
+from operations.release.policy import ResponsePolicy
 from operations.respond.access import AccessChecks
 from operations.respond.responder import Responder
 from signals.responses import ResponderMode, ResponderPresence, write_presence
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
-
-_PAUSE_S: Final = 1
 
 
 @dataclass(slots=True)
@@ -25,14 +21,9 @@ class PresenceRecorder:
 
     storage: Storage
     responder: Responder
-    mode: ResponderMode
+    policy: ResponsePolicy
     access: AccessChecks | None
-    sets_splits: bool = False
     _last_written_state: object = None
-
-    def run(self, _clock: Callable[[], int], stop: threading.Event) -> None:
-        while not stop.wait(_PAUSE_S):
-            self.step()
 
     def step(self) -> None:
         """Write the presence record, if a new minute has begun or an access check has a new result."""
@@ -44,7 +35,9 @@ class PresenceRecorder:
             return
 
         self._last_written_state = state
+        mode: ResponderMode = "rolls_back" if self.policy.apply else "notifies"
+        presence = ResponderPresence(to_datetime(seen_at), mode, access, self.policy.splits is not None)
         try:
-            write_presence(self.storage, ResponderPresence(to_datetime(seen_at), self.mode, access, self.sets_splits))
+            write_presence(self.storage, presence)
         except EvidenceError as error:
             log.warning("readouts will say that no responder is running: %s", error)

@@ -11,17 +11,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Literal, NamedTuple
+from typing import Final
 from urllib.parse import quote
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, KafkaError
 from contracts.flags import Contract, ContractBook
-from contracts.formatting import duration
 from contracts.times import to_datetime
 from operations.flag_services.rollback import (
+    ChangedAfterSignal,
     ChangeUnconfirmed,
-    FlagService,
     FlagServiceUnavailable,
     PolledFlagService,
     RollbackRefused,
@@ -31,60 +30,28 @@ from operations.flag_services.rollback import (
 )
 from operations.lake_deadline import CallDeadline
 from operations.notifications.notifier import Notification, Notifier
-from operations.release.rollbacks import DoneRollback, ReleaseRollbacks, is_stop
+from operations.notifications.outbox import Outbox
+from operations.notifications.updates import STATUS_TITLES, IncidentStatus, IncidentUpdate
+from operations.release.policy import ResponsePolicy
+from operations.release.rollbacks import is_of_earlier_attempt, own_changes, stop_for_signal
 from operations.release.tracker import ReleaseTracker
 from operations.respond.journal import ResponseJournal
-from operations.traffic.rollbacks import RollbackEvidence, weigh_traffic
+from operations.traffic.rollbacks import RollbackEvidence, judge_rollback, weigh_traffic
 from operations.traffic.topics import RecentExposures, RecentHeartbeats, read_signals
-from pipeline.decode.decoder import BatchDecoder
 from pipeline.flags_in_use import ReleasedFlags, read_released
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings
 from signals.responses import RollbackRecord, RollbackStatus
 from signals.signal import Signal
 from sinks.committing.contract_store import ContractStore
-from sinks.storage import open_storage
+from sinks.storage import Storage, open_storage
 
 log = logging.getLogger(__name__)
-
-IncidentStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
-
-STATUS_TITLES: Final[dict[IncidentStatus, str]] = {
-    "changed": "Verifying the rollback",
-    "rolled_back": "Rolled back",
-    "needs_action": "Action needed",
-    "retrying": "Rollback delayed",
-    "unverified": "Rollback not verified yet",
-    "still_exposed": "Rollback failed, exposures continue",
-}
 
 _PAUSE_S: Final = 2
 _MAX_BACKOFF: Final = MINUTE // 2
 _SIGNAL_LOOK_BACK: Final = 100_000  # how many past records of each partition of the signals topic are read at startup
-_QUIET_GAP_FACTOR: Final = 7  # see `_significant_pause`
-_MAX_QUIET: Final = 30 * MINUTE
-_LEFT_TO_A_PERSON: Final = "The rollback was left to a person"
-
-
-@dataclass(frozen=True, slots=True)
-class ResponsePolicy:
-    """The options of the command."""
-
-    service: FlagService | None
-    apply: bool
-    quiet: int
-    """The minimum time without an exposure of the variation that verifies a rollback."""
-    grace: int
-    """How long a change may take to reach all services."""
-    pages_url: str
-
-
-class IncidentUpdate(NamedTuple):
-    """A new status of the response to a rollback signal."""
-
-    signal: Signal
-    status: IncidentStatus
-    detail: str
+_TIME_TO_RECORD: Final = 5_000_000  # how long another responder may take to record its rollback in the journal
 
 
 @dataclass(slots=True)
@@ -99,7 +66,9 @@ class _Incident:
     change: str = ""
     """What was done to the flag, as a sentence; empty while the flag is unchanged."""
     changed_at: int = 0
-    last_exposed_at: int = 0
+    refused_at: int = 0
+    """When the flag service refused the rollback."""
+    is_in_release_log: bool = False
     closed_at: int = 0
     reported: set[IncidentStatus] = field(default_factory=set)
     progress: tuple[RollbackStatus, str] | None = None
@@ -111,26 +80,27 @@ class _Incident:
 class Responder:
     """Responds to the signals of one pipeline."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - its connections
         self,
         settings: Settings,
         policy: ResponsePolicy,
         reader: TopicReader,
         notifier: Notifier,
         show: Callable[[IncidentUpdate], None],
+        *,
+        storage: Storage | None = None,
     ) -> None:
         self._settings = settings
         self._policy = policy
         self._reader = reader
-        self._notifier = notifier
         self._show = show
-        storage = open_storage(settings.lake)
+        storage = storage or open_storage(settings.lake)
         self._deadline = CallDeadline()
-        self._journal = ResponseJournal(storage, self._deadline, apply=policy.apply)
+        self._journal = ResponseJournal(storage, self._deadline, policy.directory)
+        self._outbox = Outbox(storage, notifier, self._deadline)
         self._contracts = ContractStore(storage)
         self.tracker = ReleaseTracker(storage)
-        """The release plans. Another thread must keep it up to date, or stops by hand go unnoticed."""
-        self._releases = ReleaseRollbacks(self.tracker)
+        """The release plans. The conductor keeps them up to date."""
         self._released = ReleasedFlags()
         self._flags_read_at = 0
         self._signals = TopicTail(reader, settings.signals_topic, _SIGNAL_LOOK_BACK)
@@ -138,7 +108,8 @@ class Responder:
         self._ended_signal_ids: set[str] = set()
         self._incidents: list[_Incident] = []
         self._exposures: RecentExposures | None = None
-        self._heartbeats: RecentHeartbeats | None = None
+        self._heartbeats = RecentHeartbeats(reader, settings.outcomes_topic)
+        self._traffic_read_at = 0
         self._own_changes: dict[str, list[tuple[int, int]]] = {}  # by flag; see `RollbackRequest.own_changes`
         self.book = ContractBook()
         self.attempted_at = 0
@@ -159,6 +130,7 @@ class Responder:
             except KafkaError as error:
                 log.warning("retrying: %s", error)
         self._journal.save()
+        self._outbox.flush(clock())
 
     def step(self, clock: Callable[[], int]) -> None:
         """Read new signals, change flags, and check earlier changes."""
@@ -169,21 +141,21 @@ class Responder:
             self._respond(clock)
             self._journal.save()
             self._record_release_steps()
-            self._verify_all(clock())
+            self._read_traffic(clock())
             self.succeeded_at = clock()
         finally:  # even while Kafka is unavailable, report and record what was done
-            self._report_unverified(clock())
+            for incident in [incident for incident in self._incidents if incident.change]:
+                self._verify(incident, clock())
             self._record_rollbacks(clock())
             self._journal.save()
             self._record_release_steps()
+            self._outbox.flush(clock())
 
     def _respond(self, clock: Callable[[], int]) -> None:
-        """Roll back for new signals, and for approved stops even while Kafka is unavailable."""
+        """Roll back for new signals. Earlier attempts are retried even while Kafka is unavailable."""
         try:
             self._assign_to_incidents(read_signals(self._signals), clock())
         finally:
-            stops = [stop for stop in self._releases.requested_stops(clock()) if stop.id not in self._seen_signal_ids]
-            self._assign_to_incidents(stops, clock())
             for incident in self._incidents:
                 awaits_rollback = not incident.change and not incident.closed_at
                 if awaits_rollback and clock() >= incident.retry_at:
@@ -199,7 +171,7 @@ class Responder:
         self._incidents = [
             incident
             for incident in self._incidents
-            if not incident.change or incident.changed_at > self._releases.restarted_at(incident.signals[0].flag_key)
+            if not incident.change or not all(map(self._is_outdated, incident.signals))
         ]
 
         for signal in signals:
@@ -213,10 +185,8 @@ class Responder:
         The journal says what was done before a restart of the responder. A flag that was changed then is only verified.
         """
         earlier_change = self._journal.read(signal, "changed")
-        if earlier_change:  # its rollback must still be verified, unless the release has restarted since
-            is_over = signal.time < self._releases.restarted_at(signal.flag_key)
-        else:
-            is_over = signal.id in self._ended_signal_ids
+        # An earlier rollback must still be verified, unless the release has restarted since.
+        is_over = self._is_outdated(signal) if earlier_change else signal.id in self._ended_signal_ids
         if is_over or self._journal.read(signal, "closed"):
             return
 
@@ -231,11 +201,16 @@ class Responder:
         elif incident.change:  # the incident's rollback is being verified, and covers this signal too
             self._journal.write(signal, "changed", incident.change)
 
+    def _is_outdated(self, signal: Signal) -> bool:
+        flag = self.tracker.flag(signal.flag_key)
+        return flag is not None and is_of_earlier_attempt(flag, signal)
+
     def _incident_of(self, signal: Signal, now: int) -> _Incident:
         """Return the incident that a signal joins. After a failed rollback, a new signal opens a new incident."""
         for incident in self._incidents:
             has_failed = "still_exposed" in incident.reported and not incident.closed_at
-            if not has_failed and _incident_key(incident.signals[0]) == _incident_key(signal):
+            was_refused = incident.closed_at and not incident.change
+            if not (has_failed or was_refused) and _incident_key(incident.signals[0]) == _incident_key(signal):
                 return incident
         incident = _Incident([], now, rollback_target(self.book.flags.get(signal.flag_key)))
         self._incidents.append(incident)
@@ -247,22 +222,25 @@ class Responder:
         If the flag service is unavailable, a retry is scheduled. If the rollback is refused, a person is asked to act.
         """
         try:
-            incident.change = self._roll_back(incident, clock)
+            by_other_responder = self._journal.read(incident.signals[0], "changed") if incident.retry_at else None
+            incident.change = by_other_responder or self._roll_back(incident, clock)
         except FlagServiceUnavailable as error:
             log.warning("retrying: %s", error)
             waited = clock() - incident.opened_at
             incident.retry_at = clock() + min(waited, _MAX_BACKOFF)  # exponential backoff
             if waited >= MINUTE:
-                self._report(incident, "retrying", f"The flag is unchanged: {error}. Retrying for up to an hour.")
+                self._report(
+                    incident, "retrying", f"The flag is unchanged: {error}. Retrying for up to an hour.", clock()
+                )
         except RollbackRefused as error:
-            if is_stop(incident.signals[0]):  # it is verified all the same, once a person has changed the flag
-                incident.change = _LEFT_TO_A_PERSON
-                incident.changed_at = clock()
-            else:
-                incident.closed_at = clock()
-            self._report(incident, "needs_action", f"No automatic rollback: {error}.")
+            if isinstance(error, ChangedAfterSignal) and clock() < incident.opened_at + _TIME_TO_RECORD:
+                incident.retry_at = incident.opened_at + _TIME_TO_RECORD
+                return
+            incident.closed_at = clock()
+            self._report(incident, "needs_action", f"No automatic rollback: {error}.", clock())
         else:
             incident.changed_at = clock()
+            self.failed_at.pop(incident.signals[0].flag_key, None)
             incident.progress = ("changed", f"{incident.change}.")
             for signal in incident.signals:
                 self._journal.write(signal, "changed", incident.change)
@@ -287,6 +265,7 @@ class Responder:
             f"a rollback would serve {incident.target}, which is no healthier": not signal.rollback_helps,
             "the signal ended before the flag could be changed": signal.id in self._ended_signal_ids,
             "the signal is more than an hour old": signal.time < now - HOUR,
+            "the release was restarted after the signal": self._is_outdated(signal),
         }
         for objection, applies in objections.items():
             if applies:
@@ -294,53 +273,51 @@ class Responder:
         if self._policy.service is None:
             raise RollbackRefused("no flag service is configured")
 
-        own_changes = self._own_changes.setdefault(signal.flag_key, [])
+        changes = self._own_changes.setdefault(signal.flag_key, [])
         contract = self.book.flags.get(signal.flag_key)
-        known_changes = [*own_changes, *self._releases.own_changes(signal.flag_key, now)]
-        may_restart = self.tracker.flag(signal.flag_key) is not None
+        flag = self.tracker.flag(signal.flag_key)
+        known_changes = [*changes, *(own_changes(flag.history, now) if flag else ())]
+        may_restart = flag is not None
         rollback = RollbackRequest(signal, incident.target, self._policy.apply, contract, known_changes, may_restart)
         try:
             change = roll_back(self._policy.service, rollback)
         except (FlagServiceUnavailable, RollbackRefused) as error:
             if self._policy.apply:
                 self.failed_at[signal.flag_key] = now
+                is_refused = isinstance(error, RollbackRefused) and not isinstance(error, ChangedAfterSignal)
+                incident.refused_at = now if is_refused else 0
             if isinstance(error, ChangeUnconfirmed):  # it may have been applied, and must not block the retry
-                own_changes.append((now, clock()))
+                changes.append((now, clock()))
             raise
-        own_changes.append((now, clock()))
-        self.failed_at.pop(signal.flag_key, None)
+        changes.append((now, clock()))
         return change
 
-    def _verify_all(self, now: int) -> None:
-        """Read new exposures and heartbeats, and verify each rollback. The topics are followed only while needed."""
+    def _read_traffic(self, now: int) -> None:
+        """Read new exposures and heartbeats. The topics are followed only while needed."""
         self._incidents = [incident for incident in self._incidents if _is_watched(incident, now)]
         changed = [incident for incident in self._incidents if incident.change]
         # Heartbeats are needed only until the rollbacks are verified. Exposures also show a later restart.
         if all(incident.closed_at for incident in changed):
-            self._heartbeats = None
+            self._heartbeats.pause()
         else:
-            self._heartbeats = self._heartbeats or RecentHeartbeats(self._reader, self._settings.outcomes_topic)
             self._heartbeats.update(now)
         if not changed:
             self._exposures = None
             return
 
-        if self._exposures is None:
-            decoder = BatchDecoder(self.book, self._settings.max_value_bytes, self._settings.max_future)
-            self._exposures = RecentExposures(self._reader, self._settings.exposures_topic, decoder)
-        self._exposures.update(now)
-        for incident in changed:
-            self._verify(incident, self._evidence_for(incident, self._exposures), now)
+        self._exposures = self._exposures or RecentExposures(self._reader, self._settings)
+        self._exposures.update(self.book, now)
+        self._traffic_read_at = now
 
-    def _evidence_for(self, incident: _Incident, recent: RecentExposures) -> RollbackEvidence:
+    def _evidence_for(self, incident: _Incident) -> RollbackEvidence:
         """Return the recent traffic of an incident's flag, divided into harmful and harmless.
 
         A variation is harmless only if no incident of the flag is about it.
         """
         signal = incident.signals[0]
         contract = self.book.flags.get(signal.flag_key)
-        exposures = recent.of(signal)
-        heartbeats = self._heartbeats.of(signal) if self._heartbeats else {}
+        exposures = self._exposures.of(signal.flag_key, signal.experiment_key) if self._exposures else {}
+        heartbeats = self._heartbeats.of(signal.flag_key, signal.experiment_key)
 
         variations = {*exposures, *(contract.variations if contract else ())}
         harmless = set(variations)
@@ -350,12 +327,9 @@ class Responder:
         harmful = _harmful_variations(incident, variations, contract)
         return weigh_traffic(exposures, heartbeats, contract, harmful=harmful, harmless=harmless)
 
-    def _verify(self, incident: _Incident, evidence: RollbackEvidence, now: int) -> None:
-        """Report whether the traffic shows that the rollback has worked.
-
-        A harmful exposure whose request began before the flag was changed delays the verification, but does not fail
-        it.
-        """
+    def _verify(self, incident: _Incident, now: int) -> None:
+        """Report whether the traffic shows that the rollback has worked."""
+        evidence = self._evidence_for(incident)
         if incident.closed_at:
             # If the variation is being served again, drop the closed incident, so that a new signal gets a new
             # response.
@@ -363,43 +337,17 @@ class Responder:
                 self._incidents.remove(incident)
             return
 
-        last_harm_at = max(incident.changed_at, evidence.harmful_heartbeat_at, *evidence.harmful_arrivals)
-        incident.last_exposed_at = last_harm_at
-        required_pause = max(self._policy.quiet, _significant_pause(evidence.harmful_arrivals))
-        if now - last_harm_at >= required_pause:
-            # Silence alone may be an outage of the service. A harmless route must have answered well after the last
-            # harm.
-            if evidence.harmless_answer_at > last_harm_at + self._policy.quiet // 2:
-                incident.closed_at = now
-                self._report(
-                    incident, "rolled_back", f"{incident.change}. No exposures for {duration(now - last_harm_at)}."
-                )
-            else:
-                why = "Its exposures have stopped, but no harmless variation is known to answer. Check the service."
-                self._report(incident, "unverified", f"{incident.change}. {why}")
+        times = self._policy.verification
+        verdict = judge_rollback(evidence, incident.changed_at, times, read_at=self._traffic_read_at, now=now)
+        if verdict is None:
             return
+        if verdict.status == "rolled_back":
+            incident.closed_at = now
+        elif verdict.status == "still_exposed":
+            self.failed_at[incident.signals[0].flag_key] = evidence.last_harm_at
+        self._report(incident, verdict.status, verdict.describe(incident.change), now)
 
-        deadline = incident.changed_at + self._policy.grace
-        if evidence.harmful_began_at > deadline:
-            delay = duration(evidence.harmful_began_at - incident.changed_at)
-            problem = f"exposures still arrive {delay} later. Check targeting rules, overrides and cached flags"
-        elif evidence.harmful_heartbeat_at > deadline:
-            problem = "requests without an assignment still run the harmful route. Check the default in your code"
-        else:
-            return
-        self.failed_at[incident.signals[0].flag_key] = last_harm_at
-        self._report(incident, "still_exposed", f"{incident.change}, but {problem}.")
-
-    def _report_unverified(self, now: int) -> None:
-        """Report each rollback that has been neither verified nor seen to fail in the time that this should take."""
-        for incident in self._incidents:
-            is_undecided = incident.change and not incident.closed_at and "still_exposed" not in incident.reported
-            silence = now - max(incident.changed_at, incident.last_exposed_at)
-            if is_undecided and silence > self._policy.grace + self._policy.quiet + MINUTE:
-                why = "Exposures are too rare to tell yet whether they have stopped, or Kafka is unavailable."
-                self._report(incident, "unverified", f"{incident.change}. {why}")
-
-    def _report(self, incident: _Incident, status: IncidentStatus, detail: str) -> None:
+    def _report(self, incident: _Incident, status: IncidentStatus, detail: str, now: int) -> None:
         """Print an incident's status and notify people, unless that was already done, even before a restart."""
         if status in incident.reported:
             return
@@ -409,15 +357,17 @@ class Responder:
         signals = [*incident.signals]
         # The journal knows what was reported before a restart. All final statuses share the entry `closed`.
         step = "closed" if incident.closed_at else status
-        if all(self._journal.read(signal, step) for signal in signals):
+        unreported = [signal for signal in signals if not self._journal.read(signal, step)]
+        if not unreported:
             return
 
-        def record() -> None:
-            for signal in signals:
-                self._journal.write(signal, step, status)
-
+        # The outbox writes the first signal's entry once the notification is delivered.
+        first, *others = unreported
         self._show(IncidentUpdate(signals[0], status, detail))
-        self._notifier.send(_notification(signals, status, detail, self._policy.pages_url), record)
+        notification = _notification(signals, status, detail, self._policy.pages_url)
+        self._outbox.send(self._journal.file_name(first, step), notification, now)
+        for signal in others:
+            self._journal.write(signal, step, status)
 
     def _record_rollbacks(self, now: int) -> None:
         """Record the status of each change for all signals of its incident, so that readouts and pages can show it."""
@@ -441,14 +391,18 @@ class Responder:
     def _record_release_steps(self) -> None:
         """Record each rollback of a release as a step, so that no later step is taken without a new approval."""
         for incident in self._incidents:
-            is_verified = "rolled_back" in incident.reported
-            # A rollback that was left to a person has happened only once the traffic shows it.
-            is_rolled_back = incident.change and (is_verified or incident.change != _LEFT_TO_A_PERSON)
-            if is_rolled_back:
-                rollback = DoneRollback(incident.signals[0], incident.changed_at, incident.change, is_verified)
-                if self._releases.missing_record(rollback):
-                    with suppress(EvidenceError):  # the next iteration tries again
-                        self._deadline.call(partial(self._releases.record, rollback))
+            is_attempted = incident.change or incident.refused_at
+            if is_attempted and not incident.is_in_release_log and self.tracker.flag(incident.signals[0].flag_key):
+                with suppress(EvidenceError):  # the next iteration tries again
+                    self._deadline.call(partial(self._record_stop, incident))
+
+    def _record_stop(self, incident: _Incident) -> None:
+        signal = incident.signals[0]
+        while flag := self.tracker.flag(signal.flag_key):
+            stop = stop_for_signal(flag, signal, incident.change, to_datetime(incident.changed_at))
+            if stop is None or self.tracker.steps.append(stop, flag.records):
+                break
+        incident.is_in_release_log = True
 
     def _read_flag_files(self) -> None:
         """Update `book` from the lake's flag files and the local flag files. If either fails, use what is known."""
@@ -466,9 +420,8 @@ class Responder:
 
 
 def _incident_key(signal: Signal) -> tuple[str | None, ...]:
-    """Return what the signals of one incident share. Each stop by hand is an incident of its own."""
-    stop_id = signal.id if is_stop(signal) else None
-    return signal.flag_key, signal.variation, signal.segment, signal.severity, stop_id
+    """Return what the signals of one incident share."""
+    return signal.flag_key, signal.variation, signal.segment, signal.severity
 
 
 def _harmful_variations(incident: _Incident, variations: set[str | None], contract: Contract | None) -> set[str | None]:
@@ -489,26 +442,11 @@ def _is_watched(incident: _Incident, now: int) -> bool:
     return now - incident.opened_at < DAY
 
 
-def _significant_pause(exposure_times: list[int]) -> int:
-    """Return how long a pause must last to be more than chance, given the times of recent exposures.
-
-    In a Poisson process, a gap of seven times the mean has a probability of e^-7, about 0.1%. So if exposures came
-    every 10 s on average, a pause of 70 s shows that they have stopped.
-    """
-    gap_count = len(exposure_times) - 1
-    if gap_count < 1:
-        return 0
-    return min(_QUIET_GAP_FACTOR * (exposure_times[-1] - exposure_times[0]) // gap_count, _MAX_QUIET)
-
-
 def _notification(signals: list[Signal], status: IncidentStatus, detail: str, pages_url: str) -> Notification:
     """Return the message about an incident: its signals, what was done, the flag file's advice, and a link."""
     # The first signal that a rollback helps, or else the first signal, gives the advice and the link.
     main_signal = max(signals, key=lambda signal: signal.rollback_helps)
-    lines = []
-    for signal in signals:
-        opening = "The release was" if is_stop(signal) else f"Rule {signal.rule}:"
-        lines.append(f"{opening} {signal.summary}.")
+    lines = [f"Rule {signal.rule}: {signal.summary}." for signal in signals]
     lines.append(detail)
 
     advice = main_signal.action.scoped if main_signal.segment else main_signal.action.immediate
@@ -518,6 +456,5 @@ def _notification(signals: list[Signal], status: IncidentStatus, detail: str, pa
         lines.append(f"Next: {advice}")
 
     subject = " of ".join(filter(None, (main_signal.variation, main_signal.flag_key)))
-    page = quote(main_signal.flag_key, safe="") if is_stop(main_signal) else f"signals/{quote(main_signal.id, safe='')}"
-    link = f"{pages_url.rstrip('/')}/{page}"
+    link = f"{pages_url.rstrip('/')}/signals/{quote(main_signal.id, safe='')}"
     return Notification(f"{STATUS_TITLES[status]}: {subject}", lines, link, needs_action=status != "rolled_back")

@@ -4,19 +4,17 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 
 import msgspec
 
 from contracts.errors import DamagedFile
 from contracts.flags import Contract
+from operations.readouts.compute import compute_readout
 from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
-from readout.decide.readout import readout
 from readout.observe.dead_letters import count_dead_letters, count_relay_letters
-from readout.observe.lake import observe
 from readout.observe.unit.path import read_unit_path
 from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.overview import FlagRow, summarize
@@ -97,8 +95,7 @@ class RenderedReadout:
 def render_readout(settings: Settings, flag_key: str, experiment: str | None) -> RenderedReadout:
     """Compute the readout of a flag's current or named experiment, as a page, as JSON and as an overview row."""
     began = time.monotonic()
-    engine = engine_for(settings.dask_scheduler)
-    result = readout(observe(settings.lake, flag_key, datetime.now(UTC), experiment=experiment, open_engine=engine))
+    result = compute_readout(settings, flag_key, experiment=experiment)
     row = summarize(result, count_dead_letters(settings.lake, flag_key))
     html = page(result, home="./", trace_url=settings.trace_url)
     return RenderedReadout(html, msgspec.json.encode(result), row, [*result.units], time.monotonic() - began)

@@ -176,6 +176,8 @@ class _Adviser:
             return CandidateAdvice(None, reasons)
         if blockers:
             return self._without_win(reasons)
+        if assessment.names.candidate in assessment.observed.untested:
+            return CandidateAdvice("pause", self._explain("untested_route"))
 
         is_rolled_out = not assessment.stats.calls.is_running.control
         return CandidateAdvice("make_default" if is_rolled_out else self.policy.good, reasons)

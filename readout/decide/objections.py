@@ -319,6 +319,11 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "To resume, split the traffic again: the evidence is kept. To end the test, set its state to decision.",
     ),
     "last_values": CauseWording("ended", "{halt} The values of the last units are still to come."),
+    "untested_route": CauseWording(
+        "route",
+        "{candidate} has got another route since it won, so these results are not about the route that it runs now.",
+        "Restore the tested route, or test the new route under a new experiment.key.",
+    ),
     "still_runs": CauseWording(
         "still_runs", "The route of {variation} has still run in the last day, possibly as a fallback."
     ),

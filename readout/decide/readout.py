@@ -42,7 +42,7 @@ from readout.result import (
 def readout(observed: ObservedRelease) -> BaseReadout:
     """Return the readout of a flag: `FullReadout`, unless there is nothing to compare yet."""
     result = _readout(observed)
-    return with_release(result, observed.plan) if observed.plan else result
+    return with_release(result, observed.plan, observed.early_traffic) if observed.plan else result
 
 
 def _readout(observed: ObservedRelease) -> BaseReadout:

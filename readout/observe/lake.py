@@ -12,7 +12,7 @@ from readout.observe.comparison import add_comparison, count_units, select_popul
 from readout.observe.early_traffic import find_early_traffic
 from readout.observe.gate_results import current_results
 from readout.observe.live.activity import ActivityReader
-from readout.observe.live.protection import protection_of, rollbacks_in_effect, running_responders
+from readout.observe.live.protection import protection_of, rollbacks_in_effect
 from readout.observe.metadata import FlagMetadata
 from readout.observe.release_plan import observe_plan
 from readout.observe.saved import SavedCheckpoints
@@ -104,6 +104,7 @@ def _observe_experiment(
         as_of=now.astimezone(UTC),
         contract=contract.text,
         routes=dict(contract.variations),
+        untested=[*history.untested_candidates()],
         phase=history.phase_at(now_us),
         signals=[*observe_signals(history, metadata.signals, metadata.reviews, now_us)],
         is_superseded=history.span.until != ALL_TIME.until,
@@ -125,8 +126,10 @@ def _add_present_state(
     now = observed.as_of
     presences = [*read_presences(storage)]
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
-        responders = running_responders(presences, now)
-        observed = replace(observed, plan=observe_plan(reader, history, planned, metadata.signals, responders))
+        plan = observe_plan(reader, history, planned, metadata.signals, now)
+        observed = replace(
+            observed, plan=plan, early_traffic=[*find_early_traffic(history, planned.history.last_taken)]
+        )
 
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from contracts.durations import DAY
@@ -12,10 +12,14 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.release.traffic import UnitCount, judge_traffic, segments_to_count
-from readout.release_result import ObservedPlan, SplitTraffic
-from signals.responses import ResponderPresence
+from readout.observe.live.protection import running_responders
+from readout.observe.release_checks import read_check
+from readout.release_result import ObservedPlan, ReleaseCheck, SplitTraffic
+from signals.responses import read_presences
 from signals.signal import Signal
+from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.sql_text import literal
+from sinks.storage import open_storage
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import Extent, merge
@@ -48,12 +52,11 @@ def observe_plan(
     history: ExperimentHistory,
     flag: PlannedFlag,
     signals: Iterable[Signal],
-    responders: Iterable[ResponderPresence],
+    now: datetime,
 ) -> ObservedPlan:
-    """Return a release plan's steps so far, and whether the traffic shows the current and the pending step.
-
-    `responders` are the responders that are running.
-    """
+    """Return a release plan's steps so far, and whether the traffic shows the current and the pending step."""
+    storage = open_storage(reader.whole.location)
+    responders = running_responders(read_presences(storage), now)
     expected = flag.contract()
     workers_have_plan = (expected.flag, expected.experiment) == (history.contract.flag, history.contract.experiment)
     last_call = int(history.traffic.last.max(initial=0))
@@ -61,11 +64,20 @@ def observe_plan(
         _read_traffic(reader, flag, step, last_call) if step else None
         for step in (flag.history.current, flag.history.pending)
     )
-    canary_time = timedelta(microseconds=flag.plan.canary_time) if flag.plan.canary_time else None
-    has_responder = any(responder.sets_splits for responder in responders)
-    segments = [*_signalled_segments(flag, signals)]
+    last_candidate_call = int(history.traffic.last[history.traffic.is_variation(flag.candidate)].max(initial=0))
+    is_checked = any(responder.mode == "rolls_back" for responder in responders)
     return ObservedPlan(
-        flag.file.text, flag.records, workers_have_plan, has_responder, canary_time, current, pending, segments
+        text=flag.file.text,
+        records=flag.records,
+        is_current=workers_have_plan,
+        has_responder=any(responder.sets_splits for responder in responders),
+        canary_time=timedelta(microseconds=flag.plan.canary_time) if flag.plan.canary_time else None,
+        traffic=current,
+        pending_traffic=pending,
+        signalled_segments=[*_signalled_segments(flag, signals)],
+        is_withdrawn=flag.file.version in PlanWithdrawals(storage).withdrawn(to_microseconds(now)),
+        candidate_seen_at=to_datetime(last_candidate_call) if last_candidate_call else None,
+        check=read_check(storage, flag.file.flag_key) if is_checked else ReleaseCheck(),
     )
 
 
@@ -86,7 +98,8 @@ def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_ca
     """
     before = flag.history.split_before(step)
     segments = segments_to_count(before, step.split)
-    look_back = _LOOK_BACK_IF_VERIFIED if step.status == "verified" else _LOOK_BACK
+    # An excluded segment may stay away for a weekend.
+    look_back = _LOOK_BACK_IF_VERIFIED if step.status == "verified" and not step.split.excluded else _LOOK_BACK
     since = max(to_microseconds(step.since or step.approved_at), last_call - look_back)
 
     cases = "".join(f"WHEN {matches_sql([segment])} THEN {number} " for number, segment in enumerate(segments, 1))

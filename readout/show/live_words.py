@@ -40,15 +40,14 @@ def how_to_restart(readout: BaseReadout) -> str:
 
 def describe_protection(protection: ProtectionStatus, now: datetime) -> str:
     """Say which rules watch the flag, and what a responder would do if a rule fired."""
-    inactive_count = len(protection.inactive_rules)
-    rules_are = "rule is" if inactive_count == 1 else "rules are"
-    inactive_note = f"{inactive_count} {rules_are} off until users are split at random with control."
+    inactive = protection.inactive_rules
+    inactive_note = f"{join_names(inactive)} cannot fire until users are split at random with control."
     if not protection.rules:
-        remedy = f". {inactive_note}" if inactive_count else ": add rollbackWhen."
+        remedy = f". {inactive_note}" if inactive else ": add rollbackWhen."
         return f"No rule watches this flag, so nothing would stop failed requests or other harm{remedy}"
 
     sentences = [f"Active rules: {shortlist(protection.rules)}."]
-    if inactive_count:
+    if inactive:
         sentences.append(inactive_note)
     if not protection.watches_failures:
         sentences.append("No rule watches failed requests.")

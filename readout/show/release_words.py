@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
 from contracts.formatting import share
-from contracts.release_plan import StepKind
+from contracts.release_plan import STAGES, StepKind
 from contracts.release_steps import Split, Step, StepStatus
 from readout.decide.explain.release_steps import command, describe_traffic
 from readout.format import moment
@@ -115,11 +115,15 @@ def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
 def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
     """Yield the titles and texts that say where a release is."""
     yield "Planned", f"The candidate for {progress.split}."
+    if progress.served and str(progress.served) != str(progress.split):
+        yield "Flag", f"The candidate for {progress.served}."
     if traffic := progress.traffic:
         yield "Observed", f"{describe_traffic(traffic)}. {_TRAFFIC_VERDICTS[traffic.status]}"
     if progress.steps and progress.steps[-1].status in {"dropped", "refused"}:
         last = progress.steps[-1]
         yield last.status.capitalize(), f"{ACTIONS[last.kind]}: {last.detail}"
+    for problem in progress.problems:
+        yield "Problem", f"{problem.text} {problem.fix}"
     yield "Next", describe_next(progress)
     if (step := progress.ready) and not step.is_automatic:
         yield "Approve", approval_command(flag_key, step)
@@ -131,7 +135,7 @@ def describe_next(progress: ReleaseProgress) -> str:
         waits_for = "A responder applies it within minutes." if progress.has_responder else instruction(pending.split)
         if not progress.has_responder and progress.pending_traffic and progress.pending_traffic.status == "shown":
             waits_for = "The traffic shows it. A responder, or the next command, records that."
-        return f"{ACTIONS[pending.kind]}: approved. {waits_for}"
+        return f"{ACTIONS[pending.kind]}: approved. {pending.detail or waits_for}"
     if not progress.is_current:  # the workers use an older version of the flag file
         return "Workers have not applied the last step or edit yet; see evidence status."
 
@@ -141,7 +145,16 @@ def describe_next(progress: ReleaseProgress) -> str:
     action = describe_action(progress, step)
     if step.status != "ready":
         return f"{action} Not yet: {step.waits_for}"
+    if progress.problems and step.kind in STAGES:
+        return f"{action} It waits until the problem is solved."
     return f"{action} {'It is automatic.' if step.is_automatic else 'It waits for approval.'}"
+
+
+def by_hand(split: Split) -> str:
+    """Say what a person can set while a responder fails to."""
+    if not split.serves_candidate:
+        return "To do it by hand, serve control to all users of the candidate in your flag service."
+    return f"To do it by hand, set {describe_split(split)} in your flag service."
 
 
 def instruction(split: Split) -> str:

@@ -19,6 +19,7 @@ from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.rules.requests import FailureRateDetector, FallbackRateDetector
 from signals.rules.segment_harm import SegmentHarmDetector
 from signals.rules.severe_issue import SevereIssueDetector
+from unit_metrics.unit_values.observing import as_compared
 
 AnyDetector = (
     FailureRateDetector
@@ -40,7 +41,7 @@ def detectors_of(contract: Contract) -> list[AnyDetector]:
 def _detector_of(contract: Contract, name: str, rule: RollbackRule) -> AnyDetector:  # noqa: PLR0911 - one per kind
     match rule:
         case ComparisonRule():
-            return WorseByDetector(contract, name, rule)
+            return WorseByDetector(as_compared(contract), name, rule)
         case FailureRule():
             return FailureRateDetector(contract, name, rule)
         case FallbackRule():
@@ -52,6 +53,6 @@ def _detector_of(contract: Contract, name: str, rule: RollbackRule) -> AnyDetect
         case MetricRule():
             return MetricThresholdDetector(contract, name, rule)
         case SegmentRule():
-            return SegmentHarmDetector(contract, name, rule)
+            return SegmentHarmDetector(as_compared(contract), name, rule)
         case TelemetryRule():
             return MissingTelemetryDetector(contract, name, rule)

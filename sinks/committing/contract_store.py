@@ -13,8 +13,10 @@ from contracts.flags import Contract, load_contract
 from contracts.planned_flags import PlannedFlag
 from sinks.committing.manifest import Manifest
 from sinks.committing.step_store import StepStore
+from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.formats.file_index import flag_tag
 from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
+from sinks.storage.directory_cache import DirectoryCache
 
 _TEXTS: Final = "contracts"
 _PLANS: Final = "plans"
@@ -53,8 +55,9 @@ class ContractStore:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._contracts: dict[str, Contract] = {}
-        self._releases: dict[str, ContractRelease] = {}  # by file name
-        self.steps = StepStore(storage)
+        self._releases = DirectoryCache(storage, partial(_read_release, storage))
+        self.steps = StepStore(storage, self.load_plan)
+        self.withdrawals = PlanWithdrawals(storage)
         self._indexed: set[str] = set()
 
     def save(self, contract: Contract) -> None:
@@ -86,14 +89,12 @@ class ContractStore:
 
     def releases(self) -> Sequence[ContractRelease]:
         """Return the history of published flag file versions, for all flags, oldest first."""
-        for name in self._storage.list(_RELEASES):
-            if name not in self._releases:
-                self._releases[name] = _read_release(self._storage, name)
-        return [release for _, release in sorted(self._releases.items())]
+        self._releases.refresh(_RELEASES)
+        return [release for _, release in sorted(self._releases.files.items())]
 
     def index_releases(self) -> None:
         """Create the missing index files for the flag file releases that this store has read."""
-        entries = {_index_entry(name, release) for name, release in self._releases.items()}
+        entries = {_index_entry(name, release) for name, release in self._releases.files.items()}
         if entries - self._indexed:
             for entry in entries.difference(self._storage.list(_INDEX)):
                 self._storage.create_once(entry, b"")

@@ -1,13 +1,19 @@
 """The steps of releases in the lake: one log of numbered files per flag. A file is created once, and never changed."""
 
 import hashlib
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from contracts.errors import DamagedFile
+from contracts.flags import Contract
+from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from sinks.storage import DAMAGED_FILE_FIX, Storage
+from sinks.storage.directory_cache import DirectoryCache
 
 _STEPS: Final = "steps"
 
@@ -15,23 +21,25 @@ _STEPS: Final = "steps"
 class StepStore:
     """Reads and extends the logs. Any number of processes and threads may use them at the same time."""
 
-    def __init__(self, storage: Storage) -> None:
+    def __init__(self, storage: Storage, load_plan: Callable[[str], Contract]) -> None:
+        """`load_plan` returns the flag file with a version."""
         self._storage = storage
-        self._files: dict[str, Step] = {}
+        self._load_plan = load_plan
+        self._cache = DirectoryCache(storage, self._read_record)
 
     def refresh(self, flag_key: str | None = None) -> None:
-        """Read the new records of a flag, or of all flags, with one listing. Raises DamagedFile."""
-        for name in self._storage.list(_STEPS if flag_key is None else _directory(flag_key)):
-            if name not in self._files:
-                try:
-                    self._files[name] = msgspec.json.decode(self._storage.read(name), type=Step)
-                except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
-                    raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
+        """Read the log of a flag, or of all flags, with one listing. Raises DamagedFile."""
+        self._cache.refresh(_STEPS if flag_key is None else _directory(flag_key))
+
+    def flag_keys(self) -> set[str]:
+        """Return the flags that have a known record."""
+        return {record.flag_key for record in self._cache.files.values()}
 
     def known(self, flag_key: str) -> tuple[Step, ...]:
         """Return the records of a flag that were read or written so far, oldest first."""
         records: list[Step] = []
-        while record := self._files.get(_file_name(flag_key, len(records))):
+        files = self._cache.files
+        while record := files.get(_file_name(flag_key, len(records))):
             records.append(record)
         return tuple(records)
 
@@ -41,14 +49,24 @@ class StepStore:
         return self.known(flag_key)
 
     def append(self, step: Step, after: tuple[Step, ...]) -> bool:
-        """Add a record if the log still is `after`. Return False if somebody else has added a record first."""
-        name = _file_name(step.flag_key, len(after))
-        is_created = self._storage.create_once(name, msgspec.json.encode(step))
-        if is_created:
-            self._files[name] = step
-        else:
-            self.refresh(step.flag_key)
+        """Add a record if the log still is `after`. Return False if another record or a restore came first."""
+        if self.read(step.flag_key) != after:
+            return False
+        is_created = self._storage.create_once(_file_name(step.flag_key, len(after)), msgspec.json.encode(step))
+        self.refresh(step.flag_key)
         return is_created
+
+    def _read_record(self, name: str) -> Step:
+        """Return a record. If it has no terms, they are taken from the flag file that was approved."""
+        try:
+            step = msgspec.json.decode(self._storage.read(name), type=Step)
+        except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
+            raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
+        if step.terms is None:
+            with suppress(FileNotFoundError):
+                terms = PlannedFlag(self._load_plan(step.version)).terms
+                return replace(step, terms=replace(terms, is_inferred=True))
+        return step
 
 
 def log_id(key: str) -> str:

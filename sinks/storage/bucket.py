@@ -146,6 +146,9 @@ class BucketStorage:
     def list(self, *directories: str) -> list[str]:
         return sorted(entry["path"] for listing in parallel_map(self._listing, directories) for entry in listing)
 
+    def versions(self, directory: str) -> dict[str, str]:
+        return {entry["path"]: f"{entry['e_tag']} {entry['last_modified']}" for entry in self._listing(directory)}
+
     def copy(self, sources: Mapping[str, str]) -> None:
         def copy(name: str) -> None:
             source = validate_name(sources[name])

@@ -142,6 +142,15 @@ class LocalStorage:
                     names += [(relative / name).as_posix() for name in files if not name.startswith(".")]
         return sorted(names)
 
+    def versions(self, directory: str) -> dict[str, str]:
+        versions = {}
+        for name in self.list(directory):
+            path = self._path(name)
+            with _translate_errors("list", path), suppress(FileNotFoundError):
+                status = path.stat()
+                versions[name] = f"{status.st_ino} {status.st_mtime_ns} {status.st_size}"
+        return versions
+
     def copy(self, sources: Mapping[str, str]) -> None:
         """See `Storage.copy`: the file gets another hard link."""
         paths = {self._path(name): self._path(source) for name, source in sources.items()}

@@ -123,6 +123,9 @@ class Storage(Protocol):
     def list(self, *directories: str) -> list[str]:
         """Return the sorted names of all files below the directories. A missing directory counts as empty."""
 
+    def versions(self, directory: str) -> dict[str, str]:
+        """Like `list`, with a text for each name that changes when another file gets that name."""
+
     def copy(self, sources: Mapping[str, str]) -> None:
         """Copy files. `sources` maps each new name to the file that it copies.
 

@@ -30,11 +30,11 @@ def release(tmp_path, monkeypatch):
         yield release
 
 
-def run(release, command, *arguments, answer=""):
+def run(release, command, *arguments, answer="", exit_code=0):
     result = CliRunner().invoke(release_app, [command, release.flag.key, *arguments], input=answer)
     if isinstance(result.exception, EvidenceError):
         return f"{result.output}error: {result.exception}"
-    assert result.exit_code == 0, (result.output, result.exception)
+    assert result.exit_code == exit_code, (result.output, result.exception)
     return result.output
 
 
@@ -84,3 +84,35 @@ def test_freezing_leaves_a_file_with_states_that_means_the_same(release):
     assert load_contract(release.file.read_text(), "flag.yaml", is_new=True) == in_use
     assert [*release.files.read()] == [in_use]
     assert "has no release plan" in run(release, "stop")
+
+
+def test_a_split_that_a_person_has_set_can_be_adopted(release):
+    release.flag.set_by_hand(0.5)
+    assert "name its share" in run(release, "adopt", "--why", "ours")
+    assert "must be a percentage" in run(release, "adopt", "--why", "ours", "--share", "half")
+    release.respond(1)
+    release.process.presence.step()
+    assert "Its route is approved for nobody." in " ".join(run(release, "status").split())
+    assert "add --why" in run(release, "adopt", "--yes")
+    users = release.flag.served()
+
+    assert "the candidate for 50% of users, as the step ab" in run(release, "adopt", "--why", "ours", "--yes")
+    release.serve(1, 100)
+    release.respond(2)
+    assert (release.steps, release.flag.served()) == ([("ab", "verified")], users)
+    assert not release.process.conductor.problems_of(release.flag.key)
+
+
+def test_a_stop_says_whether_it_has_taken_effect(release, monkeypatch):
+    release.flag.set_by_hand(0.5)
+    release.respond(1)
+    release.process.presence.step()
+    monkeypatch.setattr("operations.release.desk.sleep", lambda _: release.process.conduct())
+    flags = release.flag.file.read_text()
+    release.flag.file.write_text("{")
+    assert "not taken effect" in run(release, "stop", exit_code=4)
+    release.flag.file.write_text(flags)
+    assert "Set the flag to control in flagd.json" in run(release, "stop")
+
+    release.now += 600_000_000
+    assert "No responder has answered" in run(release, "stop", exit_code=4)

@@ -13,7 +13,8 @@ from operations.flag_services import SERVICE_NAMES, flag_service
 from operations.flag_services.api import ApiClient
 from operations.flag_services.rollback import RollbackRefused, RollbackRequest
 from operations.notifications.notifier import Notifier
-from operations.respond.responder import Responder, ResponsePolicy
+from operations.release.policy import ResponsePolicy
+from operations.respond.responder import Responder
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from tests.support.flag_services import sdks

@@ -2,20 +2,18 @@
 
 from dataclasses import replace
 
-import msgspec
 import pytest
 
 from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.times import to_microseconds
 from operations.notifications.notifier import Notifier
-from operations.respond.next_steps import NextStepWatcher
-from operations.respond.readouts import ComputedReadout
-from pipeline.runtime.settings import Settings
+from operations.respond.next_steps import NextStepAnnouncer
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observed import CurrentSplit, MetricSample, MetricStats, RequestStats
 from readout.show.web.overview import summarize
 from readout.show.web.page import page
+from sinks.storage import LocalStorage
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.observations import EQUAL, in_state, with_candidate, with_metric
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, said, split, status
@@ -200,14 +198,10 @@ def test_a_canary_that_grows_among_returning_users_is_a_problem_until_it_shrinks
 def test_the_owner_is_told_of_a_canary_that_is_too_large(tmp_path):
     play = Play(tmp_path / "lake", states=[("canary", 0)], allocation=split(0.05))
     play.traffic(0, 10 * MINUTE, 100, split(0.95))
-    computed = ComputedReadout(msgspec.to_builtins(play.read(close=False)), 0)
-    (tmp_path / "route.yaml").write_text(play.contract().text)
 
     told = []
-    watcher = NextStepWatcher(
-        Settings(lake=str(play.root), flags=tmp_path / "route.yaml"), lambda _: computed, Notifier(()), "", told.append
-    )
-    watcher.step(lambda: to_microseconds(at(play.now)))
+    announcer = NextStepAnnouncer(LocalStorage(play.root), Notifier(()), "", told.append)
+    announcer.announce_if_changed(play.read(close=False), to_microseconds(at(play.now)))
     assert [change.detail.partition(": candidate has")[0] for change in told] == [
-        "Pause: candidate of route. The canary is too large"
+        "Pause the rollout of candidate. The canary is too large"
     ]

@@ -49,6 +49,8 @@ def test_a_share_is_shown_if_it_fits_the_new_split_and_not_the_old_one(before, a
         ([(100, 50), (20, 9, PRO)], "differs"),
         ([(999, 500)], "too_few"),
         ([(1_000, 500)], "shown"),
+        ([(20, 9, PRO), (1_500, 750)], "differs"),
+        ([(20, 9, PRO), (1_500, 750), (14, 0, PRO)], "shown"),
     ],
 )
 def test_an_exclusion_needs_units_of_its_segment_or_many_others(counts, expected):

@@ -157,9 +157,9 @@ def test_rare_requests_are_remembered_for_three_hours(apart, fires):
     assert bool(signals_of(harmed(requests, ending=Ending.FAILED))) == fires
 
 
-@pytest.mark.parametrize(("state", "fires"), [("offline", False), ("internal", True), ("canary", True), ("ab", True)])
-def test_the_rule_works_in_every_live_state_from_the_first_request(state, fires):
-    assert bool(signals_of(harmed(steady(since=0), seconds=5), detector(state=state))) == fires
+@pytest.mark.parametrize("state", ["offline", "internal", "canary", "ab", "decision", "cleanup"])
+def test_the_rule_works_in_every_state_from_the_first_request(state):
+    assert signals_of(harmed(steady(since=0), seconds=5), detector(state=state))
 
 
 def test_nothing_is_compared_without_control():

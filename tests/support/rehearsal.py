@@ -1,22 +1,21 @@
 """A release plan on a simulated clock, with a real lake, responder and flag service SDK."""
 
 import json
+import os
 import time
-from concurrent.futures import Executor, Future
 
 import msgspec
 import numpy as np
 
 from contracts.durations import HOUR, MINUTE
+from contracts.errors import EvidenceError
 from contracts.times import format_time, to_datetime
-from operations.flag_services.splits import SplitService
+from operations.readouts.compute import ComputedReadout
 from operations.release.approvals import new_step, split_without, step_to_advance
-from operations.release.conductor import ReleaseConductor
 from operations.release.desk import ReleaseDesk
-from operations.release.readouts import ReleaseReadouts
-from operations.release.tracker import ReleaseTracker
-from operations.respond.readouts import ComputedReadout
-from operations.respond.responder import Responder, ResponsePolicy
+from operations.release.policy import ResponsePolicy
+from operations.respond.metrics import ResponderHealth
+from operations.respond.process import ResponderConnections, ResponderProcess
 from pipeline.flags_in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
@@ -27,6 +26,7 @@ from readout.release_result import ObservedPlan, SplitTraffic
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
+from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.storage import LocalStorage
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.pipeline.lab import TOPICS, Lab
@@ -52,17 +52,12 @@ experiment:
 """
 
 
-class AtOnce(Executor):
-    """Computes in the calling thread."""
-
-    def submit(self, function, *arguments):
-        future = Future()
-        future.set_result(function(*arguments))
-        return future
-
-
 class Inbox(list):
     """A notifier that keeps what it gets."""
+
+    @property
+    def failed_at(self):
+        return {}
 
     def send(self, notification, on_finished=lambda: None):
         self.append(notification)
@@ -73,26 +68,36 @@ class Inbox(list):
         return [notification.title.rpartition(": ")[0] for notification in self]
 
 
-class Process:
-    """The two loops of one `evidence respond`."""
+class Process(ResponderProcess):
+    """One `evidence respond`, whose loops the test runs."""
 
-    def __init__(self, release, service, storage=None):
-        self.release, settings = release, release.settings
-        storage = storage or release.storage
+    def __init__(self, release, service, storage=None, *, announces_readouts=False):
+        self.lines = []
+        world = ResponderConnections(
+            storage=storage or release.storage,
+            open_reader=lambda: release.topics,
+            release_service=service,
+            compute=release.compute,
+            notifier=release.inbox,
+            show=self.lines.append,
+            clock=release.clock,
+        )
         policy = ResponsePolicy(service, service is not None, MINUTE, 2 * MINUTE, "")
-        self.responder = Responder(settings, policy, release.topics, release.inbox, lambda _: None)
-        readouts = ReleaseReadouts(settings, release.topics, release.compute, AtOnce(), None)
-        splits = service if isinstance(service, SplitService) else None
-        self.tracker = self.responder.tracker if storage is release.storage else ReleaseTracker(storage)
-        self.conductor = ReleaseConductor(storage, self.tracker, readouts, splits, release.inbox, "", lambda _: None)
+        super().__init__(release.settings, policy, world, announces_readouts=announces_readouts)
 
     def roll_back(self):
         self.tracker.refresh()
-        self.responder.step(self.release.clock)
+        self.responder.step(self.clock)
 
     def conduct(self):
         self.tracker.refresh()
-        self.conductor.step(self.release.clock)
+        self.traffic.update(self.clock())
+        self.update_readouts()
+        self.conductor.step(self.clock)
+
+    def metric(self, name, *labels):
+        samples = ResponderHealth(self, 0).samples()
+        return {(key, *values): value for key, values, value in samples}.get((f"evidence_responder_{name}", *labels))
 
 
 class Rehearsal:
@@ -111,7 +116,7 @@ class Rehearsal:
         self.lab = Lab(lateness=0, contracts=tuple(self.files.read()))
         self.topics = MemoryReader({topic: {0: []} for topic in (*TOPICS, "rollback_signals")})
         self.desk, self.inbox, self.random = ReleaseDesk(self.storage, flag.key), Inbox(), np.random.default_rng(1)
-        self.users = 0
+        self.users, self.models = 0, {"control": "old", "candidate": "new"}
         self._last_readout = None, None
         self.process = Process(self, flag.service())
 
@@ -140,13 +145,21 @@ class Rehearsal:
             variation = assign(user, attributes) or "control"
             event = {"flagKey": self.flag.key, "unitId": user, "variation": variation}
             event["timestamp"] = format_time(self.now)
-            route = {"modelRoute": {"control": "old", "candidate": "new"}[variation], "assignmentUnit": "user"}
+            route = {"modelRoute": self.models[variation], "assignmentUnit": "user"}
             solved = self.random.random() < solves(variation, attributes)
             self.publish(
                 "exposures", json.dumps({"event": "answer", "attributes": attributes, **event, **route}).encode()
             )
             self.publish("outcomes", json.dumps({"event": "done", "solved": solved, **event}).encode())
         self.work()
+
+    def edit(self, old, new):
+        """Change the flag file, and let the worker publish it."""
+        assert old in self.file.read_text()
+        self.file.write_text(self.file.read_text().replace(old, new))
+        self.now += SECOND
+        os.utime(self.file, (self.now / 1e6,) * 2)
+        self.files.read()
 
     def work(self):
         self.lab.contracts, self.lab.now = tuple(self.files.read()), self.now
@@ -179,14 +192,18 @@ class Rehearsal:
 
     def readout(self):
         """Return the readout. It takes a second, so it is computed again only if the lake has changed."""
-        lake = self.storage.list("manifests", "releases", "signals", "steps")
+        lake = self.storage.list("manifests", "releases", "signals", "steps", "gates", "responders")
+        lake += [self.storage.versions("release-checks"), PlanWithdrawals(self.storage).withdrawn(self.now)]
         if lake != self._last_readout[0]:
             self.observed = observe(self.settings.lake, self.flag.key, to_datetime(self.now))
             self._last_readout = lake, readout(self.observed)
         return self._last_readout[1]
 
     def compute(self, _flag_key):
-        return ComputedReadout(json.loads(msgspec.json.encode(self.readout())), 0)
+        try:
+            return ComputedReadout(self.readout(), 0)
+        except EvidenceError:
+            return ComputedReadout(None, 0)
 
     def advance(self, to=None, why=None):
         result = self.readout()

@@ -156,6 +156,14 @@ class ExperimentHistory:
                     routes[name] = route
         return routes
 
+    def untested_candidates(self) -> Iterator[str]:
+        """Yield the candidates whose route in the flag file is not the route that was tested."""
+        declared = self._by_version[self.contract.version]
+        for name in declared.candidates:
+            has_changed = self.contract.variations[name].conflicts(declared.variations[name])
+            if has_changed and not is_shared_change(self.contract, declared, name):
+                yield name
+
     def route_since(self, variation: str) -> int:
         """Return when a variation first ran its current route; 0 if it never ran another route."""
         traffic = self.traffic

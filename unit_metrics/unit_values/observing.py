@@ -27,6 +27,7 @@ from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.flags import Contract, Metric, RatioMetric
 from contracts.partitioners import unit_hashes
 from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, TABLE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.times import MAX_TIME
 from sinks.formats.arrays import (
     Booleans,
     DictionaryColumn,
@@ -131,6 +132,14 @@ def observe_table(part: Metric, rows: pa.RecordBatch, exposures: EventArrays) ->
     has_exposure = exposure_index >= 0
     traced = exposures.at(by_time[exposure_index[has_exposure]])
     return EventArrays(traced.time, traced.unit, np.full(len(traced), ANY_VARIATION), values[has_exposure])
+
+
+def as_compared(contract: Contract) -> Contract:
+    """Return the flag file for the rules that compare with control.
+
+    If a release has no live state, its candidate should have no users. Any users that it has are guarded as in a test.
+    """
+    return replace(contract, states=()) if contract.live_since == MAX_TIME else contract
 
 
 def states_at(contract: Contract, time: Integers) -> DictionaryColumn:

@@ -18,7 +18,7 @@ from sinks.sql_text import literal
 from unit_metrics.unit_values import attempts
 from unit_metrics.unit_values.answers import ANSWER_FAULTS
 from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats, concatenate
-from unit_metrics.unit_values.observing import filter_by_kind, observe_rows, states_at
+from unit_metrics.unit_values.observing import filter_by_kind, observe_rows
 from unit_metrics.unit_values.readings import unit_time_keys
 
 LATENCY_FIELD: Final = "latencyMs"
@@ -94,11 +94,10 @@ class Answers:
 
 
 def observe_answers(contract: Contract, events: pa.Table, call_event: str) -> EventArrays:
-    """Return the attempts of requests, except in the state `offline`, and the calls."""
+    """Return the attempts of requests, and the calls."""
     parts = []
     if len(exposures := filter_by_kind(events, "exposure")):
-        requests = attempts.observe_failures(contract, exposures, with_cancelled=True)
-        parts.append(requests.at(states_at(contract, requests.time).where(lambda state: state != "offline")))
+        parts.append(attempts.observe_failures(contract, exposures, with_cancelled=True))
     if len(outcomes := filter_by_kind(events, "outcome")):
         is_call = DictionaryColumn.encode(outcomes["event"]).where(call_event.__eq__)
         if is_call.any():

@@ -156,8 +156,11 @@ class TopicTail:
         self._look_back = look_back
         self._next_offsets: dict[int, int] = {}
 
-    def read(self) -> Iterator[tuple[int, Sequence[Record]]]:
-        """Yield the new records with their partition. After an error, the next call yields them again."""
+    def read(self, *, may_skip: bool = False) -> Iterator[tuple[int, Sequence[Record]]]:
+        """Yield the new records with their partition. After an error, the next call yields them again.
+
+        With `may_skip`, it reads at most the last `look_back` records of each partition, as in the first call.
+        """
         spans = self._reader.spans(self._topic)
         if not spans:
             raise TopicsUnfit(f"there is no topic {self._topic}; run: evidence topics create")
@@ -165,6 +168,8 @@ class TopicTail:
         unread = {}
         for partition, (first, end) in spans.items():
             start = self._next_offsets.get(partition, end - self._look_back)
+            if may_skip:
+                start = max(start, end - self._look_back)
             if not first <= start <= end:  # expired, or the topic was recreated
                 start = first
             unread[self._topic, partition] = OffsetSpan(start, end)

@@ -6,7 +6,7 @@ from typing import Final
 from contracts.formatting import amount
 from contracts.release_steps import Step
 from readout.decide.explain.reasons import reasons
-from readout.decide.explain.release_steps import describe_approval, stop_headline
+from readout.decide.explain.release_steps import UNAPPROVED, describe_approval, stop_headline
 from readout.decide.explain.rollbacks import explain_rollback, leading_rollback, rollback_headline, stopped_variations
 from readout.decide.explain.undecided import (
     NEVER,
@@ -24,6 +24,7 @@ from readout.format import (
     plain,
     shortlist,
 )
+from readout.release_result import ReleaseProblem
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, MetricRow, NextStep
 
 _HEADLINES: Final[Mapping[NextStep, str]] = {
@@ -46,6 +47,8 @@ def headline(readout: BaseReadout) -> str:
 
     If one candidate was rolled back and another still causes harm, the headline asks to pause that other candidate.
     """
+    if unapproved_traffic(readout):
+        return UNAPPROVED
     if rollback := leading_rollback(readout):
         return rollback_headline(rollback, readout.as_of)
     if stop := manual_stop(readout):
@@ -60,6 +63,8 @@ def headline(readout: BaseReadout) -> str:
 
 def summary(readout: BaseReadout) -> str:
     """Explain the headline in one paragraph: the rollback that was made, or else the reasons for the next step."""
+    if problem := unapproved_traffic(readout):
+        return problem.text
     if rollback := leading_rollback(readout):
         return explain_rollback(readout, rollback)
     if stop := manual_stop(readout):
@@ -85,6 +90,12 @@ def brief(readout: BaseReadout) -> str:
 def closing_remarks(readout: FullReadout) -> list[str]:
     """Return the sentences that follow the reasons: about the decision date, and about an import's single look."""
     return [*_warn_of_decision_date(readout), *_offer_single_look(readout)]
+
+
+def unapproved_traffic(readout: BaseReadout) -> ReleaseProblem | None:
+    """Return the responder's finding that the candidate has more users than its release allows."""
+    problems = readout.release.problems if readout.release else ()
+    return next((problem for problem in problems if problem.code == "unapproved"), None)
 
 
 def manual_stop(readout: BaseReadout) -> Step | None:

@@ -16,6 +16,10 @@ _HEADLINES: Final[Mapping[GateStatus, str]] = {
 }
 
 
+def ask_for_result(flag_key: str) -> str:
+    return f"The offline gate has no result yet: run evidence gate {flag_key} FILE --record."
+
+
 def headline(result: GateResult) -> str:
     return _HEADLINES[result.status].format(result.variation)
 

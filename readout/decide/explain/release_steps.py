@@ -1,11 +1,15 @@
 """The sentences about the steps of a release plan that are part of a readout. All times are UTC."""
 
 import shlex
+from typing import Final
 
 from contracts.formatting import share
 from contracts.release_steps import Step
 from readout.format import moment
 from readout.release_result import GroupTraffic, SplitTraffic
+
+UNAPPROVED: Final = "More users get the candidate than were approved"
+WITHDRAWN: Final = "No worker has the flag file of this plan any more, so the candidate gets no further users."
 
 
 def stop_headline(stop: Step) -> str:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from contracts.flags import Contract
 from contracts.times import to_microseconds
-from readout.decide.explain.gate_words import headline, summary
+from readout.decide.explain.gate_words import ask_for_result, headline, summary
 from readout.format import moment
 from readout.observed import EarlyTraffic, ObservedRelease
 from readout.result import NextStep
@@ -31,13 +31,13 @@ def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
 
     too_early = [traffic for traffic in observed.early_traffic if traffic.is_recent and not has_passed_since(traffic)]
     if too_early:
-        fix = "Stop that traffic in the flag service. If it is intended, add its state to the flag file."
+        to_keep = "run evidence release adopt" if observed.plan else "add its state to the flag file"
+        fix = f"Stop that traffic in the flag service. If it is intended, {to_keep}."
         reason = " ".join([*map(_describe_early_traffic, too_early), fix])
         return FirstStep({traffic.variation: "pause" for traffic in too_early}, reason)
 
     if contract.offline_gate and not observed.gates:
-        reason = f"The offline gate has no result yet: run evidence gate {contract.flag_key} FILE --record."
-        return FirstStep({}, reason)
+        return FirstStep({}, ask_for_result(contract.flag_key))
     reason = " ".join(f"{headline(result)}. {summary(result)}" for result in observed.gates)
     return FirstStep(dict.fromkeys(passed_at, "start_internal"), reason)
 

@@ -1,31 +1,27 @@
 """Chooses the step of a release plan that follows from a readout."""
 
-from collections.abc import Mapping, Sequence
-from typing import Final, Literal, NamedTuple
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from contracts.exclusions import AttributeValue
 from contracts.flags import load_contract
 from contracts.planned_flags import PlannedFlag
-from contracts.release_plan import SHARE_DIGITS, Stage, StepKind
+from contracts.release_plan import SHARE_DIGITS, StepKind
+from contracts.release_steps import Split
 from readout.decide.explain import explanation
-from readout.decide.explain.release_steps import command, describe_traffic
-from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress, SplitTraffic
-from readout.result import STOP_STEPS, BaseReadout, FullReadout, NextStep
-
-_PROPOSED_BY: Final[Mapping[Stage, NextStep]] = {"canary": "start_canary", "ab": "start_test", "expand": "expand"}
-
-
-class _Obstacle(NamedTuple):
-    """Why a step is not ready. A person may take an `early` step by giving a reason, but never a `blocked` step."""
-
-    status: Literal["early", "blocked"]
-    reason: str
+from readout.decide.explain.release_steps import command
+from readout.decide.release.obstacles import Obstacle, find_obstacles
+from readout.observed import EarlyTraffic
+from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress
+from readout.result import BaseReadout, FullReadout
 
 
-def with_release(readout: BaseReadout, observed: ObservedPlan) -> BaseReadout:
-    """Return the readout with the progress of its plan, the present split, and the commands that stop harm."""
+def with_release(readout: BaseReadout, observed: ObservedPlan, unexplained: Sequence[EarlyTraffic] = ()) -> BaseReadout:
+    """Return the readout with the progress of its plan, the present split, and the commands that stop harm.
+
+    `unexplained` is the traffic of the candidate that no step accounts for.
+    """
     flag = PlannedFlag(load_contract(observed.text, f"{readout.flag_key}.yaml"), tuple(observed.records))
     share = flag.history.split.share
     shares = {flag.candidate: share, flag.control: round(1 - share, SHARE_DIGITS)}
@@ -33,15 +29,19 @@ def with_release(readout: BaseReadout, observed: ObservedPlan) -> BaseReadout:
     decision = replace(
         readout.decision, stop=command("stop", readout.flag_key), scoped=command("exclude", readout.flag_key)
     )
-    return replace(readout, release=_progress(flag, readout, observed), variations=variations, decision=decision)
+    progress = release_progress(flag, readout, observed, unexplained)
+    return replace(readout, release=progress, variations=variations, decision=decision)
 
 
-def _progress(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan) -> ReleaseProgress:
+def release_progress(
+    flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan, unexplained: Sequence[EarlyTraffic]
+) -> ReleaseProgress:
     """Return where the release is on its plan. A rollback or an exclusion that is due precedes the next stage."""
     history = flag.history
     harmed = [*dict.fromkeys([*_harmed_segments(readout), *observed.signalled_segments])]
     harmed = [segment for segment in harmed if segment not in history.split.excluded]
-    next_stage = _propose_stage(flag, readout, observed.traffic)
+    obstacles = [*find_obstacles(flag, readout, observed)]
+    next_stage = _propose_stage(flag, readout, obstacles, unexplained)
     return ReleaseProgress(
         version=flag.file.version,
         stages=flag.plan.stages,
@@ -56,6 +56,10 @@ def _progress(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan) -
         harmed_segments=harmed,
         is_current=observed.is_current,
         has_responder=observed.has_responder,
+        resume=_propose_resumption(flag, obstacles),
+        candidate_seen_at=observed.candidate_seen_at,
+        served=observed.check.served,
+        problems=observed.check.problems,
     )
 
 
@@ -83,36 +87,48 @@ def _propose_stop_or_exclusion(
     return ProposedStep("exclude", remaining, "ready", because=reason, is_automatic=_is_automatic(flag, "exclude"))
 
 
-def _propose_stage(flag: PlannedFlag, readout: BaseReadout, traffic: SplitTraffic | None) -> ProposedStep | None:
-    """Return the plan's next stage, with what it waits for if it is not ready; None after the last stage."""
+def _propose_stage(
+    flag: PlannedFlag, readout: BaseReadout, obstacles: Sequence[Obstacle], unexplained: Sequence[EarlyTraffic]
+) -> ProposedStep | None:
+    """Return the plan's next stage, with all that it waits for; None after the last stage.
+
+    The plan starts a candidate by itself only if no user has had it yet.
+    """
     stage = flag.next_stage
     if stage is None:
         return None
 
-    because = ""
-    obstacle = _check_open_signals(flag, readout)  # only the first obstacle is reported
-    if flag.history.stop:  # the candidate was rolled back
-        obstacle = obstacle or _check_restart(flag, readout)
-    elif flag.history.current is None:  # the release has not begun
-        obstacle = obstacle or _check_first_step(flag, readout)
-    else:
-        obstacle = obstacle or _check_split_verified(flag, traffic) or _check_stage_proposed(readout, stage)
-        because = "" if obstacle else explanation.brief(readout)
+    step = _stage_step(stage, flag.split_of(stage), obstacles)
+    if flag.history.split.serves_candidate:
+        because = "" if obstacles else explanation.brief(readout)
+        return replace(step, because=because, is_automatic=_is_automatic(flag, stage))
+    if any(traffic.variation == flag.candidate for traffic in unexplained):
+        return replace(step, because=f"Users have had {flag.candidate} before, but this lake has no step for that.")
+    return replace(step, is_automatic=_is_automatic(flag, stage) and flag.history.is_first_attempt)
 
-    return ProposedStep(
-        kind=stage,
-        split=flag.split_of(stage),
-        status=obstacle.status if obstacle else "ready",
-        waits_for=obstacle.reason if obstacle else "",
-        because=because,
-        is_automatic=_is_automatic(flag, stage),
-    )
+
+def _propose_resumption(flag: PlannedFlag, obstacles: Sequence[Obstacle]) -> ProposedStep | None:
+    """Return the step back to the split that a rollback has ended; None if a restart begins at that stage anyway."""
+    history = flag.history
+    reached = next((step for step in reversed(history.last_attempt) if step.stage), None)
+    if not history.stop or reached is None or reached.kind == flag.next_stage:
+        return None
+    split = reached.split.without([*history.split.excluded, *flag.exclusions])
+    return _stage_step(reached.kind, split, [*obstacles, Obstacle("early", "A restart begins at the first stage.")])
+
+
+def _stage_step(stage: StepKind, split: Split, obstacles: Sequence[Obstacle]) -> ProposedStep:
+    if not obstacles:
+        return ProposedStep(stage, split, "ready")
+    is_blocked = any(obstacle.status == "blocked" for obstacle in obstacles)
+    reasons = dict.fromkeys(obstacle.reason for obstacle in obstacles)
+    return ProposedStep(stage, split, "blocked" if is_blocked else "early", waits_for=" ".join(reasons))
 
 
 def _is_automatic(flag: PlannedFlag, kind: StepKind) -> bool:
     """Return whether a step needs no approval. After a rollback or a refusal, a person must look at the flag first."""
     history = flag.history
-    was_refused = history.last is not None and history.last.status == "refused"
+    was_refused = bool(history.steps) and history.steps[-1].status == "refused"
     if kind not in flag.plan.automatic or history.stop:
         return False
     return kind == "stop" or not was_refused  # a refusal does not keep a rollback from being automatic
@@ -122,51 +138,3 @@ def _harmed_segments(readout: BaseReadout) -> list[AttributeValue]:
     """Return the segments that the readout would exclude, and that a flag service can tell by an attribute's value."""
     segments = readout.exclude.segments if isinstance(readout, FullReadout) and readout.exclude else ()
     return [segment for segment in segments if isinstance(segment, AttributeValue) and segment.value is not None]
-
-
-def _check_open_signals(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
-    """Block every stage while a signal is open. Its rule raises no second signal, so new harm would go unnoticed."""
-    for signal in readout.signals:
-        if signal.severity == "severe" and signal.ended is None and signal.variation in {flag.candidate, None}:
-            return _Obstacle("blocked", f"The signal {signal.id[:8]} must end first: {signal.summary}.")
-    return None
-
-
-def _check_restart(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
-    """Return why a candidate may not restart yet: its rollback is not verified, or a severe issue is unacknowledged."""
-    stop = flag.history.stop
-    if stop and stop.is_pending:
-        return _Obstacle("blocked", "The rollback must take effect first.")
-    if stop and stop.status != "verified":
-        return _Obstacle("early", "The rollback is not verified yet.")
-    for signal in readout.signals:
-        if signal.severity == "severe" and signal.holds_release:
-            return _Obstacle(
-                "early", f"A severe issue awaits an acknowledgement: evidence signals ack {signal.id[:8]}."
-            )
-    return None
-
-
-def _check_first_step(flag: PlannedFlag, readout: BaseReadout) -> _Obstacle | None:
-    """Return why the release may not begin yet: the offline gate is not passed, or the readout proposes a stop."""
-    awaits_gate = bool(flag.file.offline_gate) and readout.next_step != "start_internal"
-    if awaits_gate or readout.next_step in STOP_STEPS:
-        return _Obstacle("early", explanation.summary(readout))
-    return None
-
-
-def _check_split_verified(flag: PlannedFlag, traffic: SplitTraffic | None) -> _Obstacle | None:
-    """Return an obstacle unless the traffic has shown the split of the current step."""
-    if traffic and traffic.status == "differs":
-        return _Obstacle("blocked", f"The traffic does not show the split: {describe_traffic(traffic)}.")
-    is_verified = flag.history.current is not None and flag.history.current.status == "verified"
-    if is_verified or (traffic and traffic.status == "shown"):
-        return None
-    return _Obstacle("early", "There are too few units yet to verify the split.")
-
-
-def _check_stage_proposed(readout: BaseReadout, stage: Stage) -> _Obstacle | None:
-    """Return an obstacle unless this stage is the readout's own next step."""
-    if readout.next_step == _PROPOSED_BY[stage]:
-        return None
-    return _Obstacle("early", f"{explanation.headline(readout)}. {explanation.brief(readout)}")

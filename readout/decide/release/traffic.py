@@ -50,7 +50,8 @@ def judge_traffic(before: Split, after: Split, counts: Iterable[UnitCount]) -> S
     """Return whether the units since a step show its new split, `after`, rather than the old split, `before`.
 
     The split is shown if the newest units fit it far better than the old split, and no segment is off its planned
-    share. An exclusion of a rare segment cannot be proven like that, so it is accepted after enough other units.
+    share. An exclusion of a rare segment cannot be proven like that, so it is accepted after enough other units,
+    unless the segment's own units contradict it.
     """
     newest_first = sorted(counts, key=lambda count: count.at, reverse=True)
     since_change, log_ratio = _find_change(before, after, newest_first)
@@ -63,11 +64,25 @@ def judge_traffic(before: Split, after: Split, counts: Iterable[UnitCount]) -> S
     is_split_unchanged = after == before  # then there is no change to prove
     units_to_accept = MIN_UNITS_FOR_ROUTE if is_split_unchanged else MIN_UNITS_WITHOUT_SEGMENT
     is_accepted = changes_only_exclusions and units >= units_to_accept
-    if (is_proven or is_accepted) and not any(map(_is_off_plan, groups)):
+    is_contradicted = any(_contradicts_exclusion(segment, after, newest_first) for segment in after.excluded)
+    if (is_proven or is_accepted) and not is_contradicted and not any(map(_is_off_plan, groups)):
         return SplitTraffic("shown", groups, since=since_change[-1].at)
 
     all_groups = _sum_by_segment(after, newest_first)
     return SplitTraffic("differs" if any(map(_is_off_plan, all_groups)) else "too_few", all_groups)
+
+
+def evidence_against_plan(group: GroupTraffic, relative_tolerance: float) -> float:
+    """Return the log likelihood ratio of a group's observed share against the nearest share that is tolerated."""
+    smaller_side = min(group.planned, 1 - group.planned)
+    is_all_or_none = smaller_side == 0
+    tolerance = ALL_OR_NONE_TOLERANCE if is_all_or_none else relative_tolerance * smaller_side
+    observed = group.candidate_units / group.units
+    nearest_tolerated = min(max(observed, group.planned - tolerance), group.planned + tolerance)
+
+    fit_of_observed = _binomial_log_likelihood(observed, group.units, group.candidate_units)
+    fit_of_tolerated = _binomial_log_likelihood(nearest_tolerated, group.units, group.candidate_units)
+    return fit_of_observed - fit_of_tolerated
 
 
 def _find_change(before: Split, after: Split, newest_first: Sequence[UnitCount]) -> tuple[Sequence[UnitCount], float]:
@@ -81,18 +96,17 @@ def _find_change(before: Split, after: Split, newest_first: Sequence[UnitCount])
     return newest_first[:length], best_total
 
 
+def _contradicts_exclusion(segment: AttributeValue, split: Split, newest_first: Sequence[UnitCount]) -> bool:
+    """Return whether an excluded segment has got the candidate, and its later units do not prove an end to that."""
+    counts = [count for count in newest_first if count.segment == segment]
+    without_exclusion = Split(split.share or 1)  # during internal traffic, only included users can be excluded
+    _, log_ratio = _find_change(without_exclusion, split, counts)
+    return log_ratio < _DECISIVE_LOG_RATIO and any(map(_is_off_plan, _sum_by_segment(split, counts)))
+
+
 def _is_off_plan(group: GroupTraffic) -> bool:
     """Return whether the candidate's share of a group is off by more than the tolerance, beyond chance."""
-    smaller_side = min(group.planned, 1 - group.planned)
-    is_all_or_none = smaller_side == 0
-    tolerance = ALL_OR_NONE_TOLERANCE if is_all_or_none else RELATIVE_TOLERANCE * smaller_side
-    observed = group.candidate_units / group.units
-    nearest_tolerated = min(max(observed, group.planned - tolerance), group.planned + tolerance)
-
-    # A likelihood ratio test of the observed share against the nearest share that is tolerated.
-    fit_of_observed = _binomial_log_likelihood(observed, group.units, group.candidate_units)
-    fit_of_tolerated = _binomial_log_likelihood(nearest_tolerated, group.units, group.candidate_units)
-    return fit_of_observed - fit_of_tolerated >= _DECISIVE_LOG_RATIO
+    return evidence_against_plan(group, RELATIVE_TOLERANCE) >= _DECISIVE_LOG_RATIO
 
 
 def _sum_by_segment(split: Split, counts: Sequence[UnitCount]) -> list[GroupTraffic]:
@@ -102,20 +116,13 @@ def _sum_by_segment(split: Split, counts: Sequence[UnitCount]) -> list[GroupTraf
         segment_counts = [count for count in counts if count.segment == segment]
         units = sum(count.units for count in segment_counts)
         candidate_units = sum(count.candidate_units for count in segment_counts)
-        groups.append(GroupTraffic(segment, _planned_share(split, segment), units, candidate_units))
+        groups.append(GroupTraffic(segment, split.share_of(segment), units, candidate_units))
     return groups
-
-
-def _planned_share(split: Split, segment: AttributeValue | None) -> float:
-    """Return the share of a segment's units that a split gives to the candidate."""
-    if segment in split.excluded:
-        return 0
-    return 1 if segment in split.included else split.share
 
 
 def _log_likelihood(split: Split, count: UnitCount) -> float:
     """Return the log likelihood of the candidate's units in a count, if this split was in effect."""
-    return _binomial_log_likelihood(_planned_share(split, count.segment), count.units, count.candidate_units)
+    return _binomial_log_likelihood(split.share_of(count.segment), count.units, count.candidate_units)
 
 
 def _binomial_log_likelihood(share: float, units: int, hits: int) -> float:

@@ -22,7 +22,7 @@ from readout.live_result import ProtectionStatus
 from readout.observed import ObservedSignal
 from signals.responses import ResponderMode, ResponderPresence, RollbackRecord
 from unit_metrics.population.traffic import TrafficCounts
-from unit_metrics.unit_values.observing import RANDOMISED_STATES
+from unit_metrics.unit_values.observing import RANDOMISED_STATES, as_compared
 
 _MAX_SILENCE: Final = timedelta(minutes=3)
 """A responder records its presence in the lake once a minute. After this time without that, it counts as stopped."""
@@ -60,7 +60,7 @@ def protection_of(
     contract: Contract, presences: Sequence[ResponderPresence], now: datetime, *, has_control: bool = True
 ) -> ProtectionStatus:
     """Return which rules can fire now, and what a responder would do. `has_control` is whether control gets traffic."""
-    state = contract.state_at(to_microseconds(now)) if contract.states else "ab"
+    state = contract.state_at(to_microseconds(now)) if as_compared(contract).states else "ab"
     active = {
         name: rule for name, rule in contract.rollback_rules.items() if _can_fire(rule, state, has_control=has_control)
     }
@@ -81,7 +81,7 @@ def _can_fire(rule: RollbackRule, state: State | None, *, has_control: bool) -> 
         case ComparisonRule() | SegmentRule():
             return has_control and state in RANDOMISED_STATES
         case GrossHarmRule():
-            return has_control and state != "offline"
+            return has_control
         case FailureRule() | FallbackRule() | GuardrailRule() | MetricRule() | TelemetryRule():
             return True
 

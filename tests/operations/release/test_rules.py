@@ -135,16 +135,13 @@ def test_a_steps_change_does_not_look_like_a_restart_to_another_responder(releas
 def test_a_write_that_overtakes_a_rollback_without_revisions_is_rolled_back_again(release):
     def stop():
         release.stop()
-        release.process.roll_back()
-        release.process.roll_back()
+        release.process.conduct()
 
     release.advance()
     release.traffic = "too_few"
     Interrupted(4, stop).process(release).conduct()  # it has found the flag off, so it turns the flag on
-    release.process.roll_back()
-    release.process.roll_back()
     assert release.flag.served() == set()
-    assert release.steps == [("canary", "dropped"), ("stop", "applied"), ("stop", "applied")]
+    assert release.steps == [("canary", "dropped"), ("stop", "applied")]
 
 
 def test_no_step_is_automatic_by_default_and_each_sends_one_notification(release):
@@ -243,6 +240,7 @@ def test_the_next_stage_waits_for_the_traffic(tmp_path, traffic):
         assert ("The traffic differs from the split" in release.inbox.titles) is (traffic == "differs")
 
         release.traffic = "shown"
+        release.serve(0.01, 1)
         release.respond()
         assert release.steps == [("canary", "verified"), ("ab", "verified")]
 

@@ -81,11 +81,9 @@ def test_a_persons_split_is_never_overwritten_and_is_reported_once(flag, tmp_pat
         release.respond()
 
     assert flag.served() == by_hand
-    assert release.steps == [("canary", "verified"), ("ab", "refused")]
-    assert release.inbox.titles == ["Release halted"]
-    assert (
-        "serves the candidate to 5% of users, but it serves the candidate to 20% of users" in release.inbox[0].lines[0]
-    )
+    assert release.steps == [("canary", "verified")]
+    [alarm] = release.inbox
+    assert alarm.lines[0] == "The flag serves the candidate to 20% of users. Its route is approved for 5% of users."
 
     flag.set_by_hand(0.05)
     restored = flag.served()
@@ -114,15 +112,11 @@ def test_a_flag_that_already_serves_the_candidate_is_refused_with_the_reason(fla
     assert reason in release.desk.read().history.last.detail
 
 
-def test_a_rule_that_a_person_adds_halts_the_release_until_it_is_accepted(flag, tmp_path):
+def test_a_rule_that_a_person_adds_for_control_blocks_no_step(flag, tmp_path):
     release = ScriptedRehearsal(tmp_path, flag)
     release.begin_canary()
     flag.add_rule("control")
-    release.says("start_test")
-    release.advance()
-    release.respond()
-    assert release.steps[-1] == ("ab", "refused")
-    take(release, "start_test", why="the rule is for our legal team")
+    take(release, "start_test")
     assert flag.served(email="ada@example.com") == set()
 
 

@@ -1,10 +1,14 @@
 """Releases run from internal traffic to their end on real readouts, without an edit of any file."""
 
 import re
+import shutil
 
 import pytest
 
+from contracts.times import to_datetime
 from operations.release.approvals import StepNotPossible
+from readout.decide.gate.results import judge
+from readout.observe.gate_results import record_result
 from readout.show.web.page import page
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import Process, Rehearsal
@@ -112,7 +116,8 @@ def test_a_step_that_a_person_applies_counts_from_when_the_traffic_shows_it(tmp_
         release.respond(1)
 
     [(state, since)] = release.desk.read().contract().states
-    assert (release.steps, state, len(release.inbox)) == ([("canary", "verified")], "canary", 1)
+    assert (release.steps, state) == ([("canary", "verified")], "canary")
+    assert release.inbox.titles == ["Start the canary", "Step overdue"]
     assert abs(since - changed_at) < 15 * 60e6
 
 
@@ -127,3 +132,41 @@ def test_a_segment_that_a_rule_names_is_excluded(tmp_path):
         release.respond(2)
         assert release.steps[-1] == ("exclude", "applied")
         assert flag.served(plan="enterprise") == set() < flag.served(plan="free")
+
+
+def test_a_lake_that_has_lost_its_steps_does_not_start_a_stopped_candidate(release):
+    release.respond()
+    release.serve(1, 50)
+    release.stop()
+    release.respond(1)
+    release.serve(72, 20)
+    shutil.rmtree(release.storage.root / "steps")
+    release.process = Process(release, release.flag.service())
+    release.respond()
+    assert (release.steps, release.flag.served(role="employee")) == ([], set())
+    assert "this lake has no step for that" in release.readout().release.next.because
+
+
+def test_a_changed_route_must_pass_the_gate_again(release):
+    def evaluate(correct_of_ten):
+        scores = {
+            name: {"correct": {str(case): [float(case % 10 < limit)] for case in range(400)}}
+            for name, limit in (("control", 9), ("candidate", correct_of_ten))
+        }
+        result = judge(release.desk.read().file, scores, "control", "candidate", to_datetime(release.now))
+        record_result(release.storage, result)
+        release.respond(2)
+
+    release.edit("  metrics:", "  offlineGate: {correct: {goal: increase, margin: 0.05}}\n  metrics:")
+    evaluate(10)
+    release.serve(0.01, 20)
+    assert release.flag.served(role="employee")
+    release.edit("candidate: new", "candidate: newer")
+    release.respond(1)
+    release.serve(0.5, 20)
+    evaluate(4)
+    assert release.flag.served(role="employee") == set()
+    with pytest.raises(StepNotPossible, match="offline gate"):
+        release.advance()
+    evaluate(10)
+    assert release.readout().release.ready.kind == "internal"

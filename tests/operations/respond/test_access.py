@@ -6,8 +6,10 @@ from contracts.durations import DAY, HOUR
 from contracts.flags import ContractBook, load_contract
 from operations.flag_services import flag_service
 from operations.notifications.notifier import Notifier
+from operations.notifications.outbox import Outbox
 from operations.respond.access import AccessChecks
 from tests.support.flag_services.apis import DOUBLES, webhook
+from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import FLAG, NOON
 from tests.support.waiting import until
 
@@ -22,7 +24,12 @@ def test_a_token_that_expires_is_reported_once_within_a_day(name):
     double, chat = DOUBLES[name]("2026-01-01T00:00:00Z"), webhook()
     with double.serving() as url, chat.serving() as chat_url:
         service = flag_service(name, url=url, token="token", project="my-project", environment="production")
-        checks = AccessChecks(service, lambda: BOOK, Notifier([chat_url.replace("http", "json")]), "https://pages")
+        checks = AccessChecks(
+            service,
+            lambda: BOOK,
+            Outbox(MemoryStorage(), Notifier([chat_url.replace("http", "json")])),
+            "https://pages",
+        )
 
         def passes(after):
             checks.step(NOON + after)

@@ -2,9 +2,7 @@
 
 import pytest
 
-from operations.notifications.notifier import Notifier
-from operations.respond.metrics import ResponderHealth
-from operations.respond.readouts import ComputedReadout
+from operations.readouts.compute import ComputedReadout
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import ScriptedRehearsal
 
@@ -20,9 +18,7 @@ class FailingRehearsal(ScriptedRehearsal):
         return ComputedReadout(None, 0) if self.is_failing else super().compute(flag_key)
 
     def failing_readouts(self):
-        releases = self.process.conductor.readouts
-        health = ResponderHealth(self.process.responder, Notifier([]), None, None, self.clock, 0, releases)
-        return next(value for name, _, value in health.samples() if name == "evidence_responder_failing_readouts")
+        return self.process.metric("failing_readouts")
 
 
 def test_a_release_takes_no_step_without_a_readout_but_is_rolled_back(tmp_path):

@@ -1,16 +1,27 @@
 """People are told once of each next step of a release."""
 
+from functools import partial
+
 import pytest
+from msgspec.structs import replace
 
 from contracts.durations import HOUR, MINUTE
 from operations.notifications.notifier import Notifier
-from operations.respond.next_steps import NextStepWatcher
-from operations.respond.readouts import ComputedReadout, ResponderReadouts
+from operations.readouts.compute import ComputedReadout, compute_in_child
+from operations.readouts.isolation.processes import ReadoutProcesses
+from pipeline.flags_in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
+from readout.decide.explain import explanation
+from readout.result import ReasonRow, SignalRow
+from signals.responses import RollbackRecord
+from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support.flag_services.apis import webhook
 from tests.support.pipeline.lab import FLAG, NOON, Lab, exposure, outcome
+from tests.support.readout.lakes import BEGIN
+from tests.support.readout.observations import EQUAL, a_readout
+from tests.support.rehearsal import Inbox, Process
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
@@ -22,23 +33,33 @@ class Release:
     def __init__(self, folder):
         (folder / "route.yaml").write_text(FLAG)
         self.settings = Settings(lake=str(folder / "lake"), flags=folder)
-        storage = LocalStorage(folder / "lake")
+        storage = self.storage = LocalStorage(folder / "lake")
         open_lake(storage, lambda: "lake")
         self.lab = Lab()
         self.writer = self.lab.writer(storage)
         self.now = NOON
-        self.readout = {"experiment_key": "test", "epoch": 1, "state": "ab", "decision": {"owner": None}}
-        self.readout |= {"signals": [], "rollbacks": []}
+        self.files = FlagsInUse(folder, ContractStore(storage), self.clock)
+        self.readout = a_readout({"candidate": EQUAL})
         self.cpu = 0
         self.computed = 0
-        self.told = []
+        self.topics, self.inbox = None, Inbox()
         self.start()
 
-    def start(self, *channels, compute=None):
-        notifier = Notifier(channels)
-        self.steps = NextStepWatcher(
-            self.settings, compute or self.compute, notifier, "https://pages/", self.told.append
-        )
+    def clock(self):
+        return self.now
+
+    def start(self):
+        self.process = Process(self, None, announces_readouts=True)
+
+    def step(self, after=MINUTE):
+        self.now += after
+        self.files.read()
+        self.process.tracker.refresh()
+        self.process.update_readouts()
+        return self.computed
+
+    def change(self, **fields):
+        self.readout = replace(self.readout, **fields)
 
     def compute(self, _flag_key):
         self.computed += 1
@@ -50,14 +71,13 @@ class Release:
 
     def goes(self, *steps):
         """Simulate one readout per minute with these next steps; return the steps that were notified."""
-        self.told.clear()
+        self.process.lines.clear()
         for step in steps:
             self.lab.publish("exposures", *[exposure(f"unit {self.now}", 12)] * (1 + self.computed))
             self.checkpoint()
-            self.readout |= {"next_step": step, "next_steps": {"candidate": step}}
-            self.now += MINUTE
-            self.pause = self.steps.step(lambda: self.now)
-        return [change.next_step for change in self.told]
+            self.change(next_step=step, next_steps={"candidate": step})
+            self.step()
+        return [change.next_step for change in self.process.lines]
 
 
 @pytest.fixture
@@ -69,16 +89,17 @@ def test_each_step_is_notified_once_despite_flapping_and_restarts(release):
     assert release.goes(None, "continue", "expand", "expand", "continue", "expand") == ["expand"]
     release.start()
     assert release.goes("expand", "continue", "expand", "pause") == ["pause"]
-    release.readout["state"] = "decision"
+    release.change(state="decision")
     assert release.goes("continue", "pause") == ["pause"]
 
 
 def test_an_incident_gets_no_second_notification_from_the_readout(release):
-    release.readout["signals"] = [{"variation": "candidate", "recent": True, "severity": "severe"}]
+    rollback = partial(RollbackRecord, signal_id="1", changed_at=BEGIN, status="changed", status_at=BEGIN, detail="")
+    release.change(signals=[SignalRow("1", BEGIN, "candidate", "severe", "harm", ended=None, holds_release=True)])
     assert release.goes("pause") == []
-    release.readout |= {"signals": [], "rollbacks": [{"variation": "candidate"}]}
+    release.change(signals=[], rollbacks=[rollback(variation="candidate")])
     assert release.goes("pause", "resume") == []
-    release.readout["rollbacks"] = [{"variation": "another candidate"}]
+    release.change(rollbacks=[rollback(variation="another candidate")])
     assert release.goes("pause") == ["pause"]
 
 
@@ -91,25 +112,19 @@ def test_a_recommendation_that_returns_is_notified_again_once_it_has_lasted_for_
 
 def test_readouts_are_recomputed_only_for_new_data_and_use_at_most_a_tenth_of_a_core(release):
     release.goes("continue")
-    assert release.steps.step(lambda: release.now) == release.pause == MINUTE
-    assert release.computed == 1
+    assert release.step() == 1
     release.cpu = MINUTE // 2
-    release.goes("continue")
-    assert (release.computed, release.pause) == (2, 5 * MINUTE)
-    release.now += 30 * 24 * HOUR
-    release.steps.step(lambda: release.now)
-    assert release.computed == 2
+    release.goes(*["continue"] * 5)
+    assert (release.computed, release.step()) == (2, 3)
+    assert release.step(30 * 24 * HOUR) == 3
 
 
 def test_a_readout_is_recomputed_after_data_growth_an_hour_or_a_flag_file_change(release):
     def computed_after(exposures, time=MINUTE):
         release.lab.publish("exposures", *[exposure("a", 12)] * exposures)
         release.checkpoint()
-        release.now += time
-        release.steps.step(lambda: release.now)
-        return release.computed
+        return release.step(time)
 
-    release.readout["next_step"] = None
     assert [computed_after(count) for count in (100, 5, 5, 1, 5)] == [1, 1, 1, 2, 2]
     assert computed_after(1, HOUR) == 3
     (release.settings.flags / "route.yaml").write_text(f"{FLAG}  primaryMetric: resolved\n")
@@ -118,25 +133,29 @@ def test_a_readout_is_recomputed_after_data_growth_an_hour_or_a_flag_file_change
 
 def test_a_failing_readout_is_counted_until_it_succeeds(release):
     results = iter([None, release.readout])
-    release.start(compute=lambda _: ComputedReadout(next(results), 0))
+    release.compute = lambda _: ComputedReadout(next(results), 0)
+    release.start()
     for failing in ({"route"}, set()):
         release.goes("continue")
-        assert release.steps.failing == failing
+        assert release.process.readouts.failing == failing
 
 
 def test_a_readout_that_fails_slowly_is_retried_after_a_pause(release):
     def fail_slowly(_flag_key):
         release.now += HOUR
+        release.computed += 1
         return ComputedReadout(None, 0)
 
-    release.start(compute=fail_slowly)
+    release.compute = fail_slowly
+    release.start()
     release.goes("continue")
-    assert release.pause == MINUTE
+    assert (release.step(MINUTE - 1), release.step(1)) == (1, 2)
 
 
 @pytest.mark.slow
 def test_a_readout_notification_has_the_reason_and_a_link(release):
     (release.settings.flags / "route.yaml").write_text(f"{FLAG}  primaryMetric: resolved\n")
+    release.lab.contracts = tuple(release.files.read())
     for number in range(450):
         for variation, share in (("control", 7), ("candidate", 2)):
             unit, hour = f"{variation} {number}", 12 + number / 450
@@ -146,22 +165,35 @@ def test_a_readout_notification_has_the_reason_and_a_link(release):
     release.lab.checkpoint(release.writer, close=True, everything=True)
 
     chat = webhook()
-    readouts = ResponderReadouts(release.settings)
+    children = ReadoutProcesses(1, None)
+    release.compute = partial(compute_in_child, children, release.settings)
     with chat.serving() as url:
-        release.start(url.replace("http", "json"), compute=readouts.compute)
-        release.steps.step(lambda: NOON + 2 * HOUR)
-        readouts.stop()
+        release.inbox = Notifier([url.replace("http", "json")])
+        release.start()
+        release.step(2 * HOUR)
+        children.stop()
         until(lambda: chat.changes, what="the notification")
     [(_, _, sent)] = chat.changes
-    assert sent["title"] == "Roll back: candidate of route"
+    assert sent["title"] == "Roll back candidate: route"
     assert sent["message"].splitlines() == [
-        "candidate is worse on resolved: 20.0%, and 70.0% for control.",
+        explanation.summary(release.process.readouts.newest["route"].result),
         "The flag is unchanged; ai_platform decides.",
-        "https://pages/route",
+        "/route",
     ]
 
 
 def test_a_win_with_an_open_guardrail_is_announced_as_a_choice(release):
-    release.readout["reasons"] = [{"variation": "candidate", "rule": "open_guardrail", "text": "Cost is open."}]
+    release.readout = a_readout({"candidate": {"solved": 0.7}})
+    release.change(reasons=[ReasonRow("candidate", "open_guardrail", "refunds", "Refunds are open.")])
     assert release.goes("keep_control") == ["keep_control"]
-    assert release.told[0].detail.startswith("Your choice")
+    assert release.process.lines[0].detail.startswith("Your choice")
+
+
+def test_two_responders_announce_a_step_once(release):
+    first = release.process
+    release.goes("continue")
+    release.start()
+    release.goes("pause")
+    release.process = first
+    release.goes("pause")
+    assert len(release.inbox) == 1

@@ -10,8 +10,9 @@ from evidence_client import Assignment, Evidence, MemoryPublisher
 from operations.demo.broker import free_port
 from operations.flag_services import flag_service
 from operations.notifications.notifier import Notifier
+from operations.release.policy import ResponsePolicy
 from operations.respond.metrics import RESPONDER_METRICS, ResponderHealth
-from operations.respond.responder import Responder, ResponsePolicy
+from operations.respond.process import ResponderConnections, ResponderProcess
 from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import Settings
 from signals.responses import RollbackReader
@@ -41,11 +42,19 @@ class Scene:
         self.statuses = []
         self.start()
 
-    def start(self, *channels, apply=True):
+    def start(self, *channels, apply=True, storage=None):
         policy = ResponsePolicy(self.service, apply, MINUTE, 2 * MINUTE, "https://evidence.example.com/")
-        self.responder = Responder(
-            self.settings, policy, self.topics, Notifier(channels), lambda update: self.statuses.append(update.status)
+        world = ResponderConnections(
+            storage=storage or open_storage(self.settings.lake),
+            open_reader=lambda: self.topics,
+            release_service=self.service,
+            compute=None,
+            notifier=Notifier(channels),
+            show=lambda update: self.statuses.append(update.status),
+            clock=lambda: self.now,
         )
+        self.process = ResponderProcess(self.settings, policy, world)
+        self.responder = self.process.responder
 
     def publish(self, topic, value, **fields):
         log = self.topics.logs[topic][0]
@@ -180,8 +189,7 @@ def test_a_rollback_is_retried_while_a_notification_hangs(scene):
 
 def test_a_rollback_does_not_wait_for_a_lake_that_hangs_and_is_recorded_later(scene, monkeypatch):
     storage, is_back = MemoryStorage(), threading.Event()
-    monkeypatch.setattr("operations.respond.responder.open_storage", lambda _: storage)
-    scene.start()
+    scene.start(storage=storage)
     scene.after(0.1)
     storage.on_call = lambda *_: is_back.wait(60)
     with monkeypatch.context() as patch:
@@ -190,12 +198,12 @@ def test_a_rollback_does_not_wait_for_a_lake_that_hangs_and_is_recorded_later(sc
         assert scene.after(2) == ["changed", "rolled_back"]
     is_back.set()
     until(lambda: not scene.after(0.1) and len(storage.list("responses")) == 2)
-    scene.start()
+    scene.start(storage=storage)
     assert (scene.after(2), len(scene.hook.changes)) == ([], 1)
 
 
 def test_metrics_report_a_failing_rollback_and_the_probe_reports_a_stuck_responder(scene):
-    health = ResponderHealth(scene.responder, Notifier([]), None, None, lambda: scene.now, scene.now)
+    health = ResponderHealth(scene.process, scene.now)
     monitor, port = ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live), free_port()
     failure = 'evidence_responder_rollback_failure_timestamp_seconds{flag_key="route"}'
     with monitor.serving(scene.settings, port), monitor.serving(scene.settings, port):  # a port in use stops nothing

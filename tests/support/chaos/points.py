@@ -129,6 +129,7 @@ class WatchedStorage:
         self._points = points
         self.listing_s = storage.listing_s
         self.read_newest = storage.read_newest
+        self.versions = storage.versions
 
     def create_once(self, name: str, data: bytes) -> bool:
         with self._points.call("create_once"):

@@ -31,6 +31,7 @@ class HostedFlag(Double):
     name = ""
     project = "default"
     token = "token"
+    admin = None
 
     def __init__(self, folder, clock):
         super().__init__(self.token, {}, ())
@@ -75,6 +76,7 @@ class FeatBitFlag(HostedFlag):
     """A change of the targeting with a stale revision gets 409."""
 
     name = "featbit"
+    allows_put = True
 
     def create(self):
         self.flag = {"id": "1", "key": self.key, "name": self.key, "variationType": "string", "isEnabled": True}
@@ -89,7 +91,12 @@ class FeatBitFlag(HostedFlag):
 
     def change(self, method, _path, body):
         if method == "PATCH":
-            apply_patch(self.flag, body)
+            try:
+                self.flag = apply_patch(deepcopy(self.flag) | {"revision": str(self.revision)}, body)
+            except PatchTestFailed:
+                return 400
+        elif not self.allows_put:
+            return 403
         elif body["revision"] == str(self.revision):
             self.flag |= body["targeting"]
         else:
@@ -159,11 +166,14 @@ class FlagdFlag(HostedFlag):
     name = "flagd"
 
     def __enter__(self):
+        self.create()
+        return self
+
+    def create(self):
         self.file = self.folder / "flagd.json"
         self.url = str(self.file)
         flag = {"state": "ENABLED", "variants": {name: name for name in NAMES}, "defaultVariant": "control"}
         self.file.write_text(json.dumps({"flags": {self.key: flag}}))
-        return self
 
     def edit(self, change):
         document = json.loads(self.file.read_text())
@@ -205,8 +215,8 @@ class UnleashFlag(HostedFlag):
 
     def create(self):
         self.environment = {"name": "production", "enabled": False, "strategies": []}
-        self.children = []
-        self.admin = ApiClient(self.url, {"Authorization": self.token})
+        self.children, self.milestones = [], []
+        self.admin = self.admin or ApiClient(self.url, {"Authorization": self.token})
         self.path = f"/api/admin/projects/default/features/{self.key}"
         self.send("POST", "/strategies", unleash_strategy({"control": 1000, "candidate": 0}, sortOrder=0))
 
@@ -214,6 +224,8 @@ class UnleashFlag(HostedFlag):
         self.admin.send(method, f"{self.path}/environments/production{path}", body)
 
     def read(self, path):
+        if path.endswith("/strategies"):
+            return 200, [*self.milestones, *self.environment["strategies"]]
         if "events" in path:
             return 200, {"events": [{"type": "feature-updated", "createdAt": format_time(self.changed_at)}]}
         return 200, {"environments": [self.environment], "children": self.children}
@@ -226,6 +238,8 @@ class UnleashFlag(HostedFlag):
             orders = {entry["id"]: entry["sortOrder"] for entry in body}
             strategies[:] = [each | {"sortOrder": orders.get(each["id"], each["sortOrder"])} for each in strategies]
         elif method == "POST":
+            if len(strategies) >= 30:
+                return 400
             strategies.append(body | {"id": uuid4().hex})
         else:
             [strategy] = (strategy for strategy in strategies if strategy["id"] == last)

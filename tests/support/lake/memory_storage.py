@@ -101,6 +101,9 @@ class MemoryStorage:
                 names += [name for name in self._files if name.startswith(f"{directory}/")]
         return sorted(names)
 
+    def versions(self, directory: str) -> dict[str, str]:
+        return {name: str(hash(self._files.get(name))) for name in self.list(directory)}
+
     def copy(self, sources: Mapping[str, str]) -> None:
         for name, source in sources.items():
             with self._calling("copy", name):

@@ -1,0 +1,188 @@
+"""What a flag's log of steps means for its current flag file: where the release is, and what is allowed."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from functools import cached_property
+from itertools import pairwise, takewhile
+
+from msgspec.structs import replace
+
+from contracts.release_plan import STAGES, Stage
+from contracts.release_steps import Split, Step, StepTerms
+
+
+@dataclass(frozen=True)
+class ReleaseHistory:
+    """A flag's whole log, as seen from one version of its flag file.
+
+    A *release* is the steps under one experiment key. An *attempt* is a part of a release in which one route goes
+    through the stages. What the flag may serve, and which step is pending, do not depend on the experiment key.
+    """
+
+    records: Sequence[Step]
+    """The flag's whole log, oldest first."""
+    experiment_key: str | None
+    terms: StepTerms
+
+    @cached_property
+    def all_steps(self) -> list[Step]:
+        """The steps of all releases, each with its newest status. A new step drops an earlier step that is pending."""
+        newest = {record.number: record for record in self.records}
+        steps = [*newest.values()]
+        for index, (step, following) in enumerate(pairwise(newest.values())):
+            if step.is_pending:
+                steps[index] = replace(step, status="dropped", detail=f"Step {following.number} has replaced it.")
+        return steps
+
+    @cached_property
+    def taken(self) -> list[Step]:
+        """The steps of all releases that have changed the flag."""
+        return [step for step in self.all_steps if step.is_taken]
+
+    @cached_property
+    def steps(self) -> list[Step]:
+        """The steps of this release, and a step of the previous release for which it still waits."""
+        awaited = (self.pending, self.open_stop)
+        return [step for step in self.all_steps if step.experiment_key == self.experiment_key or step in awaited]
+
+    @property
+    def next_number(self) -> int:
+        return max((record.number for record in self.records), default=0) + 1
+
+    @property
+    def last(self) -> Step | None:
+        return self.all_steps[-1] if self.all_steps else None
+
+    @property
+    def pending(self) -> Step | None:
+        return self.last if self.last and self.last.is_pending else None
+
+    @property
+    def pending_since(self) -> datetime | None:
+        """When the pending step was approved, or the first of the equal steps that it has replaced."""
+        pending = self.pending
+        if pending is None:
+            return None
+        waiting = takewhile(lambda step: step.kind == pending.kind and not step.settled_at, reversed(self.all_steps))
+        return min(step.approved_at for step in waiting)
+
+    @property
+    def last_taken(self) -> Step | None:
+        """The step whose split the flag was left with. It may be of an earlier release or route."""
+        return self.taken[-1] if self.taken else None
+
+    @cached_property
+    def last_attempt(self) -> list[Step]:
+        """The steps of the flag's newest attempt, which may be of an earlier release or route."""
+        attempt: list[Step] = []
+        for step in self.taken:
+            attempt = [*attempt, step] if attempt and _continues(attempt, step) else [step]
+        return attempt
+
+    @cached_property
+    def attempt(self) -> list[Step]:
+        """The steps that count for the flag file. There are none after a change of its key or its candidate's route."""
+        approvals = [step for step in self.last_attempt if step.kind != "stop"] or self.last_attempt
+        counts = approvals and approvals[-1].experiment_key == self.experiment_key and self.covers(approvals[-1])
+        return self.last_attempt if counts else []
+
+    @property
+    def current(self) -> Step | None:
+        """The newest step of the attempt."""
+        return self.attempt[-1] if self.attempt else None
+
+    @property
+    def split(self) -> Split:
+        """The split of this release. Its exclusions outlast an attempt."""
+        if self.current:
+            return self.current.split
+        earlier = [step for step in self.taken if step.experiment_key == self.experiment_key]
+        return earlier[-1].split.stopped() if earlier else Split()
+
+    @property
+    def allowed(self) -> Split:
+        """The most that was approved for the route of the flag file's candidate."""
+        last = self.last_taken
+        allowed = last.split if last and self.covers(last) else Split()
+        pending = self.pending
+        if pending is None or pending.stage is None or not self.covers(pending):
+            return allowed
+        if not allowed.serves_candidate:
+            return pending.split
+        # A person may apply a pending stage at any time. Its new exclusions are not due until then.
+        share = max(allowed.share, pending.split.share)
+        return Split.of(share, [*allowed.included, *pending.split.included], allowed.excluded)
+
+    @property
+    def stage(self) -> Stage | None:
+        """The furthest stage of the attempt, even if it was stopped."""
+        return _stage_of(self.attempt)
+
+    @property
+    def stop(self) -> Step | None:
+        """The rollback that is pending, or that has ended this release's last attempt."""
+        if self.pending and self.pending.kind == "stop":
+            return self.pending
+        step = self.last_taken
+        return step if step and step.kind == "stop" and step.experiment_key == self.experiment_key else None
+
+    @property
+    def open_stop(self) -> Step | None:
+        """The rollback, of any release, that the traffic has yet to show."""
+        step = self.pending if self.pending and self.pending.kind == "stop" else self.last_taken
+        return step if step and step.kind == "stop" and step.status != "verified" else None
+
+    @property
+    def unconfirmed_writes(self) -> list[Step]:
+        """The steps since the last stage that were dropped while a responder was writing their split."""
+        last_stage = max((step.number for step in self.taken if step.stage), default=0)
+        dropped = (step for step in self.all_steps if step.status == "dropped" and not step.is_legacy)
+        return [step for step in dropped if step.begun_at and step.number > last_stage]
+
+    @property
+    def restarted_at(self) -> datetime | None:
+        """When a candidate last got users after a stop. Harm before that time belongs to an earlier attempt."""
+        restarts = [step for before, step in pairwise(self.taken) if before.kind == "stop" and step.stage]
+        return restarts[-1].since if restarts else None
+
+    @property
+    def is_first_attempt(self) -> bool:
+        """Whether no step was ever taken for this release, or for its candidate's route."""
+        return not any(step.experiment_key == self.experiment_key or self.covers(step) for step in self.taken)
+
+    def covers(self, step: Step) -> bool:
+        """Return whether a step was approved for the route that the candidate has now."""
+        return step.is_for(self.terms, self.experiment_key)
+
+    def has_same_outcomes(self, steps: Sequence[Step]) -> bool:
+        """Return whether no step was added, taken or abandoned since the history had these steps."""
+        return [*map(_outcome, self.steps)] == [*map(_outcome, steps)]
+
+    def split_before(self, step: Step) -> Split:
+        """Return the split that a step has changed, or would change. Each release begins with control for everyone."""
+        earlier = [other for other in self.taken if other.number < step.number]
+        if not earlier or (step.stage and earlier[-1].experiment_key != step.experiment_key):
+            return Split()
+        return earlier[-1].split
+
+
+def _continues(attempt: Sequence[Step], step: Step) -> bool:
+    """Return whether a step belongs to an attempt: a stop, an exclusion, or a later stage of the same route."""
+    previous = attempt[-1]
+    if step.experiment_key != previous.experiment_key:
+        return False
+    if step.stage is None:
+        return True
+
+    reached = _stage_of(attempt)
+    is_later_stage = reached is not None and STAGES.index(step.stage) > STAGES.index(reached)
+    return previous.kind != "stop" and is_later_stage and previous.is_for(step.terms, step.experiment_key)
+
+
+def _stage_of(attempt: Sequence[Step]) -> Stage | None:
+    return next((step.stage for step in reversed(attempt) if step.stage), None)
+
+
+def _outcome(step: Step) -> tuple[object, ...]:
+    return step.number, step.approved_at, step.is_pending, step.is_taken

@@ -1,0 +1,55 @@
+"""The lines that `evidence respond` prints. The field names are those of its JSON, and must not change."""
+
+import hashlib
+from typing import Final, Literal, NamedTuple
+from urllib.parse import quote
+
+from signals.signal import Signal
+
+IncidentStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
+
+STATUS_TITLES: Final[dict[IncidentStatus, str]] = {
+    "changed": "Verifying the rollback",
+    "rolled_back": "Rolled back",
+    "needs_action": "Action needed",
+    "retrying": "Rollback delayed",
+    "unverified": "Rollback not verified yet",
+    "still_exposed": "Rollback failed, exposures continue",
+}
+
+
+class IncidentUpdate(NamedTuple):
+    """A new status of a rollback."""
+
+    signal: Signal
+    status: IncidentStatus
+    detail: str
+
+
+class ReleaseUpdate(NamedTuple):
+    """News about a release."""
+
+    flag_key: str
+    detail: str
+    link: str
+
+
+class StepChange(NamedTuple):
+    """A change of the next step that a flag's readout recommends."""
+
+    flag_key: str
+    next_step: str
+    detail: str
+    link: str
+
+
+Update = IncidentUpdate | ReleaseUpdate | StepChange
+
+
+def flag_link(pages_url: str, flag_key: str) -> str:
+    return f"{pages_url.rstrip('/')}/{quote(flag_key, safe='')}"
+
+
+def response_name(signal_id: str, step: str) -> str:
+    """Return the name of the file that records a step of a rollback. The ID is hashed, so that it is safe in a path."""
+    return f"{hashlib.sha256(signal_id.encode()).hexdigest()[:16]}.{step}"

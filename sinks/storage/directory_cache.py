@@ -1,0 +1,36 @@
+"""Keeps the parsed files of a directory in memory, and notices when a restore has removed or replaced them."""
+
+import threading
+from collections.abc import Callable, Mapping
+from typing import Generic, TypeVar
+
+from sinks.storage.protocol import Storage, parallel_map
+
+_T = TypeVar("_T")
+
+
+class DirectoryCache(Generic[_T]):
+    """Reads each version of a file once. Threads may share it.
+
+    A name alone does not identify a numbered file: after a restore, the next record gets the number of a lost record.
+    """
+
+    def __init__(self, storage: Storage, read: Callable[[str], _T]) -> None:
+        """`read` returns the parsed content of the file with a name."""
+        self._storage = storage
+        self._read = read
+        self._versions: dict[str, str] = {}
+        self._lock = threading.Lock()
+        self.files: Mapping[str, _T] = {}
+        """The contents by file name, as last read. Using them never waits for the storage."""
+
+    def refresh(self, directory: str) -> None:
+        """Bring the files below a directory up to date, with one listing."""
+        with self._lock:  # an older listing must not replace a newer listing
+            versions = self._storage.versions(directory)
+            changed = [name for name in versions if name not in self.files or versions[name] != self._versions[name]]
+            contents = dict(zip(changed, parallel_map(self._read, changed), strict=True))
+
+            removed = {name for name in self.files if name.startswith(f"{directory}/")} - versions.keys()
+            self.files = {name: content for name, content in self.files.items() if name not in removed} | contents
+            self._versions |= versions
