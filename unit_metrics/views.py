@@ -52,7 +52,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     `longest_window` (µs) for a longer window than the lake's contracts have, and `since` (µs) to leave out the flag's
     earlier days. There is no view `account` then; use `count_unaccounted`.
 
-    Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views, which take most of the time to
+    Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views, which take 20 ms per flag to
     create.
 
     The connection never writes to the lake. Raises `UnknownFlag` if the lake does not know the flag, `LakeError` if

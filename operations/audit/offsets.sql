@@ -7,10 +7,10 @@
 --   from Kafka: read (every record, with the reason to refuse it), unit_records (events without a flag), letters
 
 -- A row is a range of offsets whose rows were removed on purpose, or are a recorded loss.
-CREATE VIEW gone AS FROM removed UNION ALL FROM lost;
+CREATE VIEW gone WITH (defer_binding) AS FROM removed UNION ALL FROM lost;
 
 -- A row is a range of offsets whose records have a fate, or whose rows were removed, or that have no record.
-CREATE VIEW fates AS
+CREATE VIEW fates WITH (defer_binding) AS
 SELECT topic, "offset" AS first_offset, "offset" + 1 AS next_offset FROM events
 UNION ALL SELECT topic, "offset", "offset" + 1 FROM unjoined
 UNION ALL SELECT topic, "offset", "offset" + 1 FROM refused
@@ -28,7 +28,7 @@ WHERE records."offset" < removed.next_offset;
 -- Facts of a forgotten unit may stay under another ID; see sinks/maintenance/forgetting.py.
 CREATE MACRO is_renamed(unit_id) AS starts_with(unit_id, 'forgotten-') AND length(unit_id) = 42;
 
-CREATE VIEW renamed AS
+CREATE VIEW renamed WITH (defer_binding) AS
 SELECT topic, "offset" FROM events WHERE is_renamed(unit_id)
 UNION ALL SELECT topic, "offset" FROM unjoined WHERE is_renamed(unit_id)
 UNION ALL SELECT topic, "offset" FROM unit_events
@@ -36,7 +36,7 @@ WHERE is_renamed(unit_id) OR regexp_matches(concat(event_id, attributes::VARCHAR
 
 -- A row is a unit of which rows were removed, renamed or read in an earlier generation, so that its other rows do not
 -- follow from the topics.
-CREATE VIEW removed_units AS
+CREATE VIEW removed_units WITH (defer_binding) AS
 FROM earlier_units
 UNION
 -- Retention has deleted the events of these facts, and the topics may not have them either.
@@ -58,7 +58,7 @@ UNION
 SELECT flag_key, unit_id FROM unjoined WHERE is_renamed(unit_id);
 
 -- A row is an event in segments that waits for its fate. Segments also keep events that were decided since.
-CREATE VIEW waiting AS
+CREATE VIEW waiting WITH (defer_binding) AS
 SELECT topic, "offset" AS first_offset, "offset" + 1 AS next_offset, count(*) AS times
 FROM segments
     JOIN topics USING (topic)
@@ -67,15 +67,16 @@ FROM segments
 WHERE "offset" >= closed_offset OR epoch_us(event_time) > coalesce(decided_through, 0)
 GROUP BY ALL;
 
-CREATE VIEW accounted AS
+CREATE VIEW accounted WITH (defer_binding) AS
 SELECT * FROM fates UNION ALL SELECT topic, first_offset, next_offset FROM waiting;
 
-CREATE VIEW delivered AS
+CREATE VIEW delivered WITH (defer_binding) AS
 SELECT topic, "offset" AS first_offset, "offset" + 1 AS next_offset FROM read
 UNION ALL SELECT topic, first_offset, next_offset FROM undelivered;
 
 -- A row is the range of a topic's offsets that the audit has read.
-CREATE VIEW audited AS SELECT topic, start_offset AS first_offset, next_offset FROM topics JOIN starts USING (topic);
+CREATE VIEW audited WITH (defer_binding) AS
+SELECT topic, start_offset AS first_offset, next_offset FROM topics JOIN starts USING (topic);
 
 -- A row is a range of offsets within `bounds` that is covered by no row of `ranges`, or by several rows.
 CREATE MACRO miscounted(ranges, bounds) AS TABLE
@@ -104,7 +105,7 @@ SELECT
 FROM covered
 WHERE first_offset <> reached AND offsets > 0;
 
-CREATE VIEW check_account AS
+CREATE VIEW check_account WITH (defer_binding) AS
 SELECT topic, first_offset AS "offset", next_offset - first_offset AS offsets, NULL AS fault FROM topics
 UNION ALL
 SELECT topic, "offset", offsets, if(is_missing, 'without a fate', 'with two fates') AS fault
@@ -116,14 +117,14 @@ SELECT topic, fates.first_offset, 1, 'with a fate but never read'
 FROM fates LEFT JOIN topics USING (topic)
 WHERE (fates.first_offset BETWEEN topics.first_offset AND topics.next_offset - 1) IS NOT TRUE;
 
-CREATE VIEW check_input AS
+CREATE VIEW check_input WITH (defer_binding) AS
 SELECT topic, first_offset AS "offset", next_offset - first_offset AS offsets, NULL AS fault FROM audited
 UNION ALL
 SELECT topic, "offset", offsets, if(is_missing, 'gone from the topic', 'in the topic but passed over') AS fault
 FROM miscounted('delivered', 'audited');
 
 -- Some reasons depend on settings, the clock or the flag files of that time, and are not checked.
-CREATE VIEW check_refused AS
+CREATE VIEW check_refused WITH (defer_binding) AS
 SELECT
     topic,
     "offset",
@@ -156,7 +157,7 @@ SELECT
     ) AS content
 FROM query_table(events), (SELECT coalesce(list(name), []) AS names FROM named_fields);
 
-CREATE VIEW check_unit_events AS
+CREATE VIEW check_unit_events WITH (defer_binding) AS
 WITH sent AS (
     FROM contents('unit_records')
         ANTI JOIN refused USING (topic, "offset")
@@ -179,7 +180,7 @@ FROM sent FULL JOIN kept USING (topic, "offset") JOIN starts USING (topic)
 WHERE "offset" >= start_offset;
 
 -- A row is a record that must have a dead letter. A dead letter may be sent more than once.
-CREATE VIEW check_dead_letters AS
+CREATE VIEW check_dead_letters WITH (defer_binding) AS
 WITH owed AS (
     SELECT topic, "offset", reason FROM refused WHERE reason <> 'rerouted'
     UNION ALL SELECT topic, "offset", reason FROM unjoined WHERE reason IN ('late', 'no_exposure')
@@ -196,7 +197,7 @@ FROM owed LEFT JOIN letters USING (topic, "offset", reason) LEFT JOIN read USING
 GROUP BY topic, "offset", owed.reason;
 
 -- A row is a fate and how many offsets have it, as the manifest counts them.
-CREATE VIEW totals AS
+CREATE VIEW totals WITH (defer_binding) AS
 SELECT 'facts' AS fate, count(*) AS total FROM facts
 UNION ALL SELECT 'joined', count(*) FROM events
 UNION ALL SELECT 'by_unit', count(*) FROM unit_events

@@ -12,7 +12,7 @@ CREATE TABLE source.removed AS FROM source.undelivered;
 CREATE TABLE source.lost AS FROM source.undelivered;
 
 -- A row is an offset and its fate. Offsets that no committed manifest covers are left out: a worker may be writing them.
-CREATE VIEW account_offsets AS
+CREATE VIEW account_offsets WITH (defer_binding) AS
 WITH fates AS (
     SELECT generation, topic, partition, "offset", 'joined' AS fate, CAST(NULL AS VARCHAR) AS reason FROM events
     UNION ALL
@@ -36,7 +36,7 @@ JOIN source.logs USING (generation, topic, partition)
 WHERE fates."offset" >= logs.first_offset AND fates."offset" < logs.next_offset;
 
 -- A row is a topic and partition of a generation: how many of its offsets have each fate, and how many have none.
-CREATE VIEW account AS
+CREATE VIEW account WITH (defer_binding) AS
 WITH removed AS (
     -- Most offsets may have been removed, so they are counted by range instead of being listed.
     SELECT generation, topic, partition, sum(next_offset - first_offset)::BIGINT AS offsets FROM source.removed GROUP BY ALL

@@ -1,4 +1,8 @@
-"""Opens a snapshot of the lake in DuckDB, with the views that `views.sql` and `flag_views.py` define."""
+"""Opens a snapshot of the lake in DuckDB, with the views that `views.sql` and `flag_views.py` define.
+
+Views are created `WITH (defer_binding)`, so DuckDB resolves a view only when a query uses it. Otherwise it would list
+the files below each view at once: with 3,000 files and 100 flags that takes 20 s.
+"""
 # ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quote_identifier` or `literal` escaped
 
 import glob
@@ -25,7 +29,6 @@ from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.query.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.query.failures import translate_query_error
 from unit_metrics.query.flag_views import flag_views
-from unit_metrics.query.metrics import flagless_event_names_sql
 from unit_metrics.query.open_events import OpenEvents
 from unit_metrics.query.session import open_database
 from unit_metrics.query.templates import render
@@ -35,6 +38,12 @@ from unit_metrics.warehouse.views import add_tables
 _T = TypeVar("_T")
 
 _TABLE_VIEWS: Final = {table: table for table in TABLES} | {"facts": "source.facts"}
+
+_FLAGLESS_EVENT_NAMES: Final = """
+    SELECT kind, CASE kind WHEN 'guardrail' THEN guardrail ELSE event END FROM unit_events
+    UNION
+    FROM source.deleted_names
+"""
 
 
 def _count_columns(condition: str, names: Iterable[str]) -> str:
@@ -70,6 +79,8 @@ def connect_to_snapshot(
     """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options."""
     connection = connect_to_tables(location, snapshot, checkpoints)
     with closed_on_error(connection, location):
+        for view in _TABLE_VIEWS.values():  # report an unreadable table now: users' queries raise DuckDB's errors
+            connection.table(view)
         open_events = OpenEvents(open_storage(location), snapshot, _decided_reader(connection, location, snapshot), {})
         create_views(connection, location, snapshot, open_events, checkpoints, with_flag_views=flag_views)
     return connection
@@ -80,7 +91,7 @@ def connect_to_tables(
 ) -> duckdb.DuckDBPyConnection:
     """Return a connection that has only the tables, such as `events` and `source.facts`; close it after use.
 
-    That takes a quarter of the time of `connect_to_snapshot`. `create_views` adds the rest.
+    `create_views` adds the rest.
     """
     connection = _open_database(location, snapshot)
     with closed_on_error(connection, location):
@@ -105,24 +116,16 @@ def create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     `new_metrics` are those of a flag file that the lake does not have yet. Their tables are added too.
     """
     storage = open_storage(location)
-    queries = _table_queries(location, snapshot, checkpoints)
 
     _create_segments(connection, open_events, snapshot.flag)
-    # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
-    # takes 20 s. So these views read no files until all other views exist.
-    for table, view in _TABLE_VIEWS.items():
-        connection.execute(f"CREATE OR REPLACE VIEW {view} AS {_no_rows_of(table)}")
     connection.execute(_VIEWS)
-    _fill_tables(connection, storage, snapshot, queries["facts"])
+    _fill_tables(connection, storage, snapshot)
     if snapshot.flag is None:  # otherwise the records of other flags would seem lost
         _create_account(connection, storage, snapshot)
 
     add_tables(connection, location, table_metrics(snapshot, new_metrics))
     if with_flag_views:
-        _create_flag_views(connection, snapshot, queries["unit_events"] if checkpoints is None else None)
-
-    for table, view in _TABLE_VIEWS.items():
-        connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
+        _create_flag_views(connection, snapshot, with_unit_events=checkpoints is None)
 
 
 def table_metrics(snapshot: LakeSnapshot, new_metrics: Iterable[Metric]) -> list[Metric]:
@@ -135,7 +138,7 @@ def table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
     """Return the query that reads the snapshot's rows of a table."""
     missing = set(snapshot.missing)
     files = [file for file in snapshot.files if file.table == table]
-    files.sort(key=lambda file: (file.name in missing, file.name))  # creating a view opens its first file
+    files.sort(key=lambda file: (file.name in missing, file.name))  # each query opens its first file
     if not files:
         return _no_rows_of(table)
 
@@ -163,7 +166,7 @@ def query_snapshot_tables(
     """Return the result of `read` on a connection of its own, which has only these tables."""
     with closing(_open_database(location, snapshot)) as connection, closed_on_error(connection, location):
         for table in tables:
-            connection.execute(f"CREATE VIEW {table} AS {table_query(location, table, snapshot)}")
+            connection.execute(f"CREATE VIEW {table} WITH (defer_binding) AS {table_query(location, table, snapshot)}")
         return read(connection)
 
 
@@ -213,14 +216,14 @@ def _table_queries(location: str, snapshot: LakeSnapshot, checkpoints: Mapping[i
     return queries
 
 
-def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot, facts: str) -> None:
-    """Fill the tables that describe manifests and contracts. `facts` is the query that reads the facts."""
+def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot) -> None:
+    """Fill the tables that describe manifests and contracts."""
     contracts = snapshot.contracts
-    numbers = epochs(contracts, _first_used(connection, facts, versions_of_multi_epoch_flags(contracts)))
+    numbers = epochs(contracts, _first_used(connection, versions_of_multi_epoch_flags(contracts)))
     for name, rows in (manifest_tables(storage, snapshot) | contract_tables(contracts, numbers)).items():
         if rows:
             schema = connection.table(name).to_arrow_table().schema
-            connection.from_arrow(pa.Table.from_pylist(rows, schema)).insert_into(name)
+            _insert(connection, name, pa.Table.from_pylist(rows, schema))
 
     connection.execute(f"SET VARIABLE unaccounted = {snapshot.unaccounted}::BIGINT")
     connection.execute(f"SET VARIABLE generation = {snapshot.generation}")
@@ -230,17 +233,24 @@ def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, sna
     connection.execute(_ACCOUNT)
     if snapshot.manifests:
         for name in ("undelivered", "removed", "lost"):
-            connection.from_arrow(range_table(storage, snapshot.manifests, name)).insert_into(f"source.{name}")
+            _insert(connection, f"source.{name}", range_table(storage, snapshot.manifests, name))
 
 
-def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot, unit_events: str | None) -> None:
-    """Create the views of each flag. `unit_events` is the query that reads that table; None leaves its rows out."""
+def _insert(connection: duckdb.DuckDBPyConnection, table: str, new_rows: pa.Table) -> None:
+    if len(new_rows):
+        connection.execute(f"INSERT INTO {table} FROM new_rows")  # DuckDB finds the variable; `insert_into` is slower
+
+
+def _create_flag_views(
+    connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot, *, with_unit_events: bool
+) -> None:
+    """Create the views of each flag. Without `with_unit_events`, they leave out the rows of that table."""
     manifests = snapshot.manifests
     flagless: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
-    if unit_events and any(file.table == "unit_events" for file in snapshot.files):
+    if with_unit_events and any(file.table == "unit_events" for file in snapshot.files):
         # Looking up which event names occur without a flag is worthwhile only if retention has deleted events.
         has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
-        flagless = {*connection.sql(flagless_event_names_sql(f"({unit_events})")).fetchall()} if has_lost else None
+        flagless = {*connection.sql(_FLAGLESS_EVENT_NAMES).fetchall()} if has_lost else None
     for statement in flag_views(snapshot.versions_by_flag, flagless):
         connection.execute(statement)
 
@@ -270,16 +280,17 @@ def _no_rows_of(table: str) -> str:
 
 def _create_segments(connection: duckdb.DuckDBPyConnection, open_events: OpenEvents, flag: str | None) -> None:
     """Create the views over the files of open events, which are read when they are queried."""
-    marked = open_events.with_is_open()
-    views = {
-        "segments": connection.from_arrow(open_events.rows.all()),
-        "open_events": connection.from_arrow(marked).filter("is_open").select("* EXCLUDE (is_open)"),
-    }
-
     connection.execute("USE source")
-    for name, view in views.items():
-        (view if flag is None else view.filter(f"flag_key = {literal(flag)}")).create_view(name)
+    connection.from_arrow(open_events.rows.all()).create_view("segment_rows")
+    connection.from_arrow(open_events.with_is_open()).create_view("marked_segment_rows")
     connection.execute("USE memory.main")
+
+    is_of_flag = "true" if flag is None else f"flag_key = {literal(flag)}"
+    connection.execute(f"""
+        CREATE VIEW source.segments WITH (defer_binding) AS FROM source.segment_rows WHERE {is_of_flag};
+        CREATE VIEW source.open_events WITH (defer_binding) AS
+        SELECT * EXCLUDE (is_open) FROM source.marked_segment_rows WHERE is_open AND {is_of_flag};
+    """)
 
 
 def _decided_reader(
@@ -296,12 +307,12 @@ def _decided_reader(
     return partial(query_snapshot_tables, location, snapshot, DECIDED_TABLES, read)
 
 
-def _first_used(connection: duckdb.DuckDBPyConnection, facts: str, versions: Sequence[str]) -> dict[str, int]:
+def _first_used(connection: duckdb.DuckDBPyConnection, versions: Sequence[str]) -> dict[str, int]:
     """Return when the first window of each of these versions began, in µs; versions without facts are left out."""
     if not versions:
         return {}  # each flag has one epoch: no need to read files
     used = connection.execute(
-        f"SELECT contract_version, epoch_us(min(window_start)) FROM ({facts}) "
+        "SELECT contract_version, epoch_us(min(window_start)) FROM source.facts "
         "WHERE contract_version IN ? GROUP BY contract_version",
         [list(versions)],
     )

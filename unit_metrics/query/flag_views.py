@@ -54,12 +54,12 @@ def flag_views(flags: Mapping[str, Sequence[Contract]], flagless_events: Collect
         columns = metric_columns(measured)
         values = "".join(f", metrics[{literal(name)}] AS {quote_identifier(columns[name])}" for name in in_facts)
         yield (
-            f"CREATE VIEW {quote_identifier(view_name('metrics', flag_key))} AS "
+            f"CREATE VIEW {quote_identifier(view_name('metrics', flag_key))} WITH (defer_binding) AS "
             f"SELECT *{values} FROM facts WHERE flag_key = {literal(flag_key)}"
         )
         metrics = {columns[name]: metric for name, metric in measured.items()}
         query = units_query(flag_key, versions, metrics, flagless_events)
-        yield f"CREATE VIEW {quote_identifier(view_name('units', flag_key))} AS {query}"
+        yield f"CREATE VIEW {quote_identifier(view_name('units', flag_key))} WITH (defer_binding) AS {query}"
 
 
 def metric_columns(metrics: Collection[str], taken: Collection[str] = _RESERVED_COLUMNS) -> dict[str, str]:

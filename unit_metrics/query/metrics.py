@@ -123,15 +123,6 @@ def _reads_every_value(metric: Metric) -> bool:
     return aggregate_traits(metric.aggregate).reads_values and not aggregate_traits(metric.aggregate).is_ordered
 
 
-def flagless_event_names_sql(unit_events: str) -> str:
-    """Return a query for the `EventName` of events without a flag, given the relation that has them."""
-    return f"""
-        SELECT kind, CASE kind WHEN 'guardrail' THEN guardrail ELSE event END FROM {unit_events}
-        UNION
-        FROM source.deleted_names
-    """  # noqa: S608 - our own names
-
-
 def has_same_definition(metric: Metric, other: Metric) -> bool:
     """Return whether two metrics have the same value for the same events."""
     return all(

@@ -57,7 +57,7 @@ CREATE TABLE source.states (
 );
 
 -- A row is a fact with the epoch of its contract.
-CREATE VIEW facts AS
+CREATE VIEW facts WITH (defer_binding) AS
 SELECT stored.*, contracts.epoch
 FROM source.facts AS stored
 LEFT JOIN source.contracts USING (contract_version);
@@ -67,14 +67,14 @@ CREATE MACRO source.value_of(entries, name) AS
 entries[list_position(list_transform(entries, lambda entry: entry.key), name)].value;
 
 -- A row is a record that was read and is not decided yet.
-CREATE VIEW open_events AS
+CREATE VIEW open_events WITH (defer_binding) AS
 SELECT * EXCLUDE (record_partition) REPLACE (
     record_partition AS partition, map_from_entries(attributes) AS attributes, map_from_entries("values") AS "values"
 )
 FROM source.open_events;
 
 -- A row is a record that belongs to a fact or is not decided yet. New records are here within a minute.
-CREATE VIEW all_events AS
+CREATE VIEW all_events WITH (defer_binding) AS
 WITH recorded AS (
     SELECT * FROM events
     UNION ALL BY NAME
@@ -87,13 +87,13 @@ SELECT
 FROM recorded;
 
 -- A row is a valid event that belongs to no fact and is not a duplicate. Formats 1 and 2 did not decode these events.
-CREATE VIEW source.unjoined_records AS
+CREATE VIEW source.unjoined_records WITH (defer_binding) AS
 SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values")
 FROM unjoined
 WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND kind IS NOT NULL;
 
 -- A row is an event without a flag that no later version replaces or deletes. See contracts/relay_markers.py.
-CREATE VIEW source.current_unit_events AS
+CREATE VIEW source.current_unit_events WITH (defer_binding) AS
 WITH versions AS NOT MATERIALIZED (
     FROM unit_events WHERE "values"['evidence.version'] IS NOT NULL
 ),
@@ -132,7 +132,7 @@ CREATE MACRO source.may_lack_keys() AS true;
 
 -- A row is a valid event that names a flag, however late it came. Rows of a unit with the same `copy` are one event.
 -- Retention deletes rows by `dated_at`.
-CREATE VIEW source.records AS
+CREATE VIEW source.records WITH (defer_binding) AS
 WITH keyless AS (
     -- A later copy of a row without a duplicate key is recognised by its content.
     SELECT flag_key, unit_id, kind, event, variation, event_time
@@ -168,7 +168,7 @@ SELECT
 FROM every_record;
 
 -- A row is an exposure whose metric window is still open.
-CREATE VIEW exposures_open AS
+CREATE VIEW exposures_open WITH (defer_binding) AS
 SELECT
     flag_key, unit_id, variation, event_time, topic, partition, "offset", event, event_id, assignment_unit, model_route,
     prompt_version, retrieval_profile, fallback_used, failed, attributes, segments, contract_version, trace_id, generation
@@ -176,12 +176,12 @@ FROM open_events
 WHERE kind = 'exposure';
 
 -- A row is a unit whose metric window is open.
-CREATE VIEW open_units AS
+CREATE VIEW open_units WITH (defer_binding) AS
 SELECT * REPLACE (coalesce(map_from_entries(attributes), MAP {}) AS attributes)
 FROM ($open_units);
 
 -- A row is a version of a contract: its epoch, and how many facts were computed under it.
-CREATE VIEW contracts AS
+CREATE VIEW contracts WITH (defer_binding) AS
 WITH used AS (
     SELECT
         contract_version,
@@ -207,7 +207,7 @@ LEFT JOIN used USING (contract_version)
 ORDER BY stored.flag_key, stored.epoch, used.first_used, contract_version;
 
 -- A row is a flag, epoch and variation: its facts, and how many of them carry each mark.
-CREATE VIEW facts_by_variation AS
+CREATE VIEW facts_by_variation WITH (defer_binding) AS
 SELECT
     flag_key,
     epoch,

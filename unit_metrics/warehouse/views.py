@@ -16,7 +16,7 @@ from unit_metrics.warehouse.rows import ROW_SCHEMA, read_table_rows
 _UNREAD = pa.schema([("relation", pa.string()), ("problem", pa.string())])
 
 _TRACED = """
-    CREATE VIEW {name} AS
+    CREATE VIEW {name} WITH (defer_binding) AS
     WITH traces AS (
         -- A row is a trace with its first call. A request may have several calls, as when it is retried.
         SELECT trace_id, arg_min(unit_id, (event_time, unit_id)) AS unit_id, min(event_time) AS event_time
