@@ -26,6 +26,7 @@ from signals.store import SignalStore
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake_id
 from sinks.formats.arrays import Integers
+from sinks.query_streams import stream_batches
 from sinks.snapshot import take_snapshot
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage import open_storage
@@ -148,9 +149,8 @@ def read_history(
 def _read(connection: duckdb.DuckDBPyConnection, query: str, since: int, until: int) -> Iterator[pa.Table]:
     """Yield the events of a span of time."""
     span = "event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)"
-    return map(
-        pa.table, connection.sql(f"FROM ({query}) WHERE {span}", params=[since, until]).to_arrow_reader(_BATCH_ROWS)
-    )
+    events = connection.sql(f"FROM ({query}) WHERE {span}", params=[since, until])
+    return map(pa.table, stream_batches(events, _BATCH_ROWS))
 
 
 def backtest(detectors: Sequence[Detector[Any]], history: BacktestEvents) -> Json:

@@ -12,6 +12,7 @@ import pyarrow as pa
 from pyarrow import csv
 
 from contracts.text import safe_text, shorten
+from sinks.query_streams import stream_batches
 from sinks.sql_text import literal
 
 OutputFormat = Literal["text", "csv", "json"]
@@ -126,4 +127,4 @@ def _unique_names(columns: Sequence[str]) -> Iterator[str]:
 def _open_reader(relation: duckdb.DuckDBPyRelation, expressions: Sequence[str]) -> pa.RecordBatchReader:
     """Run the statement and select these expressions from its result. `#1` means the result's first column."""
     columns = ", ".join(f"{expression} AS c{number}" for number, expression in enumerate(expressions))
-    return relation.project(columns).to_arrow_reader(SHOWN_ROWS)
+    return stream_batches(relation.project(columns), SHOWN_ROWS)

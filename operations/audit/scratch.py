@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from sinks.formats import version_1
+from sinks.query_streams import stream_batches
 from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage.temporary import process_directory
 from unit_metrics.query.session import limit_memory
@@ -61,7 +62,7 @@ class ScratchTables:
         for writer in self._writers.values():
             writer.close()
 
-        # Defining a view opens all files that it reads, so the views are defined while the tables are still empty.
+        # Defining a macro opens all files that it reads, so the SQL runs while the tables are still empty.
         for table, schema in self._schemas.items():
             self._define_table(table, empty_select(schema))
         self._database.execute(sql)
@@ -86,7 +87,7 @@ class ScratchTables:
 
         The rows go through a file, because DuckDB holds up to its memory limit for each unfinished result.
         """
-        result = self._database.sql(sql).to_arrow_reader(_BATCH_ROWS)
+        result = stream_batches(self._database.sql(sql), _BATCH_ROWS)
         file = self._directory / f"{self._file_count}.ordered"
         self._file_count += 1
         with _open_writer(file, result.schema) as writer:
@@ -95,7 +96,7 @@ class ScratchTables:
         yield from pq.ParquetFile(file).iter_batches(_BATCH_ROWS)
 
     def _define_table(self, table: str, query: str) -> None:
-        self._database.execute(f"CREATE OR REPLACE VIEW {table} AS {query}")
+        self._database.execute(f"CREATE OR REPLACE VIEW {table} WITH (defer_binding) AS {query}")
         self._queries[table] = query
 
     def _new_file(self, table: str, suffix: str = ".parquet") -> Path:

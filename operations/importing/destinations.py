@@ -24,8 +24,10 @@ from pipeline.runtime.kafka.topics import create_topics, describe_topics
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import LAKE_FILE, newest_manifests
+from sinks.query_streams import stream_batches
 from sinks.storage import open_storage
 from unit_metrics.files.delimited import BadRow, BadRowHandler
+from unit_metrics.query.connection import translated_errors
 from unit_metrics.views import connect
 
 if TYPE_CHECKING:
@@ -104,14 +106,14 @@ class LocalLake:
         """Remove from the spool the events that the lake already has, and return how the two overlap."""
         if self.is_empty:
             return ImportOverlap()
-        with closing(connect(self._settings.lake)) as lake:
-            return spool.drop_known(lake.sql(_EVENTS).to_arrow_reader(100_000))
+        with closing(connect(self._settings.lake)) as lake, translated_errors(self._settings.lake):
+            return spool.drop_known(stream_batches(lake.sql(_EVENTS), 100_000))
 
     def flags_with_exposures(self, moments: pa.Table) -> set[str]:
         """Return the flags that have an exposure with the same unit_id and time as a row of `moments`."""
         if self.is_empty:
             return set()
-        with closing(connect(self._settings.lake)) as lake:
+        with closing(connect(self._settings.lake)) as lake, translated_errors(self._settings.lake):
             lake.register("moments", moments)
             query = (
                 f"SELECT DISTINCT flag_key FROM ({_EVENTS}) JOIN moments USING (unit_id, time) WHERE kind = 'exposure'"  # noqa: S608

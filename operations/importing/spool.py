@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import KINDS, Kind
 from contracts.times import MAX_TIME, MIN_TIME, format_time
+from sinks.query_streams import stream_batches
 from unit_metrics.files.delimited import BadRow
 
 _SCHEMA: Final = pa.schema(
@@ -178,6 +179,6 @@ class EventSpool:
     def batches(self) -> Iterator[tuple[Kind, pa.RecordBatch]]:
         """Yield all events by time, since a running worker closes windows as event time advances."""
         events = self._connection.sql("SELECT file, line, kind, unit_id, value FROM spool ORDER BY time")
-        for batch in events.to_arrow_reader(_BATCH_ROWS):
+        for batch in stream_batches(events, _BATCH_ROWS):
             for kind in KINDS:
                 yield kind, batch.filter(pc.equal(batch["kind"], kind))

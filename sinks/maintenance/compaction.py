@@ -196,6 +196,8 @@ def _merge_files(storage: Storage, files: MergeGroup, origin: FileOrigin, memory
 def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Iterator[pa.Table]:
     import duckdb  # noqa: PLC0415 - a worker starts without it
 
+    from sinks.query_streams import stream_batches  # noqa: PLC0415
+
     schema = TABLES[table]
     config: dict[str, str | int | bool] = {"threads": _THREADS, "memory_limit": memory_limit}
     config |= {"autoinstall_known_extensions": False, "preserve_insertion_order": False}
@@ -206,7 +208,7 @@ def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Itera
         files = parquet_rows(f"[{', '.join(literal(glob.escape(path)) for path in sources)}]", schema)
         order = ", ".join(map(quote_identifier, TABLE_ORDERS[table].sort_columns))
         query = f"SELECT {columns} FROM {files} ORDER BY {order}"  # noqa: S608 - the names are ours
-        for batch in connection.sql(query).to_arrow_reader(ROW_GROUP_ROWS):
+        for batch in stream_batches(connection.sql(query), ROW_GROUP_ROWS):
             yield pa.Table.from_batches([batch]).cast(schema)
 
 

@@ -15,6 +15,7 @@ import pyarrow as pa
 from contracts.errors import UnreadableTable, as_disk_full_error
 from contracts.limits import MAX_MESSAGE_LENGTH, MAX_TABLE_COLUMNS
 from contracts.text import safe_text, shorten
+from sinks.query_streams import stream_batches
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage import parallel_map
 from unit_metrics.files.cells import CURRENCY, NUMBER, CellType, as_value, trim_sql, values_and_words, without_currency
@@ -81,7 +82,7 @@ class DataSheet:
     def batches(self, columns: str, clauses: str = "") -> Iterator[pa.RecordBatch]:
         """Yield the rows of a query of any size."""
         with _translate_errors(self.name):
-            yield from self.connection.sql(f"SELECT {columns} FROM {self.rows} {clauses}").to_arrow_reader(_BATCH_ROWS)
+            yield from stream_batches(self.connection.sql(f"SELECT {columns} FROM {self.rows} {clauses}"), _BATCH_ROWS)
 
     def records(self, columns: str) -> Iterator[dict[str, Any]]:
         """Yield each row of a query as a dictionary."""

@@ -12,6 +12,7 @@ import pyarrow as pa
 from sinks.committing.manifest import PartitionLog
 from sinks.formats.arrays import Booleans, Integers, is_run_start, number_distinct
 from sinks.formats.positions import offsets_by_log
+from sinks.query_streams import stream_batches
 from sinks.snapshot import LakeSnapshot
 from unit_metrics.query.batches import BATCH_ROWS
 
@@ -74,7 +75,7 @@ class DecidedOffsets:
         """Read the offsets from a connection that has the `DECIDED_TABLES`. It skips files that are too old."""
         first_time = min(segment.min_event_time for _, segment in snapshot.segments)
         limits = {"first_offset": _first_offset(snapshot), "first_time": first_time}
-        return cls(connection.sql(_POSITIONS, params=limits).to_arrow_reader(BATCH_ROWS), snapshot)
+        return cls(stream_batches(connection.sql(_POSITIONS, params=limits), BATCH_ROWS), snapshot)
 
     def contains(self, log: PartitionLog, offsets: Integers) -> Booleans:
         return self._bitmaps[log].contains(offsets) if log in self._bitmaps else np.zeros(len(offsets), bool)

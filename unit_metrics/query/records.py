@@ -16,6 +16,7 @@ from contracts.flags import Metric
 from contracts.relay_markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, map_lookup, to_mask
 from sinks.formats.positions import POSITION_COLUMNS
+from sinks.query_streams import stream_batches
 from sinks.snapshot import LakeSnapshot
 from sinks.sql_text import quote_identifier
 from sinks.storage import open_storage
@@ -100,7 +101,7 @@ class LakeRecords:
 
     def query(self, sql: str) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a query of the views. It starts when the first batch is requested."""
-        yield from self.connection.sql(sql).to_arrow_reader(BATCH_ROWS)
+        yield from stream_batches(self.connection.sql(sql), BATCH_ROWS)
 
     def read_facts(self, flag_key: str, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
         """Yield some columns of a flag's rows in the view `source.facts`."""
@@ -169,7 +170,7 @@ class LakeRecords:
 
     def _select(self, query: str, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
         """Yield some columns of a query of the tables."""
-        yield from self.tables.sql(query).select(*map(quote_identifier, columns)).to_arrow_reader(BATCH_ROWS)
+        yield from stream_batches(self.tables.sql(query).select(*map(quote_identifier, columns)), BATCH_ROWS)
 
 
 def _without_duplicates(unjoined: pa.RecordBatch) -> pa.RecordBatch:
