@@ -4,9 +4,11 @@ PYTHON ?= $(shell command -v python3.11 || command -v python3)
 NEWEST_PYTHON ?= 3.15
 BIN := .venv/bin
 # uv installs in a tenth of the time of pip; behind a mirror, name it in UV_DEFAULT_INDEX
-INSTALL := $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python --no-deps
-# Four test files at a time on two cores, because many slow tests wait for a broker. These tests start first.
-IN_PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
+INSTALL := $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python
+# A process takes whole files, in the order of tests/conftest.py.
+BY_FILE := --dist loadfile --no-loadscope-reorder
+# Four processes on two cores, because many slow tests wait for a broker.
+IN_PARALLEL := -n 4 $(BY_FILE)
 COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header
 
 # Images often set this; without compiled files each start of a command takes three times as long.
@@ -18,15 +20,15 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## list these recipes
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 12
 
-venv: $(BIN)/evidence ## build .venv from the locks, with the project in it
+venv: .venv/has-dev ## build .venv from the locks, with the project and all that its tests need
 
-demo: venv ## run a sample A/B test on an embedded broker, and check the result
+demo: .venv/has-demo ## run a sample A/B test on an embedded broker, and check the result
 	$(BIN)/evidence demo
 
 test: lint quick ## lint and the quick tests; needs only Python, and takes under five minutes on two cores
 
 quick: venv ## the tests of `make test`, without lint
-	HYPOTHESIS_PROFILE=ci $(BIN)/pytest -n 2 --dist loadfile --quiet -m "not slow"
+	HYPOTHESIS_PROFILE=ci $(BIN)/pytest -n 2 $(BY_FILE) --quiet -m "not slow"
 
 test-slow: venv ## all other tests: Apache Kafka, a browser, Node.js, crashes and large lakes
 	$(BIN)/pytest $(IN_PARALLEL) -m slow
@@ -83,9 +85,14 @@ release: venv ## record the public interface and a lake, which later versions mu
 	RELEASE=1 $(BIN)/pytest tests/public_interface tests/integration/test_json.py tests/readout/test_commands.py -k "keep or stay or saved"
 	$(BIN)/python -m tests.stored_lakes $$($(BIN)/evidence --version | cut -d' ' -f2)
 
-$(BIN)/evidence: requirements-build.txt requirements-dev.txt pyproject.toml client/pyproject.toml
+# The demo gets only the packages that it needs, with the versions and hashes of the lock.
+.venv/has-demo: requirements-build.txt requirements-dev.txt pyproject.toml client/pyproject.toml
 	$(PYTHON) -m venv .venv
 	$(BIN)/python -m pip install --quiet --no-deps --require-hashes --requirement requirements-build.txt
-	$(INSTALL) --require-hashes --requirement requirements-dev.txt
-	$(INSTALL) --no-build-isolation --editable . --editable client
+	$(INSTALL) --require-hashes --requirement pyproject.toml --extra demo --constraint requirements-dev.txt
+	$(INSTALL) --no-deps --no-build-isolation --editable . --editable client
+	@touch $@
+
+.venv/has-dev: .venv/has-demo
+	$(INSTALL) --no-deps --require-hashes --requirement requirements-dev.txt
 	@touch $@

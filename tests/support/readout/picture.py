@@ -1,6 +1,6 @@
 """Takes the pictures of pages that the README and the manual show, each in a light and a dark version.
 
-After `make demo`, `python -m tests.support.readout.picture` writes docs/readout-*.png.
+After `make demo venv`, `python -m tests.support.readout.picture` writes docs/readout-*.png.
 
 For docs/rollback-*.png, follow the tutorial up to the verified rollback, save the flag's page with curl, and pass that
 file as the argument.
