@@ -18,23 +18,41 @@ import pytest
 
 from contracts.errors import KafkaUnavailable
 from operations.demo.broker import embedded_broker
+from operations.memory import gc_disabled
 from pipeline.runtime.settings import PREFIX, Settings
 from tests.support import ROOT
 from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
 from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
 from tests.support.requirements import CI, missing
 
+pytest_plugins = ["tests.support.durations"]
+
 BROKER_MARKS = {"embedded", "kafka"}
 TOOL_FIXTURES = {"browser", "node", "start_apache"}
 """A test with one of these marks or fixtures is slow: it waits for a broker, or needs more than Python."""
 
-hypothesis.settings.register_profile("dev", max_examples=50, deadline=None)
-hypothesis.settings.register_profile("ci", max_examples=20, deadline=None, derandomize=True, print_blob=True)
+LONG_FILES = (
+    "tests/chaos/test_killed.py",
+    "tests/chaos/test_shipped.py",
+    "tests/client/test_both_clients.py",
+    "tests/integration/test_compose.py",
+    "tests/operations/audit/test_verify.py",
+    "tests/operations/dev/test_tutorial.py",
+    "tests/operations/release/test_whole_releases.py",
+    "tests/readout/test_on_dask.py",
+    "tests/readout/test_slices.py",
+    "tests/test_demo.py",
+)
+"""These files start first, so that none of them runs alone at the end. `pytest --durations 20` lists such files."""
+
+UNTIMED = hypothesis.settings(deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
+hypothesis.settings.register_profile("dev", UNTIMED, max_examples=50)
+hypothesis.settings.register_profile("ci", UNTIMED, max_examples=20, derandomize=True, print_blob=True)
 hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if CI else "dev"))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark tests by their fixtures. Tests with a broker run first: they mostly wait, so they overlap well."""
+    """Mark tests by their fixtures. Long files run first, then tests with a broker, which mostly wait."""
     for item in items:
         fixtures = getattr(item, "fixturenames", ())
         if {"apache", "own_apache", "bootstrap"} & {*fixtures}:
@@ -43,16 +61,20 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.embedded)
         if uses_broker(item) or TOOL_FIXTURES.intersection(fixtures):
             item.add_marker(pytest.mark.slow)
-    items.sort(key=lambda item: not uses_broker(item))
+    items.sort(key=lambda item: (not item.nodeid.startswith(LONG_FILES), not uses_broker(item)))
 
 
 def uses_broker(item: pytest.Item) -> bool:
     return any(mark.name in BROKER_MARKS for mark in item.iter_markers())
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
     """Exempt the imported modules and collected tests from garbage collection, which would keep scanning them."""
-    gc.freeze()
+    with gc_disabled():
+        result = yield
+        gc.freeze()
+    return result
 
 
 @pytest.fixture(autouse=True)

@@ -13,6 +13,7 @@ from pydantic import SecretStr
 from contracts.durations import parse_duration
 from pipeline.runtime.settings import PREFIX, Settings, describe_settings
 from tests.support import ROOT
+from tests.support.forked_workers import run_forked
 
 EVIDENCE: Final = (sys.executable, "-c", "from cli.main import command; command()")
 PYTHONPATH: Final = str(ROOT)
@@ -29,7 +30,9 @@ def environment(settings: Settings) -> dict[str, str]:
 def run(
     variables: Mapping[str, str], *arguments: str, timeout_s: float = TIMEOUT_S
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command and wait until it ends."""
+    """Run a command and wait until it ends. The most frequent command is forked, which is safe only on Linux."""
+    if arguments[:2] == ("worker", "--stop-at-end") and sys.platform == "linux":
+        return run_forked(arguments, _inherited() | dict(variables), timeout_s)
     return subprocess.run(
         [*EVIDENCE, *arguments],
         env=_inherited() | dict(variables),

@@ -9,7 +9,7 @@ import random
 from typing import Any, Final
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from contracts.errors import Fenced
@@ -142,9 +142,7 @@ def _with(value: bytes, more: dict[str, Any], without: str = "") -> bytes:
     return json.dumps(body).encode()
 
 
-HALF_AS_OFTEN: Final = settings(
-    deadline=None, max_examples=settings().max_examples // 2, suppress_health_check=[HealthCheck.too_slow]
-)
+HALF_AS_OFTEN: Final = settings(deadline=None, max_examples=settings().max_examples // 2)
 
 
 @HALF_AS_OFTEN

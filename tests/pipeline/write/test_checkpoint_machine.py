@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from hypothesis import HealthCheck, settings
+from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
@@ -193,5 +193,4 @@ TestCheckpoints.settings = settings(
     max_examples=settings.get_profile(settings.get_current_profile_name()).max_examples
     // 5,  # a run of 20 steps takes a second
     stateful_step_count=20,
-    suppress_health_check=[HealthCheck.too_slow],
 )

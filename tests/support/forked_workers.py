@@ -1,0 +1,80 @@
+"""Runs `evidence worker` in a fork of a process that has already imported it. That saves 1 s of CPU time per run.
+
+The parent imports only what the command itself imports. The fork gets its own environment, directory and output, and
+exits as the command does.
+"""
+
+import atexit
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from cli.main import command, load_command
+from cli.startup import trim_libraries
+from tests.support import ROOT
+
+_idle_parents: list[subprocess.Popen[str]] = []
+
+
+def run_forked(
+    arguments: Sequence[str], environment: Mapping[str, str], timeout_s: float
+) -> subprocess.CompletedProcess[str]:
+    """Run the command as `subprocess.run` would, and return its exit code and output."""
+    try:
+        parent = _idle_parents.pop()
+    except IndexError:
+        parent = _start_parent()
+
+    with tempfile.NamedTemporaryFile("r") as out, tempfile.NamedTemporaryFile("r") as err:
+        request = [arguments, environment, str(Path.cwd()), [os.devnull, out.name, err.name], timeout_s]
+        print(json.dumps(request), file=parent.stdin, flush=True)
+        code = int(parent.stdout.readline())
+        _idle_parents.append(parent)
+
+        if code == -signal.SIGALRM:
+            raise subprocess.TimeoutExpired(arguments, timeout_s, out.read(), err.read())
+        return subprocess.CompletedProcess(arguments, code, out.read(), err.read())
+
+
+def _start_parent() -> subprocess.Popen[str]:
+    program = [sys.executable, "-m", __name__]
+    parent = subprocess.Popen(program, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    atexit.register(parent.communicate)  # it exits at the end of its input
+    return parent
+
+
+def _serve() -> None:
+    """Fork for each line of input, and answer with the fork's exit code."""
+    trim_libraries()
+    load_command("worker")
+    for request in sys.stdin:
+        if child := os.fork():
+            _, status = os.waitpid(child, 0)
+            print(os.waitstatus_to_exitcode(status), flush=True)  # noqa: T201
+        else:
+            _run_and_exit(*json.loads(request))
+
+
+def _run_and_exit(
+    arguments: list[str], environment: dict[str, str], directory: str, streams: list[str], timeout_s: float
+) -> None:
+    for descriptor, path in enumerate(streams):
+        with Path(path).open("r+b") as stream:
+            os.dup2(stream.fileno(), descriptor)
+    os.chdir(directory)
+    os.environ.clear()
+    os.environ.update(environment)
+    tempfile.tempdir = None  # read TMPDIR again
+    sys.argv[1:] = arguments
+
+    signal.setitimer(signal.ITIMER_REAL, timeout_s)
+    command()
+
+
+if __name__ == "__main__":
+    _serve()
