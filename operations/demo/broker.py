@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Final
 
 from contracts.errors import KafkaUnavailable
+from operations.child_processes import child_process
 from pipeline.runtime.kafka.topics import await_brokers
 from sinks.extras import install_hint
 
-_START_TIMEOUT_S: Final = 20.0  # the broker starts in 0.1 s, but may take much longer on a busy machine
+_START_TIMEOUT_S: Final = 60.0  # the broker starts in 0.1 s, but may take much longer on a busy machine
 _USE_KAFKA: Final = "use Kafka instead: `evidence traffic` publishes to EVIDENCE_BOOTSTRAP_SERVERS"
-_ATTEMPTS: Final = 3  # another process may take the port between choosing and listening
 
 
 @contextmanager
@@ -29,21 +29,15 @@ def embedded_broker(log: Path | None = None, port: int = 0) -> Iterator[str]:
     Its output goes to the file `log`. Raises KafkaUnavailable if the package is missing or the broker does not start.
     """
     program = broker_program()
-    with tempfile.TemporaryDirectory(prefix="evidence-broker-") as directory:
+    with tempfile.TemporaryDirectory(prefix="evidence-broker-") as directory, hold_port(port) as held_port:
         log = log or Path(directory) / "broker.log"
-        for _ in range(_ATTEMPTS):
-            bootstrap = f"127.0.0.1:{port or free_port()}"
-            listen = ["--listener-url", f"tcp://{bootstrap}", "--advertised-listener-url", f"tcp://{bootstrap}"]
-            command = [program, "broker", *listen, "--storage-engine", "memory://tansu/"]
-            with log.open("ab") as output:
-                process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)  # noqa: S603
-            try:
-                if _await_ready(process, bootstrap):
-                    yield bootstrap
-                    return
-            finally:
-                process.kill()  # it has nothing to save
-                process.wait()
+        bootstrap = f"127.0.0.1:{held_port}"
+        listen = ["--listener-url", f"tcp://{bootstrap}", "--advertised-listener-url", f"tcp://{bootstrap}"]
+        command = [program, "broker", *listen, "--storage-engine", "memory://tansu/"]
+        with log.open("ab") as output, child_process(command, stdout=output, stderr=output) as process:
+            if _await_ready(process, bootstrap):
+                yield bootstrap
+                return
         log_lines = log.read_text(errors="replace").splitlines() or ["no output"]
         raise KafkaUnavailable(f"the embedded broker does not start: {log_lines[-1]}; {_USE_KAFKA}")
 
@@ -65,6 +59,21 @@ def free_port() -> int:
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         return int(listener.getsockname()[1])
+
+
+@contextmanager
+def hold_port(port: int = 0) -> Iterator[int]:
+    """Keep a loopback port free for a server during the block; 0 picks a port. Raises OSError if it is in use.
+
+    An idle connection holds the port. A server can still listen there, but the system gives the port to no client.
+    Otherwise a client that waits for the server may get that port, connect to itself, and so block the server.
+    """
+    with socket.create_server(("127.0.0.1", port)) as listener:
+        address = listener.getsockname()
+        client = socket.create_connection(address)
+        accepted, _ = listener.accept()
+    with client, accepted:
+        yield address[1]
 
 
 def _await_ready(process: subprocess.Popen[bytes], bootstrap: str) -> bool:

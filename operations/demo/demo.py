@@ -25,6 +25,7 @@ from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, load_contract
 from contracts.times import to_datetime
+from operations.child_processes import child_process
 from operations.demo.broker import broker_program, embedded_broker
 from operations.demo.planted import PlantedCounts, PlantedTraffic, generate_traffic
 from operations.demo.publish import publish
@@ -259,20 +260,15 @@ def _run_worker(settings: Settings, group: str, log: Path, options: Sequence[str
         "SESSION_TIMEOUT": "3s",  # the embedded broker delays a new consumer group by half of this timeout
     }
     environment = {name: value for name, value in os.environ.items() if not name.startswith(PREFIX)}
+    environment |= {PREFIX + name: value for name, value in worker_settings.items()}
     command = [sys.executable, "-P", "-m", "evidence_pipeline", "worker", "--stop-at-end", *options]
-    with log.open("wb") as output:
+    with log.open("wb") as output, child_process(command, env=environment, stdout=output, stderr=output) as worker:
         try:
-            subprocess.run(  # noqa: S603  # our own program
-                command,
-                env=environment | {PREFIX + name: value for name, value in worker_settings.items()},
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                timeout=_WORKER_TIMEOUT_S,
-                check=True,
-            )
-        except subprocess.SubprocessError as error:
-            raise EvidenceError(f"the worker failed ({type(error).__name__}); read {log}") from None
+            exit_code = worker.wait(_WORKER_TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            raise EvidenceError(f"the worker did not finish in {_WORKER_TIMEOUT_S} s; read {log}") from None
+    if exit_code:
+        raise EvidenceError(f"the worker failed; read {log}")
 
 
 @contextmanager

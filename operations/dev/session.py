@@ -2,7 +2,6 @@
 
 import os
 import shlex
-import socket
 import subprocess
 import sys
 import tempfile
@@ -23,7 +22,8 @@ from contracts.columns import KINDS
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import ContractBook
 from contracts.records import Record
-from operations.demo.broker import embedded_broker
+from operations.child_processes import child_process
+from operations.demo.broker import embedded_broker, hold_port
 from operations.demo.publish import publish
 from operations.dev.event_log import EventLog
 from operations.dev.sample_release import SampleRelease
@@ -82,10 +82,9 @@ class DevSession:
         """Start the broker, a worker, the pages and the responder, print their addresses, and return their settings."""
         home = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="evidence-dev-")))
         flags, book = self._find_flags(home)
-        broker = self._cleanup.enter_context(
-            embedded_broker(port=_check_port("--broker-port", self.options.broker_port))
-        )
-        port = _check_port("--port", self.options.port)
+        broker_port = self._hold_port("--broker-port", self.options.broker_port)
+        broker = self._cleanup.enter_context(embedded_broker(port=broker_port))
+        port = self._hold_port("--port", self.options.port)
         self._cleanup.enter_context(self._threads)
 
         values = _QUICK_SETTINGS | {"bootstrap_servers": broker, "lake": str(home / "lake"), "flags": str(flags)}
@@ -122,6 +121,14 @@ class DevSession:
             self._play(sample, settings)
         return settings
 
+    def _hold_port(self, option: str, port: int) -> int:
+        """Return the port, or a free port for 0. Fails if it is in use, so that no other broker gets our events."""
+        try:
+            return self._cleanup.enter_context(hold_port(port))
+        except OSError as error:
+            cause = os.strerror(error.errno or 0)
+            raise SettingsError(f"cannot listen on port {port}: {cause}; choose another {option}") from None
+
     def _keeps_running(self) -> bool:
         """Pause briefly, and return whether the session goes on. Raises EvidenceError if a command has ended."""
         # Look before the pause: Ctrl-C also ends the commands, and must not be reported as their failure.
@@ -153,17 +160,15 @@ class DevSession:
     def _start_command(self, arguments: Sequence[str], variables: dict[str, str]) -> None:
         """Start an `evidence` command as a child process, show its output, and kill it when the session ends."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(_FOREIGN_VARIABLES)}
-        process = subprocess.Popen(  # noqa: S603 - our own command
+        child = child_process(
             [sys.executable, "-P", "-m", "evidence_pipeline", *arguments],
             env=inherited | variables,
-            stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
             errors="replace",
         )
-        self._cleanup.enter_context(process)
-        self._cleanup.callback(process.kill)  # its data is deleted anyway
+        process = self._cleanup.enter_context(child)
         self._outputs[arguments[0]] = self._threads.submit(self._forward_output, arguments[0], process.stdout or ())
 
     def _forward_output(self, command: str, lines: Iterable[str]) -> None:
@@ -205,13 +210,3 @@ def _has_page(port: int, path: str) -> bool:
         connection.request("HEAD", path)
         return connection.getresponse().status == HTTPStatus.OK
     return False
-
-
-def _check_port(option: str, port: int) -> int:
-    """Return the port, or a free port for 0. Fails if the port is in use, so that no other broker gets our events."""
-    try:
-        with socket.create_server(("127.0.0.1", port)) as listener:
-            return int(listener.getsockname()[1])
-    except OSError as error:
-        cause = os.strerror(error.errno or 0)
-        raise SettingsError(f"cannot listen on port {port}: {cause}; choose another {option}") from None

@@ -8,6 +8,7 @@ numbers must be equal.
 import os
 import re
 import shlex
+import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
@@ -94,16 +95,20 @@ class Terminal:
     def _run(self, script: str) -> str:
         kept = {name: value for name, value in os.environ.items() if not name.startswith((PREFIX, "COLUMNS"))}
         path = f"{self.directory / '.venv' / 'bin'}:{os.environ['PATH']}"
-        return subprocess.run(
+        with subprocess.Popen(
             ["/bin/bash", "-c", script],
             cwd=self.directory,
             env=kept | {"PYTHONPATH": str(ROOT), "PATH": path} | self.variables,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            check=False,
-            timeout=COMMAND_S,
-        ).stdout
+            process_group=0,
+        ) as shell:
+            try:
+                return shell.communicate(timeout=COMMAND_S)[0]
+            except BaseException:
+                os.killpg(shell.pid, signal.SIGKILL)  # also the programs that the shell started
+                raise
 
 
 def docs(*names: str) -> str:
