@@ -36,15 +36,25 @@ def test_loop_delay_is_the_time_left_until_the_blocking_call_ends(loop: asyncio.
     assert monitor.wait(0.5) == pytest.approx(0.0051, abs=0.0011)
 
 
-def test_loop_delay_quantiles_include_the_time_when_the_loop_is_idle(loop: asyncio.AbstractEventLoop) -> None:
-    monitor = LoopMonitor()
+def test_loop_delay_quantiles_include_the_time_when_the_loop_is_idle() -> None:
+    elapsed = []
+    monitor = LoopMonitor(clock=lambda: sum(elapsed))
+
+    class Selector(selectors.DefaultSelector):
+        def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+            elapsed.append(timeout or 0)
+            return super().select(0)
+
+    loop = asyncio.SelectorEventLoop(Selector())
+    loop.time = lambda: sum(elapsed)
     for _ in range(2):
         monitor.start(loop)
-        loop.call_soon(time.sleep, 0.02)
+        loop.call_soon(elapsed.append, 0.02)
         loop.run_until_complete(asyncio.sleep(0.1))
         monitor.stop()
-    assert monitor.wait(1.0) >= 0.02
-    assert monitor.wait(0.1) == 0
+    loop.close()
+    assert monitor.wait(1.0) == pytest.approx(0.02)
+    assert monitor.wait(0.8) == 0
 
 
 def test_a_selector_that_returns_late_blocks_the_loop() -> None:

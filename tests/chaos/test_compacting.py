@@ -97,5 +97,6 @@ def test_a_suspended_compaction_changes_nothing_when_it_resumes(tmp_path: Path, 
 
 
 def stopped(process: subprocess.Popen[bytes]) -> bool:
-    """Return whether the process is suspended."""
-    return Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+    """Return whether the process was suspended since the last call."""
+    _, status = os.waitpid(process.pid, os.WNOHANG | os.WUNTRACED)
+    return os.WIFSTOPPED(status)

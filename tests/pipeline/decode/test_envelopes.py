@@ -533,9 +533,9 @@ def test_a_large_document_is_refused_about_as_quickly_as_it_is_parsed() -> None:
     value = record.value or b""
 
     def seconds(call: Callable[[], object]) -> float:
-        began = time.perf_counter()
+        began = time.thread_time()  # CPU time, which a busy machine does not add to
         call()
-        return time.perf_counter() - began
+        return time.thread_time() - began
 
     reading = min(seconds(lambda: from_json(value)) for _ in range(5))
     assert problems_of(decode("exposure", record))[0] == "schema_violation"

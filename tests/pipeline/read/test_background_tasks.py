@@ -64,7 +64,8 @@ async def test_a_task_that_returns_early_is_an_error() -> None:
     app, background = await started()
     background.check()
     app.part.may_return.set()
-    await asyncio.sleep(0.01)
+    for _ in range(10):  # turns of the loop; on a busy machine, a timed sleep may allow only one
+        await asyncio.sleep(0)
     with pytest.raises(EvidenceError, match=r"the consumer ended: Part\._read returned; see the log, and start again"):
         background.check()
     await app.stop()

@@ -1,8 +1,11 @@
 """The process keeps freed memory instead of returning it to the system."""
 
+import platform
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 PROGRAM = """
 import resource
@@ -22,6 +25,7 @@ print(faults())
 """
 
 
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has these settings")
 def test_a_buffer_allocated_again_causes_few_page_faults(checkout: Path) -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM], cwd=checkout, capture_output=True, text=True, check=True)
     assert int(done.stdout) < 400  # of 4,096
