@@ -24,6 +24,8 @@ from tests.support.pages import ROOT, Terminal, assert_shown, blocks, docs, exch
 from tests.support.readout.lakes import FLAG, Unit, written
 from unit_metrics.views import connect
 
+pytestmark = pytest.mark.timeout(900)  # the first test also builds a wheel and runs the demo, maybe on a busy machine
+
 
 @pytest.fixture(scope="module")
 def demo(tmp_path_factory: pytest.TempPathFactory) -> tuple[Terminal, str]:

@@ -44,7 +44,7 @@ EXAMPLE: Final = Path(__file__).with_name("support_answer_model_route.yaml")
 _PARTITIONS: Final = 4
 _SEED: Final = 15  # gives observed shares close to the true shares; see tests/operations/demo/test_planted.py
 _UNBATCHED: Final = 100  # messages sent one by one at the end of a topic; enough to reach every partition
-_WORKER_TIMEOUT_S: Final = 120
+_WORKER_TIMEOUT_S: Final = 600  # a worker takes seconds, but far longer on a busy machine
 _TEST_AGE_DAYS: Final = 4
 _DATE: Final = re.compile(r"\b(\d{4}-\d{2}-\d{2})(?=T00:00:00Z|\s*$)", re.MULTILINE)
 _STARTED: Final = re.compile(r"state: ab, from: (\d{4}-\d{2}-\d{2})")

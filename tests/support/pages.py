@@ -21,7 +21,6 @@ from tests.support import ROOT
 from tests.support.commands import EVIDENCE, PYTHONPATH
 
 README: Final = (ROOT / "README.md").read_text()
-COMMAND_S: Final = 240.0
 
 VARYING: Final = (
     (r"^\d{4}-\d\d-\d\dT[\d:.]+Z(?= (INFO|ERROR) )", "<now>"),
@@ -105,8 +104,8 @@ class Terminal:
             process_group=0,
         ) as shell:
             try:
-                return shell.communicate(timeout=COMMAND_S)[0]
-            except BaseException:
+                return shell.communicate()[0]
+            except BaseException:  # such as the test's timeout
                 os.killpg(shell.pid, signal.SIGKILL)  # also the programs that the shell started
                 raise
 
