@@ -19,6 +19,9 @@ from contracts.times import format_time, parse_time
 
 DLQ_SUFFIX: Final = ".dlq"
 
+FALLBACK_PARTITION: Final = 0
+"""A dead letter has the partition number of its record. If its topic has too few partitions, it goes here instead."""
+
 Reason = Literal[
     "tombstone",  # no value at all
     "not_json",
@@ -209,6 +212,15 @@ class DeadLetter:
         place = f"{self.topic}/{self.partition}/{self.offset}"
         return place if self.generation == 1 else f"{place}@{self.generation}"
 
+    @property
+    def longest_part(self) -> int:
+        """The bytes of the record's key, value or headers, whichever has the most."""
+        return max(len(self.key or b""), len(self.value or b""), self._header_bytes)
+
+    @property
+    def _header_bytes(self) -> int:
+        return sum(len(name.encode()) + len(text or b"") for name, text in self.original_headers)
+
     def headers(self) -> list[Header]:
         """Return the record's own headers, in order, followed by the headers that describe the dead letter."""
         dlq_headers = {name: getattr(self, field) for field, name in _HEADERS.items()}
@@ -231,8 +243,7 @@ class DeadLetter:
         """
         value = self.value or b""
         key = self.key or b""
-        header_bytes = sum(len(name.encode()) + len(text or b"") for name, text in self.original_headers)
-        headers = self.original_headers if header_bytes <= limit else ()
+        headers = self.original_headers if self._header_bytes <= limit else ()
         cut = self.cut or (len(value), hashlib.sha256(value).hexdigest())
         return replace(
             self, key=self.key and key[:limit], value=self.value and value[:limit], original_headers=headers, cut=cut

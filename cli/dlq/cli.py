@@ -54,6 +54,12 @@ At = Annotated[
     list[str] | None,
     typer.Option("--at", "--offset", help="Only the record at this position, such as outcomes/5/17; repeatable."),
 ]
+Like = Annotated[
+    str | None,
+    typer.Option(
+        metavar="POSITION", help="Only records with the same flag, fault and fix as the record at this position."
+    ),
+]
 Since = Annotated[
     str | None, typer.Option(help="Only records refused since this time: 2026-06-07T10:15:30Z, or an age such as 2h.")
 ]
@@ -98,18 +104,9 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show one dead letter: its field errors, headers and value, and the command that settles it."""
-    letter_filter = DeadLetterFilter(origins=(at,))
     settings = load()
-    reader = KafkaReader(settings)
-    letter = next(_read_matching(settings, reader, letter_filter), None)
-    if letter is None:
-        raise EvidenceError(f"there is no dead letter of {at}; list them with: evidence dlq ls")
-
-    try:
-        contracts = known_flags(settings.flags, open_storage(settings.lake)).contracts
-    except SettingsError:  # this machine may have no flag files
-        contracts = ContractBook()
-    advice = DeadLetterAdviser(settings, contracts, letter_kinds(settings)[letter.topic]).advise(letter)
+    letter = _read_letter(settings, at)
+    advice = _load_adviser(settings).advise(letter)
     fixes = [each._asdict() for each in advice]
     _show(as_json, output.letter_json(letter) | {"fixes": fixes}, output.letter_table(letter))
     for when, command in () if as_json else advice:  # outside the table, which would break a long command
@@ -124,6 +121,7 @@ def replay(  # noqa: PLR0913, PLR0917
     since: Since = None,
     until: Until = None,
     field: Fields = None,
+    like: Like = None,
     variation: Annotated[
         list[str] | None, typer.Option("--variation", help="Only records that name this variation; repeatable.")
     ] = None,
@@ -156,7 +154,7 @@ def replay(  # noqa: PLR0913, PLR0917
     Skips records that are still invalid, already in the lake, or deleted from it. Late records count without a replay.
     Exits 4 if some records still need a fix.
     """
-    letter_filter = replace(_build_filter(reason, flag, at, since, until, field), variations=variation or ())
+    letter_filter = replace(_build_filter(reason, flag, at, since, until, field, like), variations=variation or ())
     settings = load()
     contracts = known_flags(settings.flags, open_storage(settings.lake)).usable_contracts()
     correction = RecordCorrection.parse(assignments or (), shift, contracts, renames or (), zone)
@@ -193,13 +191,14 @@ def dismiss(  # noqa: PLR0913, PLR0917
     since: Since = None,
     until: Until = None,
     field: Fields = None,
+    like: Like = None,
     undo: Annotated[bool, typer.Option("--undo", help="Restore dismissed dead letters.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only count the matching dead letters.")] = False,
 ) -> None:
     """Hide dead letters that you do not plan to fix. Their records stay in Kafka."""
-    letter_filter = _build_filter(reason, flag, at, since, until, field)
+    letter_filter = _build_filter(reason, flag, at, since, until, field, like)
     if letter_filter == DeadLetterFilter():
-        raise SettingsError("choose dead letters with --reason, --flag, --field, --at, --since or --until")
+        raise SettingsError("choose dead letters with --reason, --flag, --field, --at, --like, --since or --until")
     settings = load()
     ledger = ReplayLedger(open_storage(settings.lake), uuid4().hex)
     reader = KafkaReader(settings)
@@ -237,7 +236,13 @@ def _build_filter(  # noqa: PLR0913, PLR0917 - the options that select dead lett
     since: str | None,
     until: str | None,
     fields: list[str] | None,
+    like: str | None = None,
 ) -> DeadLetterFilter:
+    is_like_example = None
+    if like is not None:
+        settings = load()
+        is_like_example = _load_adviser(settings).like(_read_letter(settings, like))
+
     now = Clock().now()
     return DeadLetterFilter(
         reasons or (),
@@ -246,7 +251,24 @@ def _build_filter(  # noqa: PLR0913, PLR0917 - the options that select dead lett
         parse_time_or_age(since, now),
         parse_time_or_age(until, now),
         fields=fields or (),
+        is_like_example=is_like_example,
     )
+
+
+def _read_letter(settings: Settings, position: str) -> DeadLetter:
+    letter_filter = DeadLetterFilter(origins=(position,))
+    letter = next(_read_matching(settings, KafkaReader(settings), letter_filter), None)
+    if letter is None:
+        raise EvidenceError(f"there is no dead letter of {position}; list them with: evidence dlq ls")
+    return letter
+
+
+def _load_adviser(settings: Settings) -> DeadLetterAdviser:
+    try:
+        contracts = known_flags(settings.flags, open_storage(settings.lake)).contracts
+    except SettingsError:  # this machine may have no flag files
+        contracts = ContractBook()
+    return DeadLetterAdviser(settings, contracts, letter_kinds(settings))
 
 
 def _read_matching(settings: Settings, reader: TopicReader, letter_filter: DeadLetterFilter) -> Iterator[DeadLetter]:

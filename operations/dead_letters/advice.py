@@ -1,13 +1,17 @@
 """Suggests the `evidence dlq` commands that replay or dismiss a dead letter, and all letters with the same problem.
 
 A correction is suggested only if the worker's own validator accepts the corrected record.
+
+Letters with the same first fault may need different corrections. For example, all timestamps lack a zone, but only some
+records also have a wrong variation. So a command that corrects or hides such letters selects them with `--like`.
 """
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from contracts.columns import Kind
@@ -54,15 +58,18 @@ class _ReplayOption(NamedTuple):
     option: str
     value: str
     assumption: str
+    replaces: str = ""
+    """The wrong value, if the assumption is about that value."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterAdviser:
-    """Advises on the dead letters of one kind of event, by the current flag files."""
+    """Advises on dead letters, by the current flag files."""
 
     settings: Settings
     book: ContractBook
-    kind: Kind
+    kinds: Mapping[str, Kind]
+    """The kind of event in each topic."""
 
     def advise(self, letter: DeadLetter) -> list[Advice]:
         """Return the commands that could resolve a dead letter and all like it, the most likely first.
@@ -74,23 +81,33 @@ class DeadLetterAdviser:
         if letter.reason in _NO_REPLAY:
             return [Advice(_NO_REPLAY[letter.reason], _command("dismiss", *selection))]
 
-        if _selects_by_variation(letter):
-            selection += ["--variation", str(letter.variation)]
-        repairs = [] if letter.cut else [*self._repairs(letter, [])]  # a truncated record cannot be replayed
+        repairs = self._likely_repairs(letter)
+        if repairs == [[]]:
+            return [Advice("The record is valid now. To replay all of its kind", _command("replay", *selection))]
+
         advice = []
-        for steps in repairs[:_MAX_ALTERNATIVES]:
+        like = ["--like", letter.origin]
+        for steps in repairs:
             assumptions = " and ".join(step.assumption for step in steps)
             options = [word for step in steps for word in (step.option, step.value)]
-            when = f"If {assumptions}" if steps else "The record is valid now. To replay all of its kind"
-            advice.append(Advice(when, _command("replay", *selection, *options)))
-            if not steps:  # no correction is needed, so no other advice is either
-                return advice
+            advice.append(Advice(f"If {assumptions}", _command("replay", *like, *options)))
 
         if letter.reason in _REPLAY_FIRST and not letter.cut:
             when = _REPLAY_FIRST[letter.reason].format(flag=letter.flag, variation=letter.variation)
             advice.append(Advice(when, _command("replay", *selection)))
         when = "Only the service can send these events again. After you have fixed it, hide them"
-        return advice or [Advice(when, _command("dismiss", *_selection_options(letter)))]
+        return advice or [Advice(when, _command("dismiss", *like))]
+
+    def like(self, example: DeadLetter) -> Callable[[DeadLetter], bool]:
+        """Return a test for whether a letter has the example's first fault, and needs the same corrections."""
+        fault = _first_fault(example)
+        repairs = self._likely_repairs(example)
+        return lambda letter: _first_fault(letter) == fault and self._likely_repairs(letter) == repairs
+
+    def _likely_repairs(self, letter: DeadLetter) -> list[list[_ReplayOption]]:
+        if letter.cut:  # a truncated record cannot be replayed
+            return []
+        return [*islice(self._repairs(letter, []), _MAX_ALTERNATIVES)]
 
     def _repairs(self, letter: DeadLetter, steps: list[_ReplayOption]) -> Iterator[list[_ReplayOption]]:
         """Yield each list of corrections that begins with `steps` and makes the record valid.
@@ -98,10 +115,11 @@ class DeadLetterAdviser:
         The search is recursive: apply the corrections so far, validate the record, and try each fix for its first
         fault.
         """
+        kind = self.kinds[letter.topic]
         correction = self._correction(steps)
-        corrected = correction.apply(letter, self.kind)
+        corrected = correction.apply(letter, kind)
         record = Record(0, letter.timestamp_us // 1_000, 0, corrected.key, corrected.value, replay_headers(corrected))
-        verdict = RecordValidator(self.book, self.settings.max_value_bytes, MAX_TIME).validate(self.kind, record, 0)
+        verdict = RecordValidator(self.book, self.settings.max_value_bytes, MAX_TIME).validate(kind, record, 0)
 
         if not isinstance(verdict, RecordRefusal):
             # The validator above accepts any future time, so check the clock here.
@@ -114,8 +132,8 @@ class DeadLetterAdviser:
                 ]
             yield steps
         elif len(steps) < _MAX_CORRECTIONS:
-            fields = RecordCorrection(book=self.book).fields_of(corrected, self.kind)
-            sent = _SentRecord(fields, extract_names(record, self.book).unit, letter.timestamp_us)
+            fields = RecordCorrection(book=self.book).fields_of(corrected, kind)
+            sent = _SentRecord(kind, fields, extract_names(record, self.book).unit, letter.timestamp_us)
             for step in self._fixes_for(verdict, sent):
                 if step not in steps:
                     yield from self._repairs(letter, [*steps, step])
@@ -131,20 +149,20 @@ class DeadLetterAdviser:
         field_name = wrong_field(refusal.details)
         if field_name is None and refusal.reason == "schema_violation":  # a rule between fields
             field_name = "variation" if sent.text("flagKey") or sent.text("experimentKey") else "flagKey"
-        if not sent.fields or field_name is None or field_name not in FIELD_READERS[self.kind]:
+        if not sent.fields or field_name is None or field_name not in FIELD_READERS[sent.kind]:
             return
         value = sent.text(field_name)
 
         if field_name == "timestamp":
             yield _timestamp_fix(value, sent.published_at)
-        elif not value and (sent_name := sent.find_misnamed_field(field_name, self.kind)):
+        elif not value and (sent_name := sent.find_misnamed_field(field_name)):
             yield _ReplayOption("--rename", f"{sent_name}={field_name}", f"{sent_name} is the {field_name}")
         elif choices := self._likely_values(field_name, value, sent):
             yield from (
-                _ReplayOption("--set", f"{field_name}={choice}", _describe_assumption(field_name, value, choice))
+                _ReplayOption("--set", f"{field_name}={choice}", _describe_assumption(field_name, value, choice), value)
                 for choice in choices
             )
-        elif _is_optional(self.kind, field_name) and read_problems(refusal.details)[0]["type"] != "missing":
+        elif _is_optional(sent.kind, field_name) and read_problems(refusal.details)[0]["type"] != "missing":
             yield _ReplayOption("--set", f"{field_name}=", f"{field_name} can be left out")
 
     def _likely_values(self, field_name: str, value: str, sent: "_SentRecord") -> list[str]:
@@ -162,7 +180,7 @@ class DeadLetterAdviser:
         elif field_name == "assignmentUnit" and contract:
             choices = [contract.unit]
         elif field_name == "event":
-            choices = _events_like(sent.fields, self.kind, [contract] if contract else [*self.book])
+            choices = _events_like(sent.fields, sent.kind, [contract] if contract else [*self.book])
         elif field_name == "severity":
             choices = ["warning", "severe", "info"]
         return [choice for choice in choices if choice]
@@ -171,6 +189,7 @@ class DeadLetterAdviser:
 class _SentRecord(NamedTuple):
     """The content of a refused record, as the service sent it."""
 
+    kind: Kind
     fields: Mapping[str, Any]
     unit: str | None
     """Its unit ID, or else its key."""
@@ -183,12 +202,12 @@ class _SentRecord(NamedTuple):
         )
         return next((str(value) for value in values if value is not None), "")
 
-    def find_misnamed_field(self, name: str, kind: Kind) -> str | None:
+    def find_misnamed_field(self, name: str) -> str | None:
         """Return the custom field that seems to hold a missing field: by its name, or because it equals the key."""
         custom_fields = {
             custom_name: value
             for custom_name, value in self.fields.items()
-            if custom_name not in FIELD_READERS[kind] and value
+            if custom_name not in FIELD_READERS[self.kind] and value
         }
         equal_to_key = (
             custom_name for custom_name, value in custom_fields.items() if name == "unitId" and str(value) == self.unit
@@ -244,22 +263,20 @@ def _describe_assumption(name: str, value: str, choice: str) -> str:
     return f"{value[:60]} means {choice}" if value else f"{name} is always {choice}"
 
 
-def _selects_by_variation(letter: DeadLetter) -> bool:
-    """Return whether the commands for a letter should also select by `--variation`."""
-    is_selected_by_position = "--at" in _selection_options(letter)
-    return letter.reason == "unknown_variation" and bool(letter.variation) and not is_selected_by_position
+def _first_fault(letter: DeadLetter) -> dict[str, str | None]:
+    """Return why a letter was refused, as values of the options that select letters."""
+    return {
+        "--reason": letter.reason,
+        "--flag": letter.flag,
+        "--field": wrong_field(letter.details) if letter.reason == "schema_violation" else None,
+        "--variation": letter.variation if letter.reason == "unknown_variation" else None,
+    }
 
 
 def _selection_options(letter: DeadLetter) -> list[str]:
-    """Return the options that select all letters with this letter's reason, flag and wrong field.
-
-    If one of these names has unprintable characters, select only this letter, by its position.
-    """
-    field = wrong_field(letter.details) if letter.reason == "schema_violation" else None
-    if not all(name.isprintable() for name in (letter.flag, letter.variation, field) if name):
-        return ["--at", letter.origin]
-    options = {"--reason": letter.reason, "--flag": letter.flag, "--field": field}
-    return [word for option, value in options.items() if value for word in (option, value)]
+    """Return the options that select all letters with this letter's first fault, without unprintable characters."""
+    words = [word for option, value in _first_fault(letter).items() if value for word in (option, value)]
+    return words if all(map(str.isprintable, words)) else ["--like", letter.origin]
 
 
 def _command(verb: str, *words: str) -> str:

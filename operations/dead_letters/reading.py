@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final, cast
 
 from contracts.columns import KINDS, Kind
-from contracts.dead_letters import DLQ_SUFFIX, REASONS, DeadLetter, wrong_field
+from contracts.dead_letters import DLQ_SUFFIX, FALLBACK_PARTITION, REASONS, DeadLetter, wrong_field
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError, TopicsUnfit
 from contracts.times import parse_time
@@ -33,6 +33,8 @@ class DeadLetterFilter:
     variations: Sequence[str] = ()
     fields: Sequence[str] = ()
     """Selects records by their first wrong field."""
+    is_like_example: Callable[[DeadLetter], bool] | None = None
+    """The test of `--like`."""
 
     def __post_init__(self) -> None:
         """Raise SettingsError for an unknown reason or a malformed position."""
@@ -53,6 +55,7 @@ class DeadLetterFilter:
             and (not self.origins or letter.origin in self.origins)
             and (self.since is None or letter.failed_at_us >= self.since)
             and (self.until is None or letter.failed_at_us < self.until)
+            and (self.is_like_example is None or self.is_like_example(letter))
         )
 
 
@@ -128,8 +131,8 @@ def _spans_to_read(
         if not available and source in sources:
             raise TopicsUnfit(f"the topic {topic} does not exist; run: evidence topics create")
         for partition, (first, end) in available.items():
-            # A record from partition N has its dead letter in partition N of the dead-letter topic.
-            has_chosen_origin = any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins)
+            prefix = f"{source}/" if partition == FALLBACK_PARTITION else f"{source}/{partition}/"
+            has_chosen_origin = any(origin.startswith(prefix) for origin in chosen.origins)
             # After a change of topics, a letter may be in any partition, so read them all.
             if has_chosen_origin or former or not chosen.origins:
                 start = first if starts is None else max(first, starts.get((topic, partition), end))

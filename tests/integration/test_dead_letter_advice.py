@@ -21,25 +21,25 @@ def zoneless(**shift):
 
 
 FAULTS = {
-    "local time": ({"timestamp": zoneless(hours=-4)}, "--field timestamp --set timestamp="),
-    "old time in UTC": ({"timestamp": zoneless(days=-2)}, "--field timestamp --zone UTC"),
+    "local time": ({"timestamp": zoneless(hours=-4)}, "--set timestamp="),
+    "old time in UTC": ({"timestamp": zoneless(days=-2)}, "--zone UTC"),
     "clock": ({"timestamp": zoneless(hours=1) + "Z"}, "--shift -1h"),
     "flag": ({"flagKey": "{flag}x"}, "--set flagKey={flag}"),
-    "model as variation": ({"variation": "b"}, "--variation b --set variation=candidate"),
+    "model as variation": ({"variation": "b"}, "--set variation=candidate"),
     "quote": ({"variation": "candidate'; ls"}, "--set variation=candidate"),
     "unit": ({"unitId": None, "conversation": "{unit}"}, "--rename conversation=unitId"),
-    "event": ({"event": None}, "--field event --set event=done"),
+    "event": ({"event": None}, "--set event=done"),
     "two faults": ({"event": None, "variation": "Control"}, "--set event=done --set variation=control"),
-    "no variation": ({"variation": None}, "dismiss --reason schema_violation --flag {flag}"),
-    "control character": ({"variation": "control\x1b", "once": True}, "replay --at"),
-    "not JSON": (b"resolved=true", "dismiss --reason not_json"),
+    "no variation": ({"variation": None}, "dismiss --like"),
+    "control character": ({"variation": "control\x1b"}, "--set variation=control"),
+    "not JSON": (b"resolved=true", "dismiss --like"),
 }
 FLAGS = {name: letter * 5 for name, letter in zip(FAULTS, ascii_lowercase, strict=False)}
 
 
 def messages_of(name):
     changes, _ = FAULTS[name]
-    for number in range(1 if "once" in str(changes) else 3):
+    for number in range(3):
         unit = f"{FLAGS[name]}{number}"
         event = {"event": "done", "flagKey": "{flag}", "unitId": unit, "variation": "control", "resolved": True}
         value = changes
