@@ -32,6 +32,8 @@ class FetchIntake:
     """Held while a backlog is decoded; see `pipeline.worker`. Live records may be urgent, so they never wait."""
     metrics: WorkerMetrics
     clock: Clock
+    is_outbox_full: Callable[[], bool] = lambda: False
+    """Returns whether too many dead letters and copies wait for the brokers."""
     read_at: int = 0
     """The time of the last read, in monotonic µs."""
     stopped: bool = False
@@ -69,8 +71,10 @@ class FetchIntake:
         fetch_state.note(fetch, self.clock.mono())
 
     async def _wait_for_memory(self) -> None:
-        """Yield to the event loop, then wait for checkpoints as long as the buffers are at their limit."""
+        """Yield to the event loop, then wait as long as the outbox or the buffers are at their limit."""
         await asyncio.sleep(0)
+        while self.is_outbox_full() and not self.stopped:  # noqa: ASYNC110 - other threads empty it
+            await asyncio.sleep(WAIT_S)
         while self.limits.are_reached(self.partitions.owned.values()) and not self.stopped:
             for owned in self.partitions.owned.values():
                 owned.partition.unsaved.is_urgent = True

@@ -6,13 +6,13 @@ Records are decoded by the worker's decoder, under the contracts that were in fo
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Final, NamedTuple
 
 import pyarrow as pa
 
 from contracts.columns import EVENT, KINDS, Kind, plain_schema
-from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, strip_dlq_headers
+from contracts.dead_letters import DLQ_SUFFIX, FALLBACK_PARTITION, ORIGIN_HEADER, DeadLetter, strip_dlq_headers
 from contracts.errors import OffsetsLost
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook
 from contracts.partitioners import murmur2_partition
@@ -90,8 +90,9 @@ class AuditedTopics:
         if self.reader.topic_id(dlq_topic) is None:
             report.mark_incomplete(f"topic {dlq_topic} does not exist", "dead letters")
             return False
-        available = self.reader.spans(dlq_topic).get(partition, OffsetSpan(0, 0))
-        for records in self._read(dlq_topic, partition, *available):
+        spans = self.reader.spans(dlq_topic)
+        available = {number: spans[number] for number in (partition, FALLBACK_PARTITION) if number in spans}
+        for records in chain.from_iterable(self._read(dlq_topic, number, *span) for number, span in available.items()):
             letter_rows = []
             for record in records:
                 letter = DeadLetter.from_record(record.key, record.value, record.headers)
@@ -99,12 +100,12 @@ class AuditedTopics:
                     digest = None if letter.cut else _digest(record)  # a cut letter lacks bytes
                     letter_rows.append((topic, letter.offset, letter.reason, digest))
             tables.add("letters", letter_rows)
-        if available.first > 0:
-            report.mark_incomplete(
-                f"{dlq_topic} [{partition}] begins at offset {available.first}: earlier dead letters were deleted",
-                "dead letters",
-            )
-        return available.first == 0
+
+        truncated = {number: span.first for number, span in available.items() if span.first > 0}
+        for number, first in truncated.items():
+            reason = f"{dlq_topic} [{number}] begins at offset {first}: earlier dead letters were deleted"
+            report.mark_incomplete(reason, "dead letters")
+        return not truncated
 
     def _read(self, topic: str, partition: int, first: int, end: int) -> Iterator[Sequence[Record]]:
         """Yield the records of a partition from offset `first` up to `end`, in batches."""

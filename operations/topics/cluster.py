@@ -44,7 +44,7 @@ def open_adoption(settings: Settings) -> TopicAdoption:
 
 
 def unfit_dead_letter_topics(settings: Settings) -> list[str]:
-    """Return the dead-letter topics that are missing or have too few partitions, which would block checkpoints."""
+    """Return the dead-letter topics that are missing or have too few partitions."""
     topics = describe_topics(settings)
     unfit = []
     for source in settings.topics:

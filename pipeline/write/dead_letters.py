@@ -5,7 +5,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, RecordRefusal, replay_count
+from contracts.dead_letters import (
+    DLQ_SUFFIX,
+    FALLBACK_PARTITION,
+    ORIGIN_HEADER,
+    DeadLetter,
+    RecordRefusal,
+    replay_count,
+)
 from contracts.records import Record, TruncatedValue
 from contracts.times import record_time
 from pipeline.decode.validator import RecordNames
@@ -18,10 +25,7 @@ _CLOSE_MESSAGES: Final = {
 }
 
 CUT_BYTES: Final = 65_536
-"""If a broker refuses a dead letter as too large, its value is truncated to this many bytes.
-
-After each further refusal, the value is cut to a quarter.
-"""
+"""Each time a broker refuses a dead letter as too large, it is cut to a quarter, and to at most this many bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,14 +81,13 @@ class DeadLetterFactory:
 
 
 def _redirect(letter: OutgoingRecord, topic: str, partition: int) -> OutgoingRecord:
-    if (letter.topic, letter.partition) == (topic, partition) or letter.shrink is None:
-        return letter
-    shrunk = letter.shrink
-    return replace(letter, topic=topic, partition=partition, shrink=lambda: _redirect(shrunk(), topic, partition))
+    shrink = letter.shrink
+    redirected_shrink = (lambda: _redirect(shrink(), topic, partition)) if shrink else None
+    return replace(letter, topic=topic, partition=partition, shrink=redirected_shrink)
 
 
 def _to_record(letter: DeadLetter) -> OutgoingRecord:
-    limit = CUT_BYTES if letter.cut is None else min(CUT_BYTES, len(letter.value or b"")) // 4
+    size = letter.longest_part
     return OutgoingRecord(
         topic=letter.topic + DLQ_SUFFIX,
         partition=letter.partition,
@@ -92,6 +95,7 @@ def _to_record(letter: DeadLetter) -> OutgoingRecord:
         value=letter.value,
         headers=letter.headers(),
         timestamp=letter.failed_at_us // 1000,
-        shrink=lambda: _to_record(letter.truncate(limit)),
+        shrink=(lambda: _to_record(letter.truncate(min(CUT_BYTES, size // 4)))) if size else None,
+        fallback_partition=FALLBACK_PARTITION,
         fallback_timestamp=letter.timestamp_us // 1000,
     )

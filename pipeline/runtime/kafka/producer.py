@@ -2,7 +2,6 @@
 
 import itertools
 import logging
-import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -44,6 +43,30 @@ A broker refuses a whole batch for one wrong time, so new records could hold up 
 SILENCE_S: Final = 10.0
 """After this time without an answer from a broker, a warning is logged."""
 
+MAX_WAITING_BYTES: Final = 256 * 2**20
+"""The memory of unacknowledged records at which a producer `is_full`."""
+
+_RECORD_BYTES: Final = 2_000  # the memory of a waiting record, in addition to its value
+
+_BATCH_SIZES: Final = (10_000, 100, 1)
+"""The most records per batch, in successive attempts.
+
+A topic's size limit applies to whole batches. So a record is known to be too large only when it is refused alone.
+"""
+
+_TOO_LARGE: Final = {ClientError.MSG_SIZE_TOO_LARGE, ClientError.RECORD_LIST_TOO_LARGE}
+_NO_PARTITION: Final = ClientError._UNKNOWN_PARTITION  # noqa: SLF001 - documented
+
+_CHECK_TOPICS: Final = "run: evidence topics check"
+_FIXES: Final = {
+    ClientError.UNKNOWN_TOPIC_OR_PART: "run: evidence topics create",
+    ClientError._UNKNOWN_TOPIC: "run: evidence topics create",  # noqa: SLF001 - documented
+    _NO_PARTITION: "run: evidence topics create",  # the topic was deleted
+    ClientError.TOPIC_AUTHORIZATION_FAILED: "give this user Write on the topic",
+    ClientError.MSG_SIZE_TOO_LARGE: "raise the topic's max.message.bytes",
+    ClientError.RECORD_LIST_TOO_LARGE: "raise the topic's segment.bytes",
+}
+
 # The errors for a batch in which all records, or some records, have an invalid timestamp.
 _WRONG_TIME: Final = {ClientError.INVALID_TIMESTAMP, ClientError.INVALID_RECORD}
 
@@ -69,6 +92,8 @@ class OutgoingRecord:
     """Returns the same record in fewer bytes, for a broker that refuses its size."""
     fallback_timestamp: int | None = None
     """Replaces a timestamp that the broker refuses because this machine's clock is wrong."""
+    fallback_partition: int | None = None
+    """Replaces a partition that the topic does not have."""
 
     def produce(
         self, producer: Producer, timestamp: int, on_delivery: Callable[[ClientError | None, Message], None]
@@ -85,11 +110,42 @@ class OutgoingRecord:
         )
 
 
+@dataclass(slots=True)
+class _Delivery:
+    """A record that no broker has acknowledged yet."""
+
+    original: OutgoingRecord
+    record: OutgoingRecord
+    """What the next attempt sends."""
+    sent_at: float
+    batch_size: int = _BATCH_SIZES[0]
+
+    @property
+    def memory(self) -> int:
+        return _RECORD_BYTES + len(self.original.value or b"")
+
+    def adapt(self, code: int) -> bool:
+        """Prepare the next attempt after a refusal. Return whether it is worth trying at once."""
+        record = self.record
+        if code in _TOO_LARGE and self.batch_size > 1:
+            self.batch_size = next(size for size in _BATCH_SIZES if size < self.batch_size)
+        elif code in _TOO_LARGE and record.shrink is not None:
+            self.record = record.shrink()
+        elif code in _WRONG_TIME and record.fallback_timestamp is not None:
+            self.record = replace(record, timestamp=record.fallback_timestamp, fallback_timestamp=None)
+        elif code == _NO_PARTITION and record.fallback_partition is not None:
+            self.record = replace(record, partition=record.fallback_partition, fallback_partition=None)
+        elif code not in _SEND_AGAIN:
+            self.record = self.original  # once a person has fixed the topic, it may accept the whole record
+            return False
+        return True
+
+
 class RetryingProducer:
     """An idempotent producer that never gives up on a record. Threads may share it.
 
-    `send` blocks only while the queue is full; `flush` waits for acknowledgements. A record that a broker refuses is
-    sent again until it is accepted, so no checkpoint passes it.
+    `send` never blocks; `flush` waits for acknowledgements. A record that a broker refuses is sent again until it is
+    accepted, so no checkpoint passes it. If only a person can help, the refusal is logged with its fix.
     """
 
     def __init__(
@@ -115,38 +171,62 @@ class RetryingProducer:
             "topic.metadata.propagation.max.ms": 5_000,
             "topic.metadata.refresh.interval.ms": 10_000,  # finds the new leader if a broker hangs
         }
-        self._producer = Producer(self._configuration, logger=CLIENT_LOG)
         self._lock = threading.Lock()
+        self._producers: dict[int, Producer] = {}  # by batch size
         self._numbers = itertools.count(1)
-        self._waiting: dict[int, OutgoingRecord] = {}  # by number, so the first one is the oldest
-        self._sent_at: dict[int, float] = {}  # by number, monotonic
-        # Why a broker refused each record, by number. The reason is empty if the record can be retried at once.
-        self._refused: dict[int, str] = {}
+        self._waiting: dict[int, _Delivery] = {}  # by number, so the first one is the oldest
+        self._waiting_bytes = 0
+        self._retry_at: dict[int, float] = {}  # by number, monotonic
+        self._refusals: dict[str, str] = {}  # by topic, until the topic accepts a record
+        self._is_silent = False
+        self._answered_at = 0.0  # monotonic
         self._clock_trusted_at = 0.0  # monotonic
+        self._producer_for(_BATCH_SIZES[0])
 
     def send(self, record: OutgoingRecord) -> None:
         """Queue a record; `flush` waits for it."""
+        delivery = _Delivery(record, record, time.monotonic())
         with self._lock:
             number = next(self._numbers)
-            self._waiting[number] = record
-            self._sent_at[number] = time.monotonic()
+            self._waiting[number] = delivery
+            self._waiting_bytes += delivery.memory
         self._produce(number)
         self._poll(0)
+
+    def is_full(self) -> bool:
+        """Return whether so many records are waiting that the caller should pause."""
+        return self._waiting_bytes >= MAX_WAITING_BYTES
 
     def waiting_s(self) -> float:
         """Return the age of the oldest record that is not acknowledged, in seconds; 0 if there is none."""
         self._poll(0)
         with self._lock:
-            since = next(iter(self._sent_at.values()), None)
-            return 0.0 if since is None else time.monotonic() - since
+            oldest = next(iter(self._waiting.values()), None)
+            return 0.0 if oldest is None else time.monotonic() - oldest.sent_at
 
     @property
     def waiting_reason(self) -> str:
-        """Why records are not acknowledged; empty if all are."""
+        """Why records are not acknowledged, with the fix; empty if all are."""
         with self._lock:
             waiting = len(self._waiting)
-            reason = self._refusal_reason() or "no answer from their brokers"
+            reason = next(iter(self._refusals.values()), f"no answer from their brokers; {_CHECK_TOPICS}")
         return f"{waiting} dead letters or copies are not acknowledged: {reason}" if waiting else ""
+
+    def retry(self) -> None:
+        """Handle the brokers' answers, send refused records again, and warn if the brokers are silent."""
+        waiting_s = self.waiting_s()
+        now = time.monotonic()
+        with self._lock:
+            due = [number for number, retry_at in self._retry_at.items() if retry_at <= now]
+            for number in due:
+                del self._retry_at[number]
+            was_silent = self._is_silent
+            is_silent = self._is_silent = min(waiting_s, now - self._answered_at) >= SILENCE_S
+
+        if is_silent and not was_silent:
+            log.warning("checkpoints wait, because %s", self.waiting_reason)
+        for number in due:
+            self._produce(number)
 
     def flush(self, give_up: Callable[[], bool]) -> None:
         """Wait until everything sent before this call is acknowledged.
@@ -154,81 +234,68 @@ class RetryingProducer:
         Raises KafkaUnavailable once `give_up()` is true; records that are not acknowledged may be in their topics.
         """
         last = next(self._numbers)
-        last_reported = ""
-        silent_at = time.monotonic() + SILENCE_S
         while self._oldest_waiting(last) < last:
-            if self._poll(POLL_S):
-                silent_at = time.monotonic() + SILENCE_S
-            elif time.monotonic() >= silent_at:
-                silent_at = math.inf
-                log.warning(
-                    "no broker answers: %d dead letters or copies wait, and so do checkpoints", len(self._waiting)
-                )
-            with self._lock:
-                refused = [*self._refused]
-                reason = self._refusal_reason()
-            if reason and reason != last_reported:
-                last_reported = reason
-                log.error("%s; checkpoints wait until the record is accepted", reason)
-            if give_up():
-                raise KafkaUnavailable(
-                    f"{len(self._waiting)} dead letters or copies are not acknowledged "
-                    f"({last_reported or 'no answer'}); bring the brokers or topics back and start again"
-                )
-            if reason:
-                time.sleep(RETRY_S)
-            with self._lock:  # another thread that flushes may have sent some again
-                refused = [number for number in refused if self._refused.pop(number, None) is not None]
-            for number in refused:
-                self._produce(number)
+            self.retry()
+            self._poll(POLL_S)
+            if give_up() and (reason := self.waiting_reason):
+                raise KafkaUnavailable(f"{reason}; nothing is lost, the next run sends them")
 
     def close(self) -> None:
-        """Drop records that are not acknowledged, and end the producer's threads."""
-        self._producer.purge()
-        self._producer.flush(1)
+        """Drop records that are not acknowledged, and end the producers' threads."""
+        for producer in [*self._producers.values()]:
+            producer.purge()
+            producer.flush(1)
 
     def _oldest_waiting(self, default: int) -> int:
         with self._lock:
             return next(iter(self._waiting), default)
 
-    def _refusal_reason(self) -> str:
-        return next(filter(None, self._refused.values()), "")
+    def _producer_for(self, batch_size: int) -> Producer:
+        with self._lock:
+            if batch_size not in self._producers:
+                configuration = {**self._configuration, "batch.num.messages": batch_size}
+                self._producers[batch_size] = Producer(configuration, logger=CLIENT_LOG)
+            return self._producers[batch_size]
 
     def _produce(self, number: int) -> None:
-        record = self._waiting[number]
+        delivery = self._waiting[number]
+        record = delivery.record
         timestamp = record.timestamp
         if record.fallback_timestamp is not None and time.monotonic() < self._clock_trusted_at:
             timestamp = record.fallback_timestamp
-        while True:
-            producer = self._producer
-            try:
-                record.produce(producer, timestamp, partial(self._on_delivery, number))
-            except BufferError:  # the queue is full
-                self._poll(POLL_S)
-            except KafkaException as refusal:
-                error = refusal.args[0]
-                if not error.fatal():
-                    self._on_refusal(number, error)
-                    return
-                self._replace_producer(producer, error)
-            else:
-                return
 
-    def _poll(self, timeout_s: float) -> int:
-        """Handle acknowledgements; return how many there were."""
-        producer = self._producer
+        producer = self._producer_for(delivery.batch_size)
         try:
-            return int(producer.poll(timeout_s))
-        except KafkaException as failure:  # raised once, by any poll
-            self._replace_producer(producer, failure.args[0])
-            return 1
+            record.produce(producer, timestamp, partial(self._on_delivery, number))
+        except BufferError:  # the queue is full
+            self._retry_after(number, RETRY_S)
+        except KafkaException as refusal:
+            error = refusal.args[0]
+            if error.fatal():
+                self._discard_producer(delivery.batch_size, producer, error)
+                self._retry_after(number, 0)
+            else:
+                self._on_refusal(number, error)
 
-    def _replace_producer(self, failed: Producer, error: ClientError) -> None:
-        """Replace a producer after a fatal error. The new producer resends the unacknowledged records."""
+    def _retry_after(self, number: int, pause_s: float) -> None:
         with self._lock:
-            if self._producer is not failed:  # another thread has replaced it already
+            self._retry_at[number] = time.monotonic() + pause_s
+
+    def _poll(self, timeout_s: float) -> None:
+        """Handle the brokers' answers. Waits only while a record is not acknowledged."""
+        producers = self._producers.copy()
+        for batch_size, producer in producers.items():
+            try:
+                producer.poll(timeout_s / len(producers) if self._waiting else 0)
+            except KafkaException as failure:  # raised once, by any poll
+                self._discard_producer(batch_size, producer, failure.args[0])
+
+    def _discard_producer(self, batch_size: int, failed: Producer, error: ClientError) -> None:
+        """Discard a producer after a fatal error. A new producer resends the unacknowledged records."""
+        with self._lock:
+            if self._producers.get(batch_size) is not failed:  # another thread has discarded it already
                 return
-            self._producer = Producer(self._configuration, logger=CLIENT_LOG)
+            del self._producers[batch_size]
         log.error("the producer of dead letters has failed and is replaced: %s", error.str())
         failed.purge()
         with suppress(KafkaException):  # `poll` raises the fatal error again if `produce` reported it first
@@ -239,19 +306,31 @@ class RetryingProducer:
         if error is not None:
             self._on_refusal(number, error)
             return
+        delivery = self._waiting[number]
+        self._on_acknowledged(delivery.record, message.offset())  # before a flush in another thread can return
         with self._lock:
-            record = self._waiting.pop(number)
-            del self._sent_at[number]
-        self._on_acknowledged(record, message.offset())
+            del self._waiting[number]
+            self._waiting_bytes -= delivery.memory
+            self._refusals.pop(delivery.record.topic, None)
+            self._answered_at = time.monotonic()
 
     def _on_refusal(self, number: int, error: ClientError) -> None:
+        self._answered_at = time.monotonic()
         if error.code() in _WRONG_TIME:
             self._clock_trusted_at = time.monotonic() + DISTRUST_S
-        record, can_retry_now = _adapt_to_error(self._waiting[number], error.code())
+        delivery = self._waiting[number]
+        if delivery.adapt(error.code()):
+            self._retry_after(number, 0)
+            return
+
+        topic = delivery.record.topic
+        reason = f"{topic} refuses a record ({error.str()}); {_FIXES.get(error.code(), _CHECK_TOPICS)}"
         with self._lock:
-            self._waiting[number] = record
-            reason = f"{record.topic} [{record.partition}] refuses a record: {error.str()}"
-            self._refused[number] = "" if can_retry_now else reason
+            is_new = topic not in self._refusals
+            self._refusals[topic] = reason
+        if is_new:
+            log.error("checkpoints wait until the record is accepted: %s", reason)
+        self._retry_after(number, RETRY_S)
 
 
 def deliver(
@@ -279,17 +358,3 @@ def deliver(
     except KafkaException as failure:  # a fatal error of the producer
         problems.append(failure.args[0].str())
     return accepted, problems[-1]
-
-
-def _adapt_to_error(record: OutgoingRecord, code: int) -> tuple[OutgoingRecord, bool]:
-    """Return what to send instead of a refused record, and whether that is worth trying at once."""
-    match code:
-        case ClientError.MSG_SIZE_TOO_LARGE if record.shrink is not None:
-            smaller = record.shrink()
-            return smaller, len(smaller.value or b"") < len(record.value or b"")
-        case wrong if wrong in _WRONG_TIME and record.fallback_timestamp is not None:
-            return replace(record, timestamp=record.fallback_timestamp, fallback_timestamp=None), True
-        case other if other in _SEND_AGAIN:
-            return record, True
-        case _:
-            return record, False

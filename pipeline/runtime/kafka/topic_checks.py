@@ -56,8 +56,8 @@ class TopicDescription:
 class TopicProblem:
     """What is wrong with a topic, and what fixes it.
 
-    An `error` loses data or makes it wrong, a `warning` may do so, and a `note` is about something that depends on the
-    traffic or could not be checked.
+    An `error` loses data or makes it wrong, a `warning` may do so, and a `note` is about something that is harmless,
+    depends on the traffic or could not be checked.
     """
 
     severity: Literal["error", "warning", "note"]
@@ -109,7 +109,7 @@ def too_few_partitions(source: TopicDescription, dlq: TopicDescription) -> Topic
         return None
     message = f"has fewer partitions ({dlq.partitions}) than {source.name} ({source.partitions})"
     remedy = f"add partitions: kafka-topics.sh --alter --topic {dlq.name} --partitions {source.partitions}"
-    return TopicProblem("error", dlq.name, message, remedy)
+    return TopicProblem("note", dlq.name, message, remedy)
 
 
 def _check_common(topic: TopicDescription, brokers: int) -> Iterator[TopicProblem]:

@@ -9,11 +9,20 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from confluent_kafka import Consumer, IsolationLevel, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka import KafkaError as Code
-from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic, OffsetSpec, ResourceType
+from confluent_kafka.admin import (
+    AclOperation,
+    AdminClient,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+    OffsetSpec,
+    ResourceType,
+)
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.errors import KafkaError, KafkaUnavailable, NotPermitted, SettingsError, TlsFailure, TopicsUnfit
@@ -72,6 +81,33 @@ class CreatedTopic:
     """False if it existed before."""
     problem: str = ""
     """For a dead-letter topic with too few partitions, the problem and its fix; otherwise empty."""
+
+
+@dataclass(frozen=True, slots=True)
+class _TopicLayout:
+    """The partition count and the limits of a topic."""
+
+    partitions: int
+    retention_ms: int | None
+    """None keeps records forever."""
+    message_bytes: int
+
+    @classmethod
+    def of(cls, topic: TopicDescription) -> "_TopicLayout":
+        """Return the layout of an existing topic. If its retention cannot be read, assume Kafka's default of a week."""
+        return cls(topic.partitions, topic.retention_ms if topic.configs else _MIN_RETENTION_MS, topic.message_bytes)
+
+    def for_dead_letters(self) -> "_TopicLayout":
+        retention_ms = self.retention_ms and DLQ_RETENTION_FACTOR * self.retention_ms
+        return _TopicLayout(self.partitions, retention_ms, self.message_bytes + ENVELOPE_BYTES)
+
+    def new_topic(self, name: str, replication: int) -> NewTopic:
+        configs = {
+            "cleanup.policy": "delete",
+            "retention.ms": str(-1 if self.retention_ms is None else self.retention_ms),
+            "max.message.bytes": str(self.message_bytes),
+        }
+        return NewTopic(name, self.partitions, replication, config=configs)
 
 
 def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S) -> AdminClient:
@@ -143,38 +179,18 @@ def create_topics(
     partition_counts = {existing[name].partitions for name in settings.topics if name in existing}
     if len(partition_counts) == 1:  # all three topics need the same count, and one may have been auto-created
         [partitions] = partition_counts
-    new: list[NewTopic] = []
 
-    def add(name: str, partitions: int, retention_ms: int | None, message_bytes: int) -> None:
-        configs = {
-            "cleanup.policy": "delete",
-            "retention.ms": str(-1 if retention_ms is None else retention_ms),
-            "max.message.bytes": str(message_bytes),
-        }
-        if name not in existing:
-            new.append(NewTopic(name, partitions, replication, config=configs))
-
-    retention: int | None = max(_MIN_RETENTION_MS, 2 * _required_retention_ms(settings, contracts))
+    retention = max(_MIN_RETENTION_MS, 2 * _required_retention_ms(settings, contracts))
+    max_bytes = max(DEFAULT_MESSAGE_BYTES, settings.max_value_bytes + ENVELOPE_BYTES)
+    layouts = {}
     for name in settings.topics:
-        count = partitions
-        topic_retention = retention
-        max_bytes = max(DEFAULT_MESSAGE_BYTES, settings.max_value_bytes + ENVELOPE_BYTES)
-        if source := existing.get(name):
-            count = source.partitions
-            topic_retention = source.retention_ms
-            max_bytes = source.message_bytes
-        add(name, count, topic_retention, max_bytes)
-        add(
-            name + DLQ_SUFFIX,
-            count,
-            topic_retention and DLQ_RETENTION_FACTOR * topic_retention,
-            max_bytes + ENVELOPE_BYTES,
-        )
+        source = existing.get(name)
+        layouts[name] = _TopicLayout.of(source) if source else _TopicLayout(partitions, retention, max_bytes)
+        layouts[name + DLQ_SUFFIX] = layouts[name].for_dead_letters()
     # Signals are few, so they are kept forever for consumers that start later.
-    add(settings.signals_topic, partitions, None, DEFAULT_MESSAGE_BYTES)
-    for name, future in (client.create_topics(new, request_timeout=TIMEOUT_S) if new else {}).items():
-        # another process may have created it since
-        _await_result(future, f"create the topic {name}", ignored_code=Code.TOPIC_ALREADY_EXISTS)
+    layouts[settings.signals_topic] = _TopicLayout(partitions, None, DEFAULT_MESSAGE_BYTES)
+    _create(client, [layouts[name].new_topic(name, replication) for name in names if name not in existing])
+
     topics = _retry_until_ready(lambda: _describe_with_leaders(client, names))
     problems = {
         problem.topic: f"{problem.message}; {problem.remedy}"
@@ -182,6 +198,34 @@ def create_topics(
         if (problem := too_few_partitions(topics[name], topics[name + DLQ_SUFFIX]))
     }
     return [CreatedTopic(name, topics[name].partitions, name not in existing, problems.get(name, "")) for name in names]
+
+
+def prepare_dead_letter_topics(settings: Settings) -> list[str]:
+    """Create the missing dead-letter topics of a worker, and return their names.
+
+    Raises TopicsUnfit if the brokers refuse to create a topic, and NotPermitted if this user may not write to a topic.
+    """
+    client = await_brokers(settings.librdkafka())
+    created = []
+    for source in settings.topics:
+        name = source + DLQ_SUFFIX
+        if not _may_write(client, name):
+            raise NotPermitted(f"cannot send dead letters to {name}; give this user Write on all three .dlq topics")
+        if _retry_until_ready(partial(_describe_partitions, client, [name])):
+            continue
+
+        topic = _describe_with_leaders(client, [source])[source]
+        try:
+            _create(client, [_TopicLayout.of(topic).for_dead_letters().new_topic(name, topic.replicas)])
+        except KafkaUnavailable:
+            raise
+        except KafkaError:
+            raise TopicsUnfit(
+                f"the topic {name} does not exist, and this user cannot create it; "
+                "as an administrator, run: evidence topics create"
+            ) from None
+        created.append(name)
+    return created
 
 
 def check_topics(settings: Settings, contracts: Iterable[Contract]) -> list[TopicProblem]:
@@ -305,6 +349,23 @@ def assigned_topics(settings: Settings) -> dict[str, set[str]]:
             members = _await_result(future, f"describe the group {group}").members
             topics[group] = {place.topic for member in members for place in member.assignment.topic_partitions}
     return topics
+
+
+def _create(client: AdminClient, topics: list[NewTopic]) -> None:
+    for name, future in (client.create_topics(topics, request_timeout=TIMEOUT_S) if topics else {}).items():
+        # another process may have created it since
+        _await_result(future, f"create the topic {name}", ignored_code=Code.TOPIC_ALREADY_EXISTS)
+
+
+def _may_write(client: AdminClient, name: str) -> bool:
+    """Return False if the brokers say that this user may not write to a topic. Some brokers list no permissions."""
+    topics = TopicCollection([name])
+    [future] = client.describe_topics(topics, include_authorized_operations=True, request_timeout=TIMEOUT_S).values()
+    try:
+        operations = future.result().authorized_operations
+    except KafkaException as error:
+        return bool(error.args[0].code() != Code.TOPIC_AUTHORIZATION_FAILED)
+    return not operations or AclOperation.WRITE in operations or AclOperation.ALL in operations
 
 
 def _all_topic_names(settings: Settings) -> list[str]:

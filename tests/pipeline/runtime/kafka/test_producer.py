@@ -89,7 +89,7 @@ def test_a_dead_letter_is_retried_until_its_topic_exists(
     until(lambda: "checkpoints wait until the record is accepted" in caplog.text, what="the refusal in the log")
     assert flushing.is_alive()
     assert box.waiting_s() > 0.5
-    until(lambda: f"{topic} [0] refuses a record: " in box.waiting_reason, what="the reason for waiting")
+    until(lambda: f"{topic} refuses a record" in box.waiting_reason, what="the reason for waiting")
     make_topic(apache.bootstrap, topic)
     flushing.join(30)
     assert not flushing.is_alive()
@@ -115,16 +115,17 @@ def test_a_letter_that_is_too_large_is_shortened_until_it_fits(
 
 
 @pytest.mark.parametrize("first", ["waiting_s", "flush"], ids=["the page of metrics", "a checkpoint"])
-def test_a_producer_is_replaced_after_a_fatal_error(outbox: Callable[..., RetryingProducer], first: str) -> None:
+def test_a_producer_is_replaced_after_a_fatal_error(
+    outbox: Callable[..., RetryingProducer], first: str, caplog
+) -> None:
     """Librdkafka raises the error once, in any poll; after that the producer sends nothing more."""
     taken: list[int] = []
     with mock_brokers(["t"], [KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER], 0) as address:
         box = outbox(address, lambda _, offset: taken.append(offset))
         box.send(letter("t"))
         box.send(letter("t"))
-        failed = box._producer  # noqa: SLF001 - replaced when its error has been raised
         if first == "waiting_s":
-            until(lambda: box.waiting_s() and box._producer is not failed, what="another producer")  # noqa: SLF001
+            until(lambda: box.waiting_s() and "is replaced" in caplog.text, what="another producer")
         box.flush(never)
     assert taken == [0, 1]
 
@@ -144,5 +145,5 @@ def test_the_error_after_giving_up_counts_the_unacknowledged_letters(outbox: Cal
     box = outbox("127.0.0.1:1")
     box.send(letter("somewhere"))
     box.send(letter("somewhere"))
-    with pytest.raises(KafkaUnavailable, match=r"2 dead letters or copies are not acknowledged \(no answer\)"):
+    with pytest.raises(KafkaUnavailable, match=r"2 dead letters or copies are not acknowledged: no answer"):
         box.flush(lambda: True)

@@ -66,7 +66,7 @@ def test_dead_letter_topic_has_the_partitions_of_its_source() -> None:
     topics = fit()
     topics["outcomes.dlq"] = replace(topics["outcomes.dlq"], leaders={0: True})
     (problem,) = topic_problems(SOURCES, topics, NEEDED_MS)
-    assert (problem.severity, problem.topic) == ("error", "outcomes.dlq")
+    assert (problem.severity, problem.topic) == ("note", "outcomes.dlq")
     assert problem.remedy == "add partitions: kafka-topics.sh --alter --topic outcomes.dlq --partitions 12"
 
 
