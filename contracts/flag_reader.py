@@ -4,9 +4,9 @@ Invalid fields are left out and the rest is kept, so that `evidence contracts ch
 """
 
 import json
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from difflib import get_close_matches
 from itertools import pairwise
 from typing import Any, Final
 
@@ -38,6 +38,7 @@ from contracts.flag_files import (
     watched_metric,
 )
 from contracts.lookalikes import hidden_in_name, hidden_in_text
+from contracts.misplaced_fields import describe_misplaced_field, describe_unknown_field
 from contracts.wire_forms import FIELD_READERS
 from contracts.yaml_lines import YamlFile, read_yaml
 
@@ -57,6 +58,8 @@ _EXPECTED_VALUES: Final = {
     "boolean": "true or false",
     "number": "a number",
 }
+_UNINDENTED_BLOCK: Final = re.compile(r"^(\w+):[ \r]*\n(?!flag:|experiment:)\w+:", re.MULTILINE)
+"""Matches a top-level block whose first field is not indented, as in text that was copied from a web page."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,13 +90,19 @@ class ParsedFlagFile:
 
 
 def read_flag_file(text: str, file: str) -> ParsedFlagFile:
-    """Read a flag file; `file` is its name in messages. Raises ContractError for text that is not YAML."""
-    yaml = read_yaml(text, file)
+    """Read a flag file; `file` is its name in messages. Raises ContractError unless the text is indented YAML."""
+    try:
+        yaml = read_yaml(text, file)
+    except ContractError:
+        _check_indentation(text, file)
+        raise
     document, field_errors, invalid_paths = _validate_leniently(yaml.content)
+    if field_errors:
+        _check_indentation(text, file)
     mistyped = [*_find_invisible_characters(yaml.content)]
 
     misspelt_first = sorted(field_errors, key=lambda error: error["type"] != _MISSPELT)
-    problems = [field_problem(error) for error in misspelt_first]
+    problems = [_flag_field_problem(error, yaml) for error in misspelt_first]
     if document is not None:
         contradictions = [
             (path, problem)
@@ -105,6 +114,14 @@ def read_flag_file(text: str, file: str) -> ParsedFlagFile:
 
     errors = [yaml.error(*problem) for problem in problems]
     return ParsedFlagFile(yaml, document, invalid_paths, errors, [yaml.error(*problem) for problem in mistyped])
+
+
+def _check_indentation(text: str, file: str) -> None:
+    """Raise ContractError if a block has lost its indentation. All other errors would only be its symptoms."""
+    if block := _UNINDENTED_BLOCK.search(text):
+        line = text.count("\n", 0, block.start()) + 1
+        problem = "is empty, because the lines below it are not indented; indent each level by two more spaces"
+        raise ContractError(file, line, block[1], problem) from None
 
 
 def _overlaps(path: FieldPath, others: Collection[FieldPath]) -> bool:
@@ -179,16 +196,28 @@ def _path(error: ErrorDetails) -> FieldPath:
     return tuple(step for step in error["loc"] if not (isinstance(step, str) and step.startswith("[")))
 
 
-def field_problem(error: ErrorDetails, field_names: Collection[str] = FIELD_NAMES) -> FieldProblem:
+def _flag_field_problem(error: ErrorDetails, yaml: YamlFile) -> FieldProblem:
+    """Like `field_problem`, with the fixes that depend on the layout of flag files."""
+    path = _path(error)
+    match error["type"], path:
+        case "extra_forbidden", (str(name),) if name not in FIELD_NAMES and yaml.has_anchor(name):
+            return path, f"is not a field; to keep its anchor, rename it to x-{name}"
+        case "extra_forbidden", _:
+            return path, describe_misplaced_field(path)
+        case "model_type", ("experiment", "rollbackWhen", _):
+            return path, "must be a rule with fields, such as {for: 10m}; docs/signals.md shows each kind"
+        case _:
+            return field_problem(error, FIELD_NAMES)
+
+
+def field_problem(error: ErrorDetails, field_names: Collection[str]) -> FieldProblem:
     """Return the field of one of pydantic's errors, and what is wrong with it in the terms of a YAML file."""
     return _path(error), _problem(error, field_names)
 
 
 def _problem(error: ErrorDetails, field_names: Collection[str]) -> str:
     if error["type"] == _MISSPELT:
-        name = str(error["loc"][-1])
-        alike = [] if name in field_names else get_close_matches(name, field_names, n=1)
-        return f"is not a field; did you mean {alike[0]}?" if alike else "is not a field here; remove it"
+        return describe_unknown_field(str(error["loc"][-1]), field_names)
     problem = _PROBLEMS.get(error["type"])
     return problem.format(**error.get("ctx", {})) if problem else error["msg"].removeprefix("Value error, ")
 

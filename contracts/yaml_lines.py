@@ -1,6 +1,7 @@
 """Reads YAML 1.2 with the line of every field, with ruamel.yaml.
 
 Keys, dates and times are text. The fields that hold a time check its zone themselves.
+Merge keys (`<<: *name`) are expanded. Top-level keys that begin with `x-` only hold anchors, as in Compose files.
 Refused: duplicate keys, tags, more than one document, and aliases that expand a short file to gigabytes.
 """
 
@@ -12,7 +13,7 @@ from ruamel.yaml.composer import Composer, ComposerError, MaxDepthExceededError
 from ruamel.yaml.constructor import RoundTripConstructor
 from ruamel.yaml.error import MarkedYAMLError
 from ruamel.yaml.events import AliasEvent
-from ruamel.yaml.nodes import MappingNode, ScalarNode
+from ruamel.yaml.nodes import MappingNode, ScalarNode, SequenceNode
 from ruamel.yaml.reader import ReaderError
 
 from contracts.errors import ContractError
@@ -20,6 +21,7 @@ from contracts.limits import MAX_FLAG_FILE_DEPTH, MAX_FLAG_FILE_VALUES
 from contracts.lookalikes import hidden_in_line
 
 _TEXT: Final = "tag:yaml.org,2002:str"
+_MERGE: Final = "tag:yaml.org,2002:merge"
 
 
 class YamlFile:
@@ -42,6 +44,11 @@ class YamlFile:
             except (AttributeError, LookupError, TypeError):
                 break
         return int(line) + 1
+
+    def has_anchor(self, name: str) -> bool:
+        """Return whether the value of a top-level field has an anchor, as in `defaults: &defaults`."""
+        anchor = getattr(self.content.get(name), "anchor", None)
+        return anchor is not None and anchor.value is not None
 
     def error(self, path: Sequence[str | int], problem: str) -> ContractError:
         """Return the error to report for the field at the path."""
@@ -80,7 +87,14 @@ def read_yaml(text: str, file: str) -> YamlFile:
         raise ContractError(
             file, 1, "file", f"has more than {MAX_FLAG_FILE_VALUES:,} values with its aliases; use fewer aliases"
         )
+    _remove_anchor_blocks(content)
     return YamlFile(file, content)
+
+
+def _remove_anchor_blocks(content: object) -> None:
+    if isinstance(content, dict):
+        for key in [key for key in content if key.startswith("x-")]:
+            del content[key]
 
 
 def _has_too_many_values(content: Any) -> bool:  # noqa: ANN401 - whatever YAML holds
@@ -98,7 +112,7 @@ def _has_too_many_values(content: Any) -> bool:  # noqa: ANN401 - whatever YAML 
 
 
 class _Composer(Composer):
-    """Refuses tags, and reads every key as text."""
+    """Refuses tags, expands merge keys, and reads every other key as text."""
 
     def compose_node(self, parent: Any, index: Any) -> Any:  # noqa: ANN401 - the parent's signature
         event = self.parser.peek_event()
@@ -108,8 +122,24 @@ class _Composer(Composer):
         if isinstance(parent, MappingNode) and index is None:
             if not isinstance(node, ScalarNode):
                 raise ComposerError(None, None, "a key must be text", node.start_mark)
-            node.tag = _TEXT
+            if node.tag != _MERGE:
+                node.tag = _TEXT
+        if isinstance(node, MappingNode) and not isinstance(event, AliasEvent):
+            _expand_merge_keys(node)
         return node
+
+
+def _expand_merge_keys(block: MappingNode) -> None:
+    """Replace `<<` with the fields that it names, which keep their lines. Own fields win, then the earlier source."""
+    merged = [value for key, value in block.value if key.tag == _MERGE]
+    block.value = [(key, value) for key, value in block.value if key.tag != _MERGE]
+    names = {key.value for key, _ in block.value}
+    for sources in merged:
+        for source in sources.value if isinstance(sources, SequenceNode) else [sources]:
+            if not isinstance(source, MappingNode):
+                raise ComposerError(None, None, "<< needs a block of fields, as in <<: *defaults", block.start_mark)
+            block.value += [(key, value) for key, value in source.value if key.value not in names]
+            names.update(key.value for key, _ in source.value)
 
 
 class _Constructor(RoundTripConstructor):
