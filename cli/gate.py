@@ -79,10 +79,12 @@ def gate(  # noqa: PLR0913 - the options of the command
     columns = EvaluationColumns(scores, case or ["case"], variation, error, conditions, repeat or ())
     labels = VariationLabels(contract, _parse_pairs("--label", "VARIATION=LABEL", label or (), contract.variations))
     try:
-        evaluation, inputs, skipped = read_evaluation(labels, files, columns)
+        evaluation, inputs, skipped, totals = read_evaluation(labels, files, columns)
     except UnreadableTable as problem:
         fix = "; name another with --case or --score NAME=COLUMN" if " has no column " in str(problem) else ""
         raise SettingsError(f"{problem}{fix}") from None  # exit code 1 is reserved for a gate that did not pass
+    if totals:
+        typer.echo(f"Left out {count_of(totals.total(), 'row')} of totals: {shortlist([*totals])}.", err=True)
     if skipped:
         rows = f"{count_of(skipped.total(), 'row')} that {'belongs' if skipped.total() == 1 else 'belong'}"
         typer.echo(f"Left out {rows} to no variation: {shortlist([*skipped])}.", err=True)

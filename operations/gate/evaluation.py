@@ -25,6 +25,8 @@ class LoadedEvaluation(NamedTuple):
     inputs: Mapping[str, GateInput]
     skipped: Counter[str]
     """The number of skipped rows, for each label that matches no variation."""
+    totals: Counter[str]
+    """The number of rows of totals, by their name."""
 
 
 def read_evaluation(labels: VariationLabels, arguments: Iterable[str], columns: EvaluationColumns) -> LoadedEvaluation:
@@ -34,7 +36,8 @@ def read_evaluation(labels: VariationLabels, arguments: Iterable[str], columns: 
     """
     runs = defaultdict(list)
     skipped = Counter[str]()
-    for variation, answers in _read_runs(labels, arguments, columns):
+    totals = Counter[str]()
+    for variation, answers in _read_runs(labels, arguments, columns, totals):
         if variation:
             runs[variation].append(answers)
         else:
@@ -58,13 +61,16 @@ def read_evaluation(labels: VariationLabels, arguments: Iterable[str], columns: 
     results = {
         name: {score: _scores_by_case(cases, score) for score in columns.scores} for name, cases in variations.items()
     }
-    return LoadedEvaluation(results, {name: _count_rows(cases) for name, cases in variations.items()}, skipped)
+    return LoadedEvaluation(results, {name: _count_rows(cases) for name, cases in variations.items()}, skipped, totals)
 
 
 def _read_runs(
-    labels: VariationLabels, arguments: Iterable[str], columns: EvaluationColumns
+    labels: VariationLabels, arguments: Iterable[str], columns: EvaluationColumns, totals: Counter[str]
 ) -> Iterator[tuple[str | None, list[EvaluationAnswer]]]:
-    """Yield the variation and the rows for each label of each file. The variation is None for an unknown label."""
+    """Yield the variation and the rows for each label of each file. The variation is None for an unknown label.
+
+    Rows of totals are only counted, in `totals`.
+    """
     for argument in arguments:
         stated_variation, _, path = argument.partition("=")
         if not (path and stated_variation in labels.contract.variations):  # any `=` is part of the path
@@ -76,7 +82,8 @@ def _read_runs(
                 answers = read_log(file, columns)
             else:
                 has_variation = bool(stated_variation) or len(labels.in_file_name(file.name)) == 1
-                answers = read_table(file, columns, labels, has_variation=has_variation)
+                answers, names = read_table(file, columns, labels, has_variation=has_variation)
+                totals.update(map(cite, names))
 
             by_label = defaultdict(list)
             for answer in answers:

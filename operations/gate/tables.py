@@ -9,6 +9,7 @@ from contracts.errors import UnreadableTable
 from operations.gate.answers import EvaluationAnswer, EvaluationColumns
 from operations.gate.documents import Cells, read_rows
 from operations.gate.labels import VariationLabels
+from operations.gate.totals import split_off_totals
 from operations.importing.columns import filter_rows, frequent_values, read_number
 from readout.format import finite_or_none
 from unit_metrics.files.cells import ID
@@ -25,8 +26,11 @@ _MAX_OTHER_COLUMNS: Final = 200  # objects with arbitrary keys can give each row
 
 def read_table(
     file: DataFile, columns: EvaluationColumns, labels: VariationLabels, *, has_variation: bool
-) -> list[EvaluationAnswer]:
-    """Return a file's rows. `has_variation` means that the whole file is one variation's. Raises UnreadableTable."""
+) -> tuple[list[EvaluationAnswer], list[str]]:
+    """Return a file's answers, and the names of its rows of totals. Raises UnreadableTable.
+
+    `has_variation` means that the whole file is one variation's.
+    """
     with scratch_database() as connection:
         if is_json(file):
             rows = _without_rare_columns(read_rows(file, columns, labels), columns)
@@ -35,14 +39,16 @@ def read_table(
             sheets = read_sheets(connection, [file], columns.case, keep_others=True)
 
         answers: list[EvaluationAnswer] = []
+        totals: list[str] = []
         for sheet in sheets:
-            selected = filter_rows(sheet, columns.where)
+            selected, names = split_off_totals(filter_rows(sheet, columns.where), columns.case)
+            totals += names
             by_label = _columns_by_label(sheet, columns, labels)
             for label, own_columns in by_label.items():
                 answers += [answer._replace(label=label) for answer in _answers(selected, own_columns, label="NULL")]
             if not by_label:  # each row is one variation's
                 answers += _answers(selected, columns, _label_sql(selected, columns, has_variation=has_variation))
-        return answers
+        return answers, totals
 
 
 def _without_rare_columns(rows: list[Cells], columns: EvaluationColumns) -> Iterator[Cells]:
@@ -117,7 +123,8 @@ def _answers(sheet: DataSheet, columns: EvaluationColumns, label: str) -> Iterat
     cells = f"line, concat_ws('/', {case_sql}), {label}, has_error, [{scores}], [{hashes}]"
     for line, case_name, variation, has_error, values, details in sheet.select(cells):
         if not case_name and variation is not None:
-            raise UnreadableTable(f"{sheet.name}:{line}: the column {cite(columns.case[0])} is empty; name the case")
+            fix = "name the case, or write Total in a row of totals"
+            raise UnreadableTable(f"{sheet.name}:{line}: the column {cite(columns.case[0])} is empty; {fix}")
         if case_name:  # otherwise it is a row of totals
             measured = dict(zip(columns.scores, map(finite_or_none, values), strict=True))
             detail_hashes = dict(zip(titles, details, strict=True))

@@ -21,6 +21,7 @@ from unit_metrics.query.conditions import cell_matches_sql
 
 MAX_VARIATIONS: Final = 20
 
+_ZERO_FRACTION: Final = re.compile(r"[.,]0+$")
 _SAMPLE_ROWS: Final = 1_000
 _FILE_NAME: Final = r"regexp_replace(parse_filename(file), '\.\w+(\.gz|\.zst)?$', '')"
 
@@ -140,10 +141,46 @@ def filter_rows(sheet: DataSheet, conditions: Sequence[Condition]) -> DataSheet:
     """Return the table with only the rows that meet all conditions."""
     if not conditions:
         return sheet
-    is_wanted = " AND ".join(
-        f"({cell_matches_sql(sheet.column(condition.field).text, condition)})" for condition in conditions
-    )
+    is_wanted = " AND ".join(f"({_condition_sql(sheet, condition)})" for condition in conditions)
     return replace(sheet, rows=f"(FROM {sheet.rows} WHERE {is_wanted})")
+
+
+def check_filter(sheets: Sequence[DataSheet], conditions: Sequence[Condition]) -> None:
+    """Raise UnreadableTable if no row of any table meets the conditions. The error shows their columns' values."""
+    if not (sheets and conditions) or any(filter_rows(sheet, conditions).select("1", "LIMIT 1") for sheet in sheets):
+        return
+    sheet = sheets[0]
+    contents = []
+    for column in dict.fromkeys(sheet.column(condition.field) for condition in conditions):
+        examples = ", ".join(map(cite, frequent_values(sheet, column, limit=5)))
+        contents.append(f"{cite(column.title)} has {examples or 'no values'}")
+    raise UnreadableTable(f"no row of {sheet.name} meets --where: {'; '.join(contents)}; change --where")
+
+
+def _condition_sql(sheet: DataSheet, condition: Condition) -> str:
+    column = sheet.column(condition.field)
+    texts = tuple(spelling for text in condition.texts for spelling in _spellings(sheet, column, text))
+    return cell_matches_sql(column.text, replace(condition, texts=texts))
+
+
+def _spellings(sheet: DataSheet, column: SheetColumn, typed: str) -> list[str]:
+    """Return a typed value, and the column's other spellings of that number: `0` also means `0.0`, `0,00` and `False`.
+
+    If the column has the typed text itself, only a fraction of zeros may differ. So the versions 1.1 and 1.10 stay
+    apart, and so do the IDs 7 and 007.
+    """
+
+    def as_number(text: str) -> str:
+        number = f"TRY_CAST(replace({text}, ',', '.') AS DECIMAL(38, 15))"
+        return f"CASE lower({text}) WHEN 'true' THEN 1 WHEN 'false' THEN 0 ELSE {number} END"
+
+    is_equal = f"{as_number('spelling')} = {as_number(literal(typed))}"
+    is_grouped = "regexp_full_match(spelling, '-?[1-9][0-9]{0,2},[0-9]{3}')"  # 1,000 is not 1
+    distinct = replace(sheet, rows=f"(FROM {sheet.rows} SELECT DISTINCT {column.text} AS spelling)")
+    spellings = [text for (text,) in distinct.select("spelling", f"WHERE {is_equal} AND NOT {is_grouped}")]
+    if typed in spellings:
+        return [text for text in spellings if _ZERO_FRACTION.sub("", text) == _ZERO_FRACTION.sub("", typed)]
+    return [typed, *spellings]
 
 
 def _columns_matching(columns: Iterable[SheetColumn], patterns: Iterable[str]) -> list[SheetColumn]:
@@ -280,7 +317,8 @@ def _numeric_columns(
 def _indicator_column(sheet: DataSheet, title: str, value: str) -> NumericColumn:
     """Return a column that is 1 where a cell has this value, and 0 for other values. Raises an error if none has it."""
     column = sheet.column(title)
-    is_yes = f"lower({column.text}) = lower({literal(value)})"
+    spellings = ", ".join(f"lower({literal(spelling)})" for spelling in _spellings(sheet, column, value))
+    is_yes = f"lower({column.text}) IN ({spellings})"
     if not sheet.select("1", f"WHERE {is_yes} LIMIT 1"):
         examples = ", ".join(map(cite, frequent_values(sheet, column, limit=5)))
         raise UnreadableTable(f"no row has {cite(value)} in {cite(column.title)}; it has {examples}")

@@ -12,7 +12,7 @@ from contracts.errors import UnreadableTable
 from contracts.flags import Contract
 from operations.importing import names
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, MetricChoice
-from operations.importing.columns import TableLayout, find_layout, frequent_values
+from operations.importing.columns import TableLayout, check_filter, find_layout, frequent_values
 from operations.importing.differences import ColumnDifferences
 from operations.importing.shape import TableShape
 from operations.importing.starter import FieldProfile, FlagProfile, StarterFile, generate_starter
@@ -56,6 +56,7 @@ def interpret_tables(sheets: Sequence[DataSheet], contract: Contract, choices: I
 
 def plan_for_flag(sheets: Sequence[DataSheet], contract: Contract, choices: ImportChoices) -> ImportPlan:
     """Plan the import of tables into a flag that has a file."""
+    check_filter(sheets, choices.conditions())
     tables = interpret_tables(sheets, contract, choices)
     for table in tables:
         if table.has_exposures and not table.variations:
@@ -78,6 +79,7 @@ def plan_new_flag(sheets: Sequence[DataSheet], flag_key: str, file: Path, choice
 
     If a table is not one test of independent units, the plan has only that question.
     """
+    check_filter(sheets, choices.conditions())
     layouts = [find_layout(sheet, choices, fields=(), variations=()) for sheet in sheets]
     profile = FlagProfile(count_variations(layouts))
     if not profile.variations:

@@ -189,3 +189,24 @@ def test_the_cost_excludes_calls_of_the_judge_model(gate, usage):
     log["samples"] = [sample | usage for sample in log["samples"]]
     _, result = gate(save(log), save(inspect_log("gpt-4.1", "CCCC"), "a.json"), "--score", "correct=match")
     assert result["scores"][1]["value"] == 0.5
+
+
+LONG = ["case,variation,correct,cost", *(f"{row['case']},{row['variation']},{row['correct']:d},0.25" for row in ROWS)]
+WIDE = ["case,control_correct,candidate_correct,control_cost,candidate_cost", "sum,1,1,2,2", "sort,0,0,2,2"]
+
+
+@pytest.mark.parametrize(
+    ("lines", "totals", "cases"),
+    [
+        (LONG, ["Total,,160,50"], 100),
+        (LONG, [",,160,50"], 100),
+        (LONG, ["Average,control,80%,0.25", "Average,candidate,80%,0.25"], 100),
+        (WIDE, ["Grand Total:,1,1,4,4", "Mean,0.5,0.5,2,2"], 2),
+    ],
+)
+def test_rows_of_totals_are_not_cases(gate, lines, totals, cases):
+    Path("plain.csv").write_text("\n".join(lines))
+    Path("totals.csv").write_text("\n".join([*lines, *totals]))
+    (_, plain), (_, with_totals) = gate("plain.csv"), gate("totals.csv")
+    assert with_totals["scores"] == plain["scores"]
+    assert with_totals["scores"][0]["units"] == cases
