@@ -3,6 +3,7 @@
 The demo and its worker run from the wheel in `test_demo.py`.
 """
 
+import ast
 import json
 import re
 import subprocess
@@ -12,9 +13,11 @@ from urllib.request import urlopen
 import pytest
 
 from hatch_build import PACKAGES, prefix_imports
+from tests.support import ROOT
 from tests.support.installation import installed
 from tests.support.readout.lakes import Unit, written
 
+IMPORT_STARTS = ("import ", "from ", "try:\n    from ")
 MODULES = {"cli", "cli.main", "readout", "sinks", "sinks.views"}
 
 
@@ -202,3 +205,13 @@ logging.getLogger(consumer.__name__).info("routine detail")
 worker.log.info("started")
 """
     assert json.loads(python(script))["logger"] == "pipeline.worker"
+
+
+@pytest.mark.slow
+def test_the_imports_of_all_examples_work(python):
+    examples = ROOT / "examples"
+    trees = [ast.parse(file.read_text()) for file in examples.rglob("*.py")]
+    imports = [node for tree in trees for node in tree.body if ast.unparse(node).startswith(IMPORT_STARTS)]
+    path = [str(ROOT / "client"), str(examples / "rollback_loop")]
+    script = [f"import sys; sys.path += {path}", *map(ast.unparse, imports), "print(embedded_broker.__module__)"]
+    assert python("\n".join(script)) == "evidence_pipeline.operations.demo.broker"

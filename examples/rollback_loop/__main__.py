@@ -24,7 +24,11 @@ from openai import AsyncOpenAI
 from service import assign, handle_request
 
 from evidence_client import Evidence, KafkaPublisher
-from operations.demo.broker import embedded_broker
+
+try:
+    from evidence_pipeline.operations.demo.broker import embedded_broker
+except ModuleNotFoundError:  # the environment of `make venv` has the packages without this prefix
+    from operations.demo.broker import embedded_broker
 
 HERE = Path(__file__).parent
 EVIDENCE = Path(sys.executable).with_name("evidence")
