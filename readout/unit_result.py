@@ -109,7 +109,7 @@ REASONS: Final[Mapping[str, str]] = {
     "late": "came after its window had closed",
     "duplicate": "repeats another record",
     "outside_window": "came after the end of the window",
-    "no_exposure": "no exposure before it",
+    "no_exposure": "outside the window of any exposure",
     "tombstone": "has no value",
     "not_json": "is not JSON",
     "bad_framing": "has a broken envelope",

@@ -3,6 +3,7 @@
 import json
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Annotated, Final
@@ -19,6 +20,7 @@ from contracts.flags import ContractBook
 from contracts.text import safe_text
 from operations.dead_letters.advice import DeadLetterAdviser
 from operations.dead_letters.corrections import RecordCorrection
+from operations.dead_letters.exposures import describe_nearest_exposure
 from operations.dead_letters.reading import (
     DeadLetterFilter,
     former_topics,
@@ -108,7 +110,14 @@ def show(
     letter = _read_letter(settings, at)
     advice = _load_adviser(settings).advise(letter)
     fixes = [each._asdict() for each in advice]
-    _show(as_json, output.letter_json(letter) | {"fixes": fixes}, output.letter_table(letter))
+    exposure = None
+    if letter.reason == "no_exposure":
+        with suppress(EvidenceError):  # this machine may have no lake
+            exposure = describe_nearest_exposure(settings.lake, letter)
+
+    _show(as_json, output.letter_json(letter) | {"fixes": fixes, "exposure": exposure}, output.letter_table(letter))
+    if exposure and not as_json:
+        print_result(f"\n{exposure}")
     for when, command in () if as_json else advice:  # outside the table, which would break a long command
         print_result(f"\n{safe_text(when)}:\n  {safe_text(command)}")
 

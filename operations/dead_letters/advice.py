@@ -41,7 +41,7 @@ _REPLAY_FIRST: Final = {
 }
 _NO_REPLAY: Final = {
     "late": "Readouts count late records without a replay. To hide them",
-    "no_exposure": "These count once their exposures arrive, without a replay. To hide them",
+    "no_exposure": "These count only if an exposure with a matching time arrives, without a replay. To hide them",
 }
 
 

@@ -8,6 +8,7 @@ from contracts.columns import Kind
 from contracts.events import HEARTBEAT_EVENT
 from contracts.flags import ContractBook, Metric
 from contracts.records import Record
+from contracts.times import to_microseconds
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.settings import Settings
 from readout.format import join_names
@@ -52,8 +53,12 @@ class EventLog:
                 yield f"Refused {records_text} ({refusal.reason}): {refusal.message}. {_FIXES[refusal.reason]}"
 
     def _describe_exposure(self, event: Mapping[str, Any]) -> str:
-        """Return a line about an exposure: its variation, and which model answered or why none did."""
+        """Return a line about an exposure: that it is too old, or which model answered, or why none did."""
         subject = f"{event['flag_key']}: exposures of {event['variation']}"
+        age = to_microseconds(event["record_time"]) - to_microseconds(event["event_time"])
+        if age >= self.book.flags[event["flag_key"]].window_us:
+            subject += f", dated {event['event_time']:%Y-%m-%d}"
+            return f"{subject}. Their metric window has ended, so outcomes without a timestamp do not join them."
         if event["failed"] or event["cancelled"]:
             return f"{subject}, {'failed' if event['failed'] else 'cancelled'}."
 

@@ -10,7 +10,7 @@ from contracts.durations import MINUTE
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.formatting import count_of, duration
 from contracts.times import format_time
-from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, PassedCheck, SampleShare
+from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
 from operations.doctor.sample import FlagSample, SampledEvent, SampledRefusal, SampledTopic, TopicsSample
 from sinks.formats.arrays import Booleans, Integers
 
@@ -51,7 +51,7 @@ class _ClockError(NamedTuple):
 def check_clocks(sample: TopicsSample) -> Iterator[CheckResult]:
     """Report wrong clocks and time zones, by comparing event times with Kafka's timestamps and with our clock.
 
-    If the clocks are right, also check that outcomes come after their exposures.
+    If the clocks are right, also check that outcomes fall into the metric windows of their exposures.
     """
     exposure_times = {
         (event.flag, unit): event.time for flag in sample.flags for unit, event in flag.first_exposures.items()
@@ -65,10 +65,18 @@ def check_clocks(sample: TopicsSample) -> Iterator[CheckResult]:
     if not details_by_finding:
         for flag in sample.flags:
             yield from _check_order(flag)
-        if event_count := sum(len(topic.accepted) for topic in sample.topics):
-            yield PassedCheck(
-                f"event times agree with the clocks of Kafka and of this machine ({count_of(event_count, 'event')})"
-            )
+            yield from _check_windows(flag)
+        yield from _confirm_clocks(sample)
+
+
+def _confirm_clocks(sample: TopicsSample) -> Iterator[CheckResult]:
+    """Pass the event times, unless most exposures are old. That may be a backfill, or a wrong timestamp."""
+    delays = [event.record_time - event.time for event in sample.exposures.accepted]
+    if delays and (delay := float(np.median(delays))) > MAX_BEHIND:
+        yield NotChecked(f"whether event times are right: exposures are dated {duration(delay)} before they were sent")
+    elif event_count := sum(len(topic.accepted) for topic in sample.topics):
+        events = count_of(event_count, "event")
+        yield PassedCheck(f"event times agree with the clocks of Kafka and of this machine ({events})")
 
 
 def _wrong_clocks(
@@ -185,6 +193,22 @@ def _check_order(flag: FlagSample) -> Iterator[CheckResult]:
         yield DoctorFinding(
             "outcomes_before_exposures", summary, [FindingDetail(f"usually by {duration(ahead)}", early[0].position)]
         )
+
+
+def _check_windows(flag: FlagSample) -> Iterator[CheckResult]:
+    """Report if most outcomes come after the metric window of their unit's last exposure."""
+    # Of units that were exposed before the sample of outcomes begins, the sample has only the slowest outcomes.
+    exposures = [event for event in flag.exposures if event.record_time >= flag.topics.outcomes.complete_since]
+    exposed_at = {event.unit: event.time for event in sorted(exposures, key=lambda event: event.time)}
+    outcomes = [event for event in flag.outcomes if event.unit in exposed_at]
+    window = flag.contract.window_us
+    outside = [event for event in outcomes if event.time >= exposed_at[event.unit] + window]
+    if flag.topics.exposures.is_read_to_end and outside and len(outside) >= MIN_AGREEING_SHARE * len(outcomes):
+        age = float(np.median([event.time - exposed_at[event.unit] for event in outside]))
+        share = SampleShare(len(outside), len(outcomes))
+        summary = f"{flag.contract.flag_key}: {share} outcomes are from after their metric window."
+        detail = f"their exposures are usually {duration(age)} older, but the window is {duration(window)}"
+        yield DoctorFinding("outcomes_after_windows", summary, [FindingDetail(detail, outside[0].position)])
 
 
 def wrong_time_unit(refused: SampledRefusal) -> str | None:

@@ -21,7 +21,7 @@ from sinks.committing.manifest import PartitionLog
 
 _CLOSE_MESSAGES: Final = {
     "late": "it came after its metric window was closed; readouts count it, but its fact does not",
-    "no_exposure": "its unit has no exposure in the metric window before it",
+    "no_exposure": "its time is not within the metric window of any exposure of its unit",
 }
 
 CUT_BYTES: Final = 65_536

@@ -1,13 +1,15 @@
-"""A suggested command selects only the dead letters that its explanation is about."""
+"""`dlq show` explains a dead letter, and its commands select only the letters that the explanation is about."""
 
 import pytest
 
 from contracts.flags import read_contracts
 from operations.dead_letters.advice import DeadLetterAdviser
+from operations.dead_letters.exposures import describe_nearest_exposure
 from pipeline.runtime.settings import Settings
 from tests.support.dead_letters.letters import letter
 from tests.support.pipeline.decoding import decode, refusal
-from tests.support.pipeline.lab import FLAG, NOON, TOPICS, arrived, outcome
+from tests.support.pipeline.lab import FLAG, NOON, TOPICS, Lab, arrived, exposure, outcome
+from tests.support.readout.lakes import joined
 
 BOOK = read_contracts({"route.yaml": FLAG})
 ADVISER = DeadLetterAdviser(Settings(), BOOK, TOPICS)
@@ -41,3 +43,14 @@ def test_letters_with_the_same_first_fault_but_another_fix_are_not_selected(exam
     is_selected = ADVISER.like(shown)
     assert is_selected(refused("u2", example))
     assert not is_selected(refused("u3", other))
+
+
+def test_an_old_exposure_is_not_reported_as_missing(tmp_path):
+    lab = Lab()
+    lab.publish("exposures", exposure("old", 0, timestamp="2025-11-14T00:00:00Z"))
+    for unit in ("old", "unexposed"):
+        lab.publish("outcomes", outcome(unit, 0))
+    lake = str(joined(tmp_path / "lake", lab, everything=True))
+
+    assert "205 days before this record" in describe_nearest_exposure(lake, letter(offset=0, flag="route"))
+    assert "has no exposure of its unit" in describe_nearest_exposure(lake, letter(offset=1, flag="route"))

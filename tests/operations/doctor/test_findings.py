@@ -81,6 +81,10 @@ FAULTS: dict[str, tuple[str, Fault]] = {
         "route_as_variation",
         to("exposure", lambda s: s.with_body(variation="gpt-9", modelRoute="gpt-9"), "candidate"),
     ),
+    "exposures have old dates": (
+        "outcomes_after_windows",
+        to("exposure", lambda s: late(-random.Random(s.unit).randrange(100, 200) * HOUR)(s)),  # noqa: S311
+    ),
     "outcomes have the local time of Berlin": ("local_time_as_utc", to("outcome", late(2 * HOUR))),
     "everything has the local time of New York": ("local_time_as_utc", late(-4 * HOUR)),
     "outcomes have the local time of New York": ("local_time_as_utc", to("outcome", late(-4 * HOUR))),
