@@ -46,9 +46,10 @@ RULES: Final[Mapping[str, Severity]] = {
     "guardrail-metrics": "error",
     "margin": "error",
     "latency-and-cost": "warning",
-    "minimum-units": "warning",
+    "minimum-units": "note",
     "allocation": "warning",
     "states": "warning",
+    "canary": "note",
     "rollback-target": "error",
     "rollback-rules": "error",
     "rollback-plan": "warning",
@@ -177,7 +178,7 @@ def _check_routes(contract: Contract) -> Iterator[RuleViolation]:
         missing = [wire for field, wire in ROUTE_DIMENSIONS.items() if getattr(route, field) is None]
         if "modelRoute" in missing:
             yield "route", path, "has no modelRoute; add it"
-        elif missing:
+        elif missing and not isinstance(contract.flag.variations[name], str):  # a string can name only its model
             yield "route-complete", path, f"has no {' and no '.join(missing)}, so drift goes unnoticed; add it"
         for value in route.parts.values():
             if len(value.split()) > _MAX_WORDS_IN_NAME:
@@ -259,7 +260,7 @@ def _check_test_design(experiment: Experiment) -> Iterator[RuleViolation]:
     if "ab" not in states:
         yield "states", (block, "states"), "has no state ab, so no fact belongs to the test; add it"
     elif not {"internal", "canary"} & set(states[: states.index("ab")]):
-        yield "states", (block, "states"), "goes straight to ab; add internal or canary before it"
+        yield "canary", (block, "states"), "goes straight to ab; add internal or canary before it"
     if experiment.attributes == ():
         yield (
             "segments",
@@ -275,7 +276,7 @@ def _check_rollback_rules(experiment: Experiment) -> Iterator[RuleViolation]:
         ("rollback-plan", FallbackRule, "fallbacks; add one"),
         ("segments", SegmentRule, "a segment; add one with attribute, segments, metric and worseBy"),
     ):
-        if kinds and kind not in kinds and (rule != "segments" or experiment.attributes != ()):
+        if kinds and kind not in kinds and (rule != "segments" or experiment.attributes):
             yield rule, ("experiment", "rollbackWhen"), f"has no rule for {subject}"
 
 

@@ -58,7 +58,7 @@ def test_the_suggested_edits_of_that_flag_file_are_valid() -> None:
     [prompts] = blocks("Variations", "yaml", docs("flag-files"))
     [automatic] = blocks("A release that runs itself", "yaml", docs("release-plans"))
     further_rules = re.findall(r"\| `(\w+: \{.+\})` \|", docs("signals"))
-    assert len(further_rules) == 5
+    assert len(further_rules) == 4
 
     content["flag"] |= yaml.safe_load(prompts.text)
     content["experiment"] |= yaml.safe_load(automatic.text)["experiment"]

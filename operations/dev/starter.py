@@ -31,7 +31,7 @@ _COMMENTS: Final = {
     "  allocation:": "The traffic split in your flag service. Any other split is reported as a sample ratio mismatch.",
     "    solved:": "Your outcome: the share of tasks that were solved. Rename the metric, its event and its field.",
     "    latency:": "The clients publish ai_model_call for each request. The margin is the allowed increase.",
-    "  rollbackWhen:": "These rules raise a signal, on which `evidence respond` rolls the flag back.",
+    "  rollbackWhen:": "If a rule fires, `evidence respond` rolls the flag back. Missing telemetry only warns.",
 }
 
 _SNIPPETS: Final[dict[Language, str]] = {
@@ -126,11 +126,16 @@ class StarterFlag:
             "rollbackWhen": {
                 "gross_harm": YAML().load(GROSS_HARM_RULE),
                 "unanswered_requests": YAML().load(UNANSWERED_RULE),
+                "fallbacks": {"above": 0.05, "window": "15m", "minimumUnits": 200},
+                "missing_telemetry": {"for": "10m"},
                 **quality_rule("solved"),
                 # The mean cost per request misses a candidate that makes users send more requests.
                 "spending": {"metric": "total_cost", "worseBy": "50%"},
             },
-            "rollbackAction": {"immediate": "Serve control to everyone in your flag service"},
+            "rollbackAction": {
+                "immediate": "Serve control to everyone in your flag service",
+                "scoped": "Serve control to that segment",
+            },
         }
 
         text = format_flag_file(flag, experiment)

@@ -17,7 +17,7 @@ from tests.support.pipeline.records import EXAMPLE
 
 DURING = date(2026, 6, 20)
 LATE = EXAMPLE.replace("decisionDate: 2026-06-29", "decisionDate: 2026-06-19")
-UNPLANNED = EXAMPLE.replace("  minimumUnits: 2000 ", "  ")
+UNPLANNED = EXAMPLE.replace("  allocation: {control: 0.5, candidate: 0.5}\n", "")
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ experiment:
         ["flags/new.yaml:11", "error[invalid]", "experiment.decisionDate"],
         ["flags/new.yaml:14", "error[invalid]", "experiment.metrics.latency.window"],
     ]
-    assert summary == f"1 file, 7 errors, {len(lines) - 9} warnings"  # and two notes
+    assert summary == f"1 file, 7 errors, {len(lines) - 10} warnings"  # and three notes
 
 
 def test_a_table_that_cannot_be_read_from_here_is_a_warning(flags: Path, contracts: Run) -> None:

@@ -58,7 +58,7 @@ BROKEN: list[tuple[str, list[tuple[str, str]]]] = [
     ("minimum-units", [("  minimumUnits: 2000 ", "  ")]),
     ("allocation", [("  allocation: {control: 0.5, candidate: 0.5}\n", "")]),
     ("states", [without("states")]),
-    ("states", [("state: internal", "state: offline"), ("state: canary", "state: offline")]),
+    ("canary", [("state: internal", "state: offline"), ("state: canary", "state: offline")]),
     ("rollback-target", [("  rollback:\n    defaultVariation: fallback\n", "")]),
     ("rollback-target", [("defaultVariation: fallback", "defaultVariation: candidate")]),
     ("rollback-rules", [without("rollbackWhen")]),

@@ -42,7 +42,7 @@ def test_the_generated_flag_file_is_short_live_and_passes_all_checks(contract):
     assert len([line for line in contract.text.splitlines() if line.partition("#")[0].strip()]) <= 30
     assert timedelta() <= NOW - to_datetime(contract.live_since) < timedelta(minutes=1)
     checked = run({}, "contracts", "check", contract.file)
-    assert checked.returncode == 0, checked.stdout
+    assert "0 errors, 0 warnings" in checked.stdout
 
 
 @pytest.mark.parametrize("name", ["route.yaml", "another_name.yml"])
@@ -109,3 +109,8 @@ def test_a_broker_port_that_is_in_use_is_refused(contract, tmp_path):
         options = DevOptions(tmp_path, other.getsockname()[1], 0, traffic=False, responder_options=())
         with pytest.raises(SettingsError, match="choose another --broker-port"):
             DevSession(options, print, threading.Event()).run()
+
+
+def test_an_exposure_that_is_older_than_its_window_is_named(contract):
+    [line] = describe(contract, "exposure", exposure("u", 0, timestamp="2026-01-01T00:00:00Z"))
+    assert line.startswith("route: exposures of control, dated 2026-01-01. Their metric window has ended")
