@@ -106,6 +106,22 @@ groups:
           summary: The rollback of {{ $labels.flag_key }} has failed.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbackfailed'
 
+      - alert: EvidenceUnapprovedTraffic
+        expr: max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: More users get the candidate of {{ $labels.flag_key }} than were approved.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceunapprovedtraffic'
+
+      - alert: EvidenceReleaseStuck
+        expr: max by (flag_key, problem) (evidence_responder_release_problem{problem!="unapproved"}) == 1
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: The release of {{ $labels.flag_key }} needs a person ({{ $labels.problem }}).
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencereleasestuck'
+
       - alert: EvidenceNotificationsFailing
         expr: >-
           evidence_responder_notification_failure_timestamp_seconds > 0

@@ -429,6 +429,24 @@ tests:
         eval_time: 25m
         exp_samples: [{labels: '{}', value: 1}]
 
+  - name: EvidenceUnapprovedTraffic fires once the problem has lasted
+    interval: 1m
+    input_series: [{series: 'evidence_responder_release_problem{flag_key="route",problem="unapproved"}', values: 0x5 1x10}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceUnapprovedTraffic",alertstate="firing"}', eval_time: 5m}
+      - expr: 'count(ALERTS{alertname="EvidenceUnapprovedTraffic",alertstate="firing"})'
+        eval_time: 8m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceReleaseStuck fires once the problem has lasted
+    interval: 1m
+    input_series: [{series: 'evidence_responder_release_problem{flag_key="route",problem="overdue"}', values: 0x5 1x10}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceReleaseStuck",alertstate="firing"}', eval_time: 5m}
+      - expr: 'count(ALERTS{alertname="EvidenceReleaseStuck",alertstate="firing"})'
+        eval_time: 8m
+        exp_samples: [{labels: '{}', value: 1}]
+
   - name: EvidenceFlagAccessFailing fires once the fault has lasted
     interval: 1m
     input_series: [{series: 'evidence_responder_flag_access{flag_key="route"}', values: 1x5 0x30}]

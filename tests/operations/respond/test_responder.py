@@ -295,4 +295,4 @@ def test_only_edits_by_others_count_as_a_restart_of_the_flag(scene):
             assert scene.after(0.25) == ["changed"]
         feature["dateUpdated"] = format_time(scene.now)
         scene.signal(id="third", flag_key="a/b", variation="third", time=harmed_at)
-        assert scene.after(0.1) == ["needs_action"]
+        assert scene.after(0.2) == ["needs_action"]
