@@ -78,7 +78,8 @@ export class AiSdk {
         if (!request) return call.doGenerate();
         const [result, reply] = await attempt(request, role, call, call.doGenerate);
         read(result, reply);
-        reply.isComplete = true;
+        if ((result as Part).finishReason?.unified === "interrupted") reply.failed = true;
+        else reply.isComplete = true;
         return result;
       },
       wrapStream: async (call) => {
@@ -131,7 +132,7 @@ export class AiSdk {
 
 async function attempt<T>(request: Request, role: Role, call: Call, send: () => PromiseLike<T>): Promise<[T, Reply]> {
   try {
-    const result = await send();
+    const result = await request.awaitModel(send());
     const reply = request.add(role);
     reply.usage.model = call.model.modelId;
     return [result, reply];
@@ -146,7 +147,7 @@ function observe(stream: ReadableStream, request: Request, reply: Reply, onEnd: 
   let wasCancelled = false;
   return new ReadableStream({
     async pull(controller) {
-      const { done, value } = await reader.read().catch((error) => {
+      const { done, value } = await request.awaitModel(reader.read()).catch((error) => {
         request.noteActivity();
         onEnd("broken");
         throw error;
@@ -193,6 +194,7 @@ function read(part: Part, reply: Reply): void {
     // The SDK calls an abort `other`, and a refusal `content-filter`.
     const isRawClearer = finishReason.unified === "other" || finishReason.raw === "refusal";
     reply.finish((isRawClearer && finishReason.raw) || finishReason.unified);
+    reply.noteNativeReason(finishReason.raw);
   }
   Object.assign(reply.usage, {
     inputTokens: usage?.inputTokens?.total,

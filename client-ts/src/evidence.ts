@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { AiSdk, type Middleware } from "./ai-sdk.ts";
 import type { Assignment } from "./assignments.ts";
 import * as events from "./events.ts";
+import { unfinished } from "./exit.ts";
 import { HeartbeatSchedule } from "./heartbeats.ts";
 import { awaitHeaders, isApiPromise } from "./openai.ts";
 import { type Prices, Pricing } from "./prices.ts";
@@ -13,13 +14,21 @@ import type { Counts, Message, Publisher } from "./publisher.ts";
 import { Request } from "./request.ts";
 import { followReturned, type InRun } from "./returned-streams.ts";
 import { Run } from "./run.ts";
-import { checkOptions } from "./warnings.ts";
+import { checkOptions, warnOnce } from "./warnings.ts";
+
+const FLUSH_MS = 10_000;
+const LONGEST_POLL_MS = 500;
 
 export interface EvidenceOptions {
   /** Your own prices, which take precedence over the list prices. */
   prices?: Prices;
   /** A stream that nobody reads for this long counts as abandoned. Default: five minutes. */
   idleMs?: number;
+  /**
+   * The function that keeps a serverless process running after its response, such as `after` of Next.js. For each run,
+   * outcome and guardrail, it gets a promise that resolves when the events are sent, or after ten seconds of trying.
+   */
+  waitUntil?: (sent: Promise<void>) => unknown;
 }
 
 export interface RunOptions {
@@ -36,17 +45,19 @@ export class Evidence {
   readonly #publisher: Publisher;
   readonly #pricing: Pricing;
   readonly #idleMs: number;
+  readonly #waitUntil: EvidenceOptions["waitUntil"];
   readonly #current = new AsyncLocalStorage<Request>();
   readonly #open = new Set<Request>();
   readonly #heartbeats = new HeartbeatSchedule();
   #aiSdk?: AiSdk;
 
   constructor(publisher: Publisher, options: EvidenceOptions = {}) {
-    checkOptions("new Evidence()", options, ["prices", "idleMs"]);
-    const { prices, idleMs = 300_000 } = options;
+    checkOptions("new Evidence()", options, ["prices", "idleMs", "waitUntil"]);
+    const { prices, idleMs = 300_000, waitUntil } = options;
     this.#publisher = publisher;
     this.#pricing = new Pricing(prices);
     this.#idleMs = idleMs;
+    this.#waitUntil = waitUntil;
   }
 
   /** Calls the handler of one request, and passes on its result or error. The run lasts until its streams end. */
@@ -54,9 +65,12 @@ export class Evidence {
     checkOptions("evidence.run()", options, ["traceId", "allowEmpty"]);
     const request: Request = new Request({ ...assignment?.promised }, Boolean(options?.allowEmpty), () => {
       this.#open.delete(request);
+      unfinished.requests.delete(request);
       this.#record(assignment, request, options?.traceId);
     });
     this.#open.add(request);
+    unfinished.requests.add(request);
+    this.#keepRunning(request);
 
     const release = request.hold();
     const inRun: InRun = (action) => this.#current.run(request, action);
@@ -104,30 +118,60 @@ export class Evidence {
       }
       return [events.outcome(known, event, metrics, options)];
     });
+    this.#keepRunning();
   }
 
   /** Records the result of a check for something that must not happen. */
   guardrail(unit: Unit, name: string, value: number | boolean, options: events.Guardrail): void {
     checkOptions("evidence.guardrail()", options, ["severity", "confirmed", "at", "eventId"]);
     this.#publish(unit, (known) => [events.guardrail(known, name, value, options)]);
+    this.#keepRunning();
   }
 
   counts(): Counts {
     return structuredClone(this.#publisher.counts);
   }
 
-  /** Waits up to `timeoutMs` for the queue to empty; returns the number of events that are still queued. */
-  async flush(timeoutMs = 10_000): Promise<number> {
-    const deadline = performance.now() + timeoutMs;
-    do await sleep(5);
-    while (this.#publisher.counts.queued && performance.now() < deadline);
-    return this.#publisher.counts.queued;
+  /**
+   * Waits up to `timeoutMs` for the queue to empty; returns the number of queued events plus the number of open runs.
+   *
+   * It does not wait for open runs, because a stream cannot end while its own callback waits.
+   */
+  async flush(timeoutMs = FLUSH_MS): Promise<number> {
+    await until(() => !this.#publisher.counts.queued, timeoutMs);
+    const openRuns = [...this.#open].filter((request) => request.isHeld).length;
+    if (openRuns && !this.#waitUntil)
+      warnOnce(
+        "flush() cannot send the events of open runs; in a serverless function, pass waitUntil to new Evidence()",
+      );
+    return this.#publisher.counts.queued + openRuns;
   }
 
   /** Records the runs that are still open as abandoned, and flushes. Call it before the process ends. */
-  close(timeoutMs?: number): Promise<number> {
+  async close(timeoutMs?: number): Promise<number> {
     for (const request of this.#open) request.abandon();
-    return this.flush(timeoutMs);
+    const unsent = await this.flush(timeoutMs);
+    if (unsent) this.#publisher.warnOfUnsent();
+    return unsent;
+  }
+
+  /** Asks a serverless platform not to freeze the process before the request has ended and its events are sent. */
+  #keepRunning(request?: Request): void {
+    const waitUntil = this.#waitUntil;
+    try {
+      waitUntil?.(this.#untilSent(request));
+    } catch (error) {
+      warnOnce(`waitUntil has failed (${error}); outside a request, await evidence.flush()`);
+    }
+  }
+
+  /** Waits only for as many events as are queued when the request ends, because a busy queue is never empty. */
+  async #untilSent(request?: Request): Promise<void> {
+    await request?.untilOver();
+    const { counts } = this.#publisher;
+    const target = counts.acknowledged + counts.queued;
+    const isSent = await until(() => !counts.queued || counts.acknowledged >= target, FLUSH_MS);
+    if (!isSent) this.#publisher.warnOfUnsent();
   }
 
   #record(assignment: Assignment | null | undefined, request: Request, traceId?: string): void {
@@ -165,4 +209,15 @@ export class Evidence {
       this.#publisher.drop("invalid", String(error));
     }
   }
+}
+
+/** Returns whether the condition came true in time. The pauses grow, because in an outage many requests wait. */
+async function until(condition: () => boolean, timeoutMs: number): Promise<boolean> {
+  const deadline = performance.now() + timeoutMs;
+  let pauseMs = 5;
+  do {
+    await sleep(pauseMs);
+    pauseMs = Math.max(1, Math.min(pauseMs * 1.5, LONGEST_POLL_MS, deadline - performance.now()));
+  } while (!condition() && performance.now() < deadline);
+  return condition();
 }

@@ -1,6 +1,7 @@
 /** Publishes through the service's own producer, in the background. */
 
 import { setTimeout as sleep } from "node:timers/promises";
+import { unfinished } from "./exit.ts";
 import { type Kind, type Message, Publisher } from "./publisher.ts";
 import { checkOptions } from "./warnings.ts";
 
@@ -41,6 +42,7 @@ class KafkaPublisher extends Publisher {
   /** One queue per topic, so that a failing topic does not delay the others. */
   readonly #queues: Record<Kind, Queued[]> = { exposure: [], outcome: [], guardrail: [] };
   #bytes = 0;
+  #firstConnection?: Promise<void>;
 
   constructor(producer: Producer, options: KafkaOptions) {
     super();
@@ -66,7 +68,10 @@ class KafkaPublisher extends Publisher {
 
   /** Sends until the queue is empty. A retry has the same bytes and IDs, so workers count its events once. */
   async #drain(queue: Queued[], topic: string): Promise<void> {
+    unfinished.queues.add(queue);
     await sleep(LINGER_MS);
+    this.#firstConnection ??= this.#connect();
+    await this.#firstConnection;
     while (queue.length) {
       const messages = firstBatch(queue);
       try {
@@ -74,18 +79,20 @@ class KafkaPublisher extends Publisher {
         this.counts.acknowledged += this.#remove(queue, messages.length).length;
       } catch (error) {
         this.warn(`cannot publish to ${topic}; retrying`, String(error));
-        await this.#reconnect();
+        await sleep(RETRY_MS, undefined, { ref: false });
+        await this.#connect();
         const now = performance.now();
         const expired = queue.filter((message) => message.expiresAt <= now).length;
         for (const _ of this.#remove(queue, expired)) this.drop("timed_out", String(error));
       }
     }
+    unfinished.queues.delete(queue);
   }
 
-  async #reconnect(): Promise<void> {
-    await sleep(RETRY_MS, undefined, { ref: false });
+  /** A service that awaits `connect` itself cannot start while the brokers are down. */
+  async #connect(): Promise<void> {
     try {
-      await this.#producer.connect?.(); // the service may have started while the brokers were down
+      await this.#producer.connect?.();
     } catch {
       // The next attempt to send reports the error.
     }

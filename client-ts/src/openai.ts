@@ -18,7 +18,7 @@ const PREPARATION =
 /** Measures a response, a stream, or a promise of either. The service keeps using the original object. */
 export function measure(result: Json, request: Request, role: Role): void {
   if (isApiPromise(result)) followApiPromise(result, request, role);
-  else if (typeof result?.then === "function") followPromise(result, request, role);
+  else if (typeof result?.then === "function" && !result[Symbol.asyncIterator]) followPromise(result, request, role);
   else if (result instanceof Response) readHttp(result, request, role);
   else if (result?.data && result.response?.headers)
     measure(result.data, request, role); // from `withResponse`
@@ -109,7 +109,8 @@ class ChunkReader {
   read(chunk: unknown): void {
     if (!this.reply || beginsCall(chunk, this.reply)) this.reply = this.#request.add(this.#role);
     read(chunk, this.reply);
-    if (!this.reply.isRecognised) this.reply.noteOutput();
+    if (isAnthropicMessage(chunk)) this.reply.finishUnread();
+    else if (!this.reply.isRecognised) this.reply.noteOutput();
     this.#request.noteActivity();
   }
 
@@ -135,6 +136,7 @@ class ChunkReader {
 
 /** Returns whether a stream's item starts another model call, as in a generator over the calls of a tool loop. */
 function beginsCall(item: Json, reply: Reply): boolean {
+  if (isAnthropicMessage(item)) return true;
   if (!reply.isComplete) return false;
   if (item?.type === "response.created" || item?.object === "response") return true;
   const { message, delta } = item?.choices?.[0] ?? {};
@@ -145,7 +147,8 @@ function beginsCall(item: Json, reply: Reply): boolean {
 
 function followStream(stream: Json, request: Request, role: Role): void {
   const method = stream.iterator ? "iterator" : Symbol.asyncIterator; // `tee` calls only the private `iterator`
-  const chunks = { [Symbol.asyncIterator]: stream[method].bind(stream) };
+  const iterate = stream[method].bind(stream);
+  const chunks = { [Symbol.asyncIterator]: () => awaitingModel(iterate(), request) };
   stream[method] = async function* () {
     let hasReaderLeft = true;
     try {
@@ -165,6 +168,10 @@ function followStream(stream: Json, request: Request, role: Role): void {
     }
   };
   const reader = new ChunkReader(request, role); // last, so that a frozen stream does not hold the request
+}
+
+function awaitingModel(chunks: AsyncIterator<unknown>, request: Request): AsyncIterator<unknown> {
+  return { next: () => request.awaitModel(chunks.next()), return: chunks.return?.bind(chunks) };
 }
 
 /** Follows the helpers `stream` and `runTools`, which consume their stream. `runTools` makes several model calls. */
@@ -218,15 +225,41 @@ function readWhole(response: unknown, reply: Reply): void {
   else reply.finishUnread();
 }
 
+/** A structured answer can have fields such as `model` or `choices`, so common field names alone prove nothing. */
+function isOpenAi(body: Json): boolean {
+  if (body.object === "response") return hasAny(body, "output", "usage", "error");
+  if (/^(chat\.completion(\.chunk)?|text_completion)$/.test(body.object)) return true;
+  const choice = body.choices?.[0];
+  const hasMessage = hasAny(choice?.delta ?? choice?.message, "role", "content", "tool_calls", "refusal");
+  return hasMessage || hasAny(choice, "finish_reason") || typeof body.usage?.prompt_tokens === "number";
+}
+
+/** Of Anthropic's messages, only the model and the tokens are read. Its tool runner is a stream of such messages. */
+function isAnthropicMessage(body: Json): boolean {
+  return body?.type === "message" && typeof body.usage?.input_tokens === "number";
+}
+
+function hasAny(value: unknown, ...fields: string[]): boolean {
+  return fields.some((field) => field in Object(value));
+}
+
 function read(item: Json, reply: Reply): void {
   try {
-    const body = item.response ?? item; // an event of the Responses API has the response so far
-    reply.isRecognised ||= Boolean(body.choices || body.usage?.prompt_tokens);
-    reply.isRecognised ||= body.object === "response" || /^response\./.test(item.type);
+    const isEvent = /^response\./.test(item.type); // of the Responses API; some have the response so far
+    const body = isEvent ? (item.response ?? {}) : item;
+    const isRecognised = isEvent || isOpenAi(body);
+    reply.isRecognised ||= isRecognised;
+    if (!isRecognised && !isAnthropicMessage(body)) {
+      const isError = body.error && (reply.isRecognised || body.error.message || Object.keys(body).length === 1);
+      reply.failed ||= Boolean(isError) || item.type === "error";
+      if (typeof body.usage?.input_tokens === "number") readUsage(body.usage, reply); // as of an image
+      return;
+    }
+
     reply.id = body.id || reply.id;
     reply.usage.model = body.model || reply.usage.model;
     reply.usage.serviceTier = body.service_tier ?? reply.usage.serviceTier;
-    reply.failed ||= Boolean(body.error) || item.type === "error";
+    reply.failed ||= Boolean(body.error);
     if (item.delta) reply.noteOutput();
     if (body.choices || body.object === "chat.completion") reply.noteContent(false);
     if (/^response\.(output_text|audio)\.delta$/.test(item.type)) reply.noteContent(item.delta);
@@ -239,7 +272,8 @@ function read(item: Json, reply: Reply): void {
   }
 }
 
-function readChoice({ delta, message, text, error, finish_reason }: Json, reply: Reply): void {
+function readChoice(choice: Json, reply: Reply): void {
+  const { delta, message, text, error, finish_reason, provider_specific_fields } = choice;
   const { content, refusal, tool_calls, function_call, audio, images } = delta ?? message ?? {};
   if (delta && (content || refusal || tool_calls)) reply.noteOutput();
   if (refusal) reply.ending = "refused";
@@ -248,6 +282,7 @@ function readChoice({ delta, message, text, error, finish_reason }: Json, reply:
   if (tool_calls?.length || function_call) reply.noteToolCall();
   reply.failed ||= Boolean(error);
   if (finish_reason) reply.finish(finish_reason);
+  reply.noteNativeReason(choice.native_finish_reason ?? provider_specific_fields?.native_finish_reason);
 }
 
 function readOutput({ status, output, incomplete_details }: Json, reply: Reply): void {

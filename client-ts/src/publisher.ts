@@ -37,6 +37,11 @@ export abstract class Publisher {
     if (why) this.warn(`something is not recorded (${reason})`, why);
   }
 
+  /** Warns that a wait for the queue has timed out, just before the process may be frozen or ended. */
+  warnOfUnsent(): void {
+    this.warn("events are unsent", `${this.counts.queued} will be lost if the process ends now; check the brokers`);
+  }
+
   protected warn(what: string, why: string): void {
     if (Date.now() - (this.#warnedAt.get(what) ?? 0) < WARNING_INTERVAL_MS) return;
     this.#warnedAt.set(what, Date.now());

@@ -25,12 +25,13 @@ const REASONS: Record<Ending, string> = {
   filtered: `content_filter content_filtered guardrail_intervened safety recitation blocklist prohibited_content
     spii model_armor image_safety image_recitation image_prohibited_content language escalation`,
   truncated: `length max_tokens max_output_tokens model_length model_context_window_exceeded context_exceeded
-    continuation`,
+    continuation max_messages reasoning_deadline_exceeded incomplete`,
   failed: `error failed server_timeout insufficient_system_resource malformed_function_call malformed_response
     malformed_model_output malformed_tool_use abort aborted cancelled canceled timeout network_error other
-    image_other no_image unexpected_tool_call too_many_tool_calls missing_thought_signature pup_limited_disabled`,
+    image_other no_image unexpected_tool_call too_many_tool_calls missing_thought_signature pup_limited_disabled
+    schema_enforcement_failed interrupted`,
 };
-const TOOL_REASON = /^(tool_calls?|tool_use|function_call|pause_turn)$/;
+const TOOL_REASON = /^(tool_call|tool_calls|tool_use|function_call|pause_turn|compaction|steered)$/;
 const ENDINGS = new Map(
   Object.entries(REASONS).flatMap(([ending, reasons]) => reasons.split(/\s+/).map((name) => [name, ending as Ending])),
 );
@@ -89,6 +90,13 @@ export class Reply {
       "a response has a format that the client cannot read, so its tokens and ending may be unknown; " +
         "use a supported SDK version and its parsed response, or report the call with run.executed()",
     );
+  }
+
+  /** Records the provider's own reason, if a gateway or an SDK has replaced it by a normal stop. */
+  noteNativeReason(reason: unknown): void {
+    if (this.ending !== "finished") return;
+    this.ending = ENDINGS.get(String(reason).toLowerCase()) ?? this.ending;
+    this.failed ||= this.ending === "failed";
   }
 
   /** Records a finish reason. An unknown reason completes the reply, but its ending is unknown. */

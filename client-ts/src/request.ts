@@ -8,6 +8,9 @@ import { Reply, type Role } from "./reply.ts";
 /** An `abort` is a deadline or a user who left; its signal does not say which. */
 type Interruption = "error" | "abort" | "reader_left";
 
+/** How long an SDK may take to start or continue a stream by itself, without a reader. */
+const GRACE_MS = 1_000;
+
 export class Request {
   readonly beganAt = new Date();
   readonly settings: Record<string, string> = {};
@@ -25,6 +28,10 @@ export class Request {
   readonly #allowsEmpty: boolean;
   readonly #started = performance.now();
   #activeAt = this.#started;
+  #readerLeftAt?: number;
+  #pendingModelReads = 0;
+  #idleMs = 0;
+  #onOver?: () => void;
   readonly #holds = new Set<{ isBusy: () => boolean }>();
   #idle?: NodeJS.Timeout;
   #onEnd?: () => void;
@@ -41,6 +48,22 @@ export class Request {
 
   get hasEnded(): boolean {
     return !this.#onEnd;
+  }
+
+  /** Whether its handler, a stream or a model call is under way. */
+  get isHeld(): boolean {
+    return this.#holds.size > 0;
+  }
+
+  /** Resolves when the request has ended, or its handler has returned without calling a model. */
+  untilOver(): Promise<void> {
+    return new Promise((resolve) => {
+      const check = setInterval(() => this.isHeld || this.#onOver?.(), GRACE_MS);
+      this.#onOver = () => {
+        clearInterval(check);
+        resolve();
+      };
+    });
   }
 
   add(role: Role): Reply {
@@ -73,7 +96,19 @@ export class Request {
   /** Records that the reader has cancelled a stream or left its loop. */
   noteReaderLeft(reason?: unknown): void {
     this.#problem ??= isTimeout(reason) ? "error" : "reader_left";
+    if (this.#idle && this.#idleMs > GRACE_MS) this.#startIdleTimer(GRACE_MS);
     this.noteActivity();
+    this.#readerLeftAt ??= this.#activeAt;
+  }
+
+  /** Waits for a model's next chunk. That shows that the service still reads the model, even if its user has left. */
+  async awaitModel<T>(next: PromiseLike<T>): Promise<T> {
+    this.#pendingModelReads += 1;
+    try {
+      return await next;
+    } finally {
+      this.#pendingModelReads -= 1;
+    }
   }
 
   /** Records the error of a model call that gave no reply. Earlier replies were then only steps towards an answer. */
@@ -104,11 +139,18 @@ export class Request {
 
   /** No event reports that a stream is no longer read, so a request counts as abandoned after this idle time. */
   abandonAfter(idleMs: number): void {
-    if (this.hasEnded) return;
+    this.#idleMs = idleMs;
+    if (!this.hasEnded) this.#startIdleTimer(idleMs);
+  }
+
+  #startIdleTimer(delayMs: number): void {
+    clearTimeout(this.#idle);
     this.#idle = setTimeout(() => {
-      if ([...this.#holds].some((hold) => hold.isBusy())) this.restartIdleTimer();
+      const awaitsModel = this.#pendingModelReads > 0 && performance.now() - this.#activeAt < this.#idleMs;
+      const isInGrace = delayMs < this.#idleMs;
+      if ((isInGrace && awaitsModel) || [...this.#holds].some((hold) => hold.isBusy())) this.restartIdleTimer();
       else this.abandon();
-    }, idleMs).unref();
+    }, delayMs).unref();
   }
 
   abandon(): void {
@@ -121,6 +163,7 @@ export class Request {
     clearTimeout(this.#idle);
     this.#onEnd = this.#idle = undefined;
     onEnd?.();
+    this.#onOver?.();
   }
 
   /** A request is cancelled if it was aborted before its answer was whole, or its reader left before any output. */
@@ -165,7 +208,7 @@ export class Request {
     const since = (time = Number.NaN) => Math.round((time - this.#started) * 1000) / 1000;
     const ending = this.#answer?.failed ? undefined : this.#answer?.ending;
     return {
-      latencyMs: since(this.#activeAt),
+      latencyMs: since(this.#readerLeftAt ?? this.#activeAt),
       timeToFirstTokenMs: since(this.#answer?.firstTokenAt),
       inputTokens: total(usages.map((usage) => usage.inputTokens)),
       outputTokens: total(usages.map((usage) => usage.outputTokens)),

@@ -172,3 +172,87 @@ test("an unknown format is not a failure, and mistakes give warnings", async () 
     assert.match(warnings.join("\n"), text);
   }
 });
+
+test("waitUntil covers a stream and its outcome; flush counts the open run instead of waiting for it", async () => {
+  const pending: Promise<void>[] = [];
+  const publisher = kafkaPublisher({ send: () => sleep(10) });
+  const evidence = new Evidence(publisher, { waitUntil: (sent) => pending.push(sent) });
+  const { call } = service(["stop"]);
+  const model = wrapLanguageModel({ model: call.model, middleware: evidence.middleware() });
+  let unsent = 0;
+  const onFinish = async () => {
+    unsent = await evidence.flush();
+  };
+
+  const response = evidence.run(assignment, () => streamText({ ...call, model, onFinish }).toTextStreamResponse());
+  await Promise.all([drain(response), ...pending]);
+  assert.deepEqual([unsent, evidence.counts().acknowledged], [1, 2]);
+
+  evidence.outcome(assignment, "done");
+  await Promise.all(pending);
+  assert.equal(evidence.counts().acknowledged, 3);
+});
+
+test("a run without a model call does not keep a function running, and a failing waitUntil is harmless", async () => {
+  await new Promise((waitUntil) => new Evidence(new MemoryPublisher(), { waitUntil }).run(assignment, () => 400));
+  const evidence = new Evidence(new MemoryPublisher(), { waitUntil: () => assert.fail("outside a request") });
+  evidence.outcome("u", "done");
+  assert.equal(evidence.counts().acknowledged, 1);
+});
+
+for (const readsOn of [false, true]) {
+  test(`a latency ends when the reader leaves, and the service reads on: ${readsOn}`, async () => {
+    const published = new MemoryPublisher();
+    const evidence = new Evidence(published);
+    async function* model() {
+      yield { choices: [{ delta: { content: "Your" } }] };
+      await sleep(1_200); // longer than the grace period
+      yield { choices: [{ delta: {}, finish_reason: "stop" }], usage: { prompt_tokens: 10 } };
+    }
+    const began = performance.now();
+    const response = await evidence.run(assignment, async (run) => {
+      const chunks = run.answered(model())[Symbol.asyncIterator]();
+      await chunks.next();
+      if (readsOn) void drain(chunks);
+      return new ReadableStream();
+    });
+    await response.cancel();
+    const stayedMs = performance.now() - began;
+
+    for (let tries = 0; tries < 1_000 && !published.outcomes.length; tries++) await sleep(20);
+    assert(Number(published.outcomes[0]?.latencyMs) <= stayedMs);
+    assert.equal(published.outcomes[0]?.inputTokens, readsOn ? 10 : undefined);
+  });
+}
+
+test("a provider's error fails a request even if a gateway calls it a stop", async () => {
+  const { evidence, recorded } = service([]);
+  const choices = [{ message: { content: "Ha" }, finish_reason: "stop", native_finish_reason: "abort" }];
+  evidence.run(assignment, (run) => run.answered({ choices }));
+  assert.deepEqual(await recorded(), ["failed", undefined]);
+});
+
+test("a whole result that the AI SDK calls interrupted has failed", async () => {
+  const { evidence, recorded } = service([]);
+  const doGenerate = async () => ({
+    content: [{ type: "text", text: "Ha" }],
+    finishReason: { unified: "interrupted" },
+  });
+  await evidence.run(assignment, () =>
+    evidence.middleware().wrapGenerate({ params: {}, model: { modelId: "m" }, doGenerate }),
+  );
+  assert.deepEqual(await recorded(), ["failed", undefined]);
+});
+
+test("a runner that is both a promise and a stream, as Anthropic's is, is billed for each turn", async () => {
+  const { evidence, recorded } = service([]);
+  const runner = {
+    async *[Symbol.asyncIterator]() {
+      for (const id of ["1", "2"]) yield { id, type: "message", usage: { input_tokens: 10 } };
+    },
+    // biome-ignore lint/suspicious/noThenProperty: as in the SDK
+    then: (resolve: () => void): unknown => drain(runner).then(resolve),
+  };
+  await evidence.run(assignment, (run) => run.answered(runner));
+  assert.deepEqual(await recorded(), ["answered", 20]);
+});

@@ -12,6 +12,7 @@ from evidence_client.events import NOT_USED
 from evidence_client.prices import Prices
 from evidence_client.reading import ReplyReader
 from evidence_client.responses import ModelReply, RequestMemory
+from evidence_client.runners import log_of
 
 CACHE: Final = "cache"
 """The model route of a cache hit."""
@@ -47,12 +48,13 @@ class CallState:
     @property
     def answer(self) -> ModelReply | None:
         """The reply that the user got."""
-        return None if self.answer_reader is None else self.answer_reader.reply
+        return None if self.answer_reader is None else self.step_replies[-1]
 
     @property
     def step_replies(self) -> list[ModelReply]:
         """The model calls that led to the answer, in order."""
-        return [reply for reader in self.steps for reply in reader.replies.steps]
+        replies = [reply for reader in self.steps for reply in reader.replies.steps]
+        return [reply for reply in replies if not reply.is_compaction] or replies
 
     def report(self, route: Route) -> None:
         """Record the route that the service reports.
@@ -101,6 +103,21 @@ class CallState:
             self.steps.append(self.answer_reader)
         return self.answer_reader
 
+    def complete_runners(self) -> None:
+        """Give each tool runner one reader with all its turns, whichever of them the service has passed."""
+        logs = {reader: log_of(reader.stream) or log_of(reader.response) for reader in self.readers}
+        for log in filter(None, set(logs.values())):
+            turns = log.take_turns(self.started)
+            ids = [turn.id for turn in turns if turn.id]
+            readers = [reader for reader in self.readers if logs[reader] is log or reader.reply.id in ids]
+            if not turns or not readers or any(reader.cost is not None for reader in readers[:-1]):
+                continue  # a service that prices each turn has passed each turn
+
+            kept = self.answer_reader if self.answer_reader in readers else readers[-1]
+            kept.adopt_turns(turns)
+            self.readers = [reader for reader in self.readers if reader is kept or reader not in readers]
+            self.steps = [reader for reader in self.steps if reader in self.readers]
+
     @property
     def fell_back(self) -> bool:
         return self.fallback_used or any(reply.fell_back for reply in self.step_replies)
@@ -130,11 +147,12 @@ class CallState:
         reader = self.answer_reader
         if reader is None:
             return self.raised is not None and self.reported is None
-        if reader.reply.calls_tool and (self.raised is not None or reader.was_interrupted):
+        answer = self.step_replies[-1]
+        if answer.calls_tool and (self.raised is not None or reader.was_interrupted):
             return True
-        if reader.reply.is_complete:
+        if answer.is_complete:
             return False
-        if reader.reply.has_output:
+        if answer.has_output:
             return reader.was_interrupted or self.raised not in (None, GeneratorExit)
         return self.raised is not None or reader.is_observed
 
@@ -193,16 +211,9 @@ class CallState:
 
     def measure(self, bill: Bill) -> dict[str, float | None]:
         """Return the metrics of the call."""
-        ended_at = time.perf_counter()
-        first_token_at = None
-        if self.answer_reader is not None:
-            first_token_at = self.answer_reader.first_token_at
-            was_interrupted = self.raised is not None and (self.failed or self.cancelled)
-            if not was_interrupted:
-                ended_at = self.answer_reader.ended_at or ended_at
-
+        first_token_at = None if self.answer_reader is None else self.answer_reader.first_token_at
         return {
-            "latencyMs": self._milliseconds(ended_at),
+            "latencyMs": self._milliseconds(self._ended_at()),
             "timeToFirstTokenMs": self._milliseconds(first_token_at),
             "inputTokens": bill.input_tokens,
             "outputTokens": bill.output_tokens,
@@ -210,6 +221,19 @@ class CallState:
             "modelCalls": bill.model_calls,
             **self._endings(),
         }
+
+    def _ended_at(self) -> float | None:
+        """Return when the answer ended, its reader left, or the request was interrupted; None if that is unknown.
+
+        A server may leave a generator to the garbage collector, so the time of a `GeneratorExit` means nothing.
+        """
+        reader = self.answer_reader
+        read_at = None if reader is None else reader.ended_at or reader.last_chunk_at
+        if self.raised not in (None, GeneratorExit) and (self.failed or self.cancelled):
+            return time.perf_counter()
+        if reader is not None and reader.was_dropped:
+            return None
+        return read_at if self.raised is GeneratorExit else read_at or time.perf_counter()
 
     def _endings(self) -> dict[str, bool]:
         """Return how the answer ended, as far as that is known; nothing after an error."""

@@ -13,6 +13,18 @@ def get(source: object, name: str) -> Any:  # noqa: ANN401 - whatever an SDK has
     return getattr(source, name, None)
 
 
+def has(source: object, *names: str) -> bool:
+    """Return whether an object or JSON has any of these fields, even with the value None."""
+    if isinstance(source, dict):
+        return not source.keys().isdisjoint(names)
+    return any(hasattr(source, name) for name in names)
+
+
+def first(items: object) -> object:
+    """Return the first item of a list; None for an empty list, and for anything else."""
+    return items[0] if isinstance(items, list) and items else None
+
+
 def count(source: object, *names: str) -> int | None:
     """Return the first of these fields that holds a count."""
     for name in names:

@@ -4,14 +4,17 @@ So the request path never waits, and a server may fork after it has created the 
 """
 
 import atexit
+import gc
 import logging
+import os
 import re
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from queue import Empty, SimpleQueue
+from dataclasses import dataclass
 from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException, Producer
@@ -19,7 +22,8 @@ from confluent_kafka import Message as Record
 
 from evidence_client.events import Kind, Message
 from evidence_client.forks import await_before_forks, renew_in_children
-from evidence_client.publisher import REPORT_S, Counts, DeliveryLedger, DropReason, Loss, Publisher, SkipReason
+from evidence_client.hosts import call_blocking, notify_of_shutdown
+from evidence_client.publisher import Counts, DeliveryLedger, DropReason, Loss, Publisher, SkipReason
 
 log = logging.getLogger("evidence_client")
 librdkafka_log = logging.getLogger("evidence_client.librdkafka")
@@ -73,13 +77,10 @@ Each tuple has the explanation for the error message, followed by the values tha
 """
 
 
-POLL_S: Final = 0.01  # how long the sender waits for acknowledgements before it checks for new events
+POLL_S: Final = 0.01  # how long the sender sleeps before it checks for new events and acknowledgements
+IDLE_S: Final = 0.05  # the same if no acknowledgement is expected
 BATCH: Final = 100  # events produced between two polls: 0.3 ms in which other threads may have to wait
 PURGE_S: Final = 0.5  # the timeout for the delivery reports of purged events, which usually take 10 ms
-
-STOP: Final = "stop"
-QueueEntry = Message | str | None
-"""An entry of the queue: an event, None to wake the sender thread, or STOP to end that thread."""
 
 REASONS: Final[Mapping[int, DropReason]] = {
     KafkaError._MSG_TIMED_OUT: "timed_out",  # noqa: SLF001  # librdkafka's names for its own errors
@@ -87,6 +88,14 @@ REASONS: Final[Mapping[int, DropReason]] = {
     KafkaError._PURGE_INFLIGHT: "unsent",  # noqa: SLF001
     KafkaError.MSG_SIZE_TOO_LARGE: "too_large",
 }
+
+
+@dataclass
+class Purge:
+    """An entry of the queue that tells the sender to drop all unacknowledged events, and to report all losses."""
+
+    ends_sender: bool
+    is_done: bool = False
 
 
 class KafkaPublisher(Publisher):
@@ -111,7 +120,7 @@ class KafkaPublisher(Publisher):
 
         While `max_messages` events or `max_bytes` bytes wait for acknowledgement, further events are dropped. `on_loss`
         is called from the publisher's thread (after `close`, from the caller's thread), at most once per second for
-        each reason. When the interpreter exits, it waits up to `exit_timeout` seconds for queued events. Raises
+        each reason. When the process shuts down, it waits up to `exit_timeout` seconds for queued events. Raises
         ValueError for a configuration that cannot work.
         """
         self._configuration = _validate_configuration(configuration)
@@ -128,13 +137,14 @@ class KafkaPublisher(Publisher):
         self._reset()
         await_before_forks(self)
         renew_in_children(self)
+        notify_of_shutdown(self)
         atexit.register(self.close, exit_timeout)
 
     def publish(self, message: Message) -> bool:
-        with self._lock:  # so that no event is queued after STOP
+        with self._lock:  # so that no event is queued after the sender's last entry
             if not self._closed and self._ledger.admit(message.size):
                 self._first_at = self._first_at or time.monotonic()
-                self._queue.put(message)
+                self._queue.append(message)
                 self._start()
                 return True
         if self._closed:
@@ -147,26 +157,25 @@ class KafkaPublisher(Publisher):
 
     def drop(self, reason: DropReason, why: str) -> None:
         if self._ledger.drop(reason, why) or self._closed:
-            self._wake()
+            self._report_soon()
 
     def skip(self, reason: SkipReason, why: str) -> None:
         if self._ledger.skip(reason, why) or self._closed:
-            self._wake()
+            self._report_soon()
 
     def counts(self) -> Counts:
         return self._ledger.counts()
 
     def flush(self, timeout: float = 10.0) -> int:
-        deadline = time.monotonic() + timeout
-        while (queued := self.counts().queued) and time.monotonic() < deadline:
-            time.sleep(WAIT_INTERVAL_S)
-        return queued
+        _wait_until(lambda: not self.counts().queued, timeout)
+        return self.counts().queued
 
     def close(self, timeout: float = 10.0) -> int:
         """Flush, drop the events that are left as `unsent`, and return their number; a second call returns the same.
 
         A dropped event may still have reached Kafka. Closing takes at most a second longer than the timeout.
         """
+        _end_dropped_streams()
         with self._lock:
             is_first_close = not self._closed
             self._closed = True
@@ -174,15 +183,29 @@ class KafkaPublisher(Publisher):
         if thread is not None and thread is not threading.current_thread():  # on_loss may call close() itself
             if is_first_close:
                 self.flush(timeout)
-                self._queue.put(STOP)
+                self._queue.append(Purge(ends_sender=True))
             thread.join(END_S if is_first_close else timeout + END_S)
+            if is_first_close:
+                self._report_stuck_events()
         elif is_first_close:
-            self._queue.put(STOP)
+            self._queue.append(Purge(ends_sender=True))
             if thread is None:
                 self._drop_queued()
         atexit.unregister(self.close)
         counts = self.counts()
         return counts.queued + counts.dropped.get("unsent", 0)
+
+    def on_shutdown(self) -> None:
+        """Flush, and drop the events that are left as `unsent`. Unlike after `close`, later events are still sent."""
+        _end_dropped_streams()
+        if self._closed or self._thread is None:
+            return
+        self.flush(self._exit_timeout)
+        purge = Purge(ends_sender=False)
+        self._queue.append(purge)
+        _wait_until(lambda: purge.is_done, END_S)
+        if not purge.is_done:
+            self._report_stuck_events()
 
     def before_fork(self) -> None:
         """Wait for the first acknowledgement.
@@ -190,8 +213,8 @@ class KafkaPublisher(Publisher):
         As librdkafka's threads start and connect, they take locks of OpenSSL and of the resolver. A child that inherits
         such a lock while it is held can never send.
         """
-        while self._first_at and not self.counts().acknowledged and time.monotonic() < self._first_at + START_S:
-            time.sleep(WAIT_INTERVAL_S)
+        if self._first_at:
+            _wait_until(lambda: self.counts().acknowledged > 0, self._first_at + START_S - time.monotonic())
 
     def after_fork(self) -> None:
         """Start with an empty queue in a forked child; the parent sends its own events."""
@@ -200,12 +223,12 @@ class KafkaPublisher(Publisher):
 
     def _reset(self) -> None:
         self._lock = threading.RLock()  # re-entrant: a signal handler or a finaliser may publish
-        self._queue: SimpleQueue[QueueEntry] = SimpleQueue()
+        self._queue: deque[Message | Purge] = deque()
         self._thread: threading.Thread | None = None
         self._first_at = None
 
-    def _wake(self) -> None:
-        """Wake the sender thread to report lost and skipped events.
+    def _report_soon(self) -> None:
+        """Start the sender thread, which reports lost and skipped events.
 
         After `close`, report them in the calling thread.
         """
@@ -213,8 +236,12 @@ class KafkaPublisher(Publisher):
             self._ledger.report()
             return
         with self._lock:
-            self._queue.put(None)
             self._start()
+
+    def _report_stuck_events(self) -> None:
+        """Log the events that the sender has not purged in time, for example because `on_loss` hangs."""
+        if queued := self.counts().queued:
+            log.error("%d events lost: unsent (the thread that sends them is blocked)", queued)
 
     def _start(self) -> None:
         if self._thread is not None:
@@ -222,35 +249,39 @@ class KafkaPublisher(Publisher):
         sender = SenderLoop(
             self._queue, self._topics, self._ledger, lambda: Producer(self._configuration, logger=librdkafka_log)
         )
-        thread = threading.Thread(target=sender.run, name="evidence-client", daemon=True)
+        # Assigned first, because under gevent other requests run while the thread starts.
+        self._thread = threading.Thread(target=sender.run, name="evidence-client", daemon=True)
         try:
-            thread.start()
+            self._thread.start()
         except RuntimeError:  # no more threads, or the interpreter is exiting; the next event tries again
+            self._thread = None
             log.exception("the thread that sends events does not start")
         else:
-            self._thread = thread
+            notify_of_shutdown(self)  # the service may have imported its server after creating the publisher
             # Child processes of `multiprocessing` do not run atexit handlers, so they need a finalizer.
             if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
                 multiprocessing.Finalize(None, self.close, (self._exit_timeout,), exitpriority=0)
 
     def _drop_queued(self) -> None:
         """Drop the queued events if no thread could ever be started."""
-        while isinstance(message := self._queue.get(), Message) or message is None:
-            if message is not None:
-                self._ledger.fail(message.size, "unsent", "no thread could be started to send it")
+        while isinstance(message := self._queue.popleft(), Message):
+            self._ledger.fail(message.size, "unsent", "no thread could be started to send it")
         self._ledger.report(at_once=True)
 
 
 class SenderLoop:
     """The thread that sends queued events, and counts in the ledger whether each was acknowledged or dropped.
 
-    Only this thread refers to the producer. A forked child does not have the thread, so it can neither use its parent's
-    producer nor destroy it, which would wait for threads that do not exist.
+    Under gevent this thread is a greenlet, and any wait in C code would stop the whole service. So it waits only in
+    `time.sleep`, which gevent replaces even if it patches after this module was imported, as with `gunicorn --preload`.
+
+    Only this thread refers to the producer. A forked child must neither use its parent's producer nor destroy it, which
+    would wait for threads that do not exist.
     """
 
     def __init__(
         self,
-        queue: "SimpleQueue[QueueEntry]",
+        queue: deque[Message | Purge],
         topics: Mapping[Kind, str],
         ledger: DeliveryLedger,
         make_producer: Callable[[], Producer],
@@ -261,10 +292,11 @@ class SenderLoop:
         self._ledger = ledger
         self._make_producer = make_producer
         self._producer: Producer | None = None
+        self._pid = os.getpid()
         self._in_flight = 0  # the number of produced events that have no delivery report yet
 
     def run(self) -> None:
-        """Send queued events until STOP; then drop the events that are not acknowledged."""
+        """Send queued events until a `Purge` ends the sender."""
         is_running = True
         while is_running:
             try:
@@ -274,27 +306,33 @@ class SenderLoop:
 
     def _run_once(self) -> bool:
         """Send some events, handle acknowledgements, report losses; return whether to continue."""
-        poll_s = 0.0
-        for _ in range(BATCH):
-            try:  # wait only if no acknowledgement is expected
-                entry = self._queue.get_nowait() if self._in_flight else self._queue.get(timeout=REPORT_S)
-            except Empty:
-                poll_s = POLL_S
-                break
-            if entry is None:
-                break
-            if not isinstance(entry, Message):
+        if self._queue:
+            self._sleep(0)  # lets other greenlets run between batches
+        else:
+            self._sleep(POLL_S if self._in_flight else IDLE_S)
+
+        for _ in range(min(BATCH, len(self._queue))):
+            entry = self._queue.popleft()
+            if isinstance(entry, Purge):
                 self._purge()
                 self._ledger.report(at_once=True)
-                return False
+                entry.is_done = True
+                return not entry.ends_sender
             self._send(entry)
+
         if self._producer is not None:
             try:
-                self._producer.poll(poll_s if self._in_flight else 0)
+                self._producer.poll(0)
             except KafkaException as failure:  # a fatal producer error, which any call of `poll` may raise
                 self._replace_producer(failure.args[0])
         self._ledger.report()
         return True
+
+    def _sleep(self, seconds: float) -> None:
+        """Sleep; forever in a forked child, which inherits the greenlets of its parent."""
+        time.sleep(seconds)
+        while os.getpid() != self._pid:
+            time.sleep(3600)
 
     def _send(self, message: Message) -> None:
         try:
@@ -310,7 +348,7 @@ class SenderLoop:
 
     def _produce(self, message: Message) -> None:
         if self._producer is None:
-            self._producer = self._make_producer()
+            self._producer = call_blocking(self._make_producer)  # it waits up to 10 s for an OAuth token
         try:
             self._hand_over(self._producer, message)
         except KafkaException as refusal:
@@ -322,7 +360,7 @@ class SenderLoop:
         """Replace a producer that will never send again, and return the new producer."""
         log.error("the producer has failed and is replaced: %s", error.str())
         self._purge()
-        self._producer = self._make_producer()
+        self._producer = call_blocking(self._make_producer)
         return self._producer
 
     def _hand_over(self, producer: Producer, message: Message) -> None:
@@ -362,6 +400,17 @@ class _RateLimitFilter(logging.Filter):
 
 
 librdkafka_log.addFilter(_RateLimitFilter())
+
+
+def _wait_until(is_done: Callable[[], bool], timeout: float) -> None:
+    deadline = time.monotonic() + timeout
+    while not is_done() and time.monotonic() < deadline:
+        time.sleep(WAIT_INTERVAL_S)
+
+
+def _end_dropped_streams() -> None:
+    """End the runs in generators that a server has dropped without closing them, as Starlette does."""
+    gc.collect()
 
 
 def _validate_topics(topics: Mapping[Kind, str]) -> dict[Kind, str]:

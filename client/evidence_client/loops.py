@@ -1,45 +1,36 @@
 """Keeps the responses that an SDK's tool loop discards.
 
-`Chat.send_message` of google-genai and `until_done` of Anthropic's tool runner make several requests, and return the
-last response with no trace of the others. So these methods are wrapped, if the service has imported their packages.
-The wrappers pass all arguments, results and errors through.
+`Chat.send_message` of google-genai makes several requests, and returns the last response with no trace of the others.
+So it is wrapped, if the service has imported the package. The wrappers pass all arguments, results and errors through.
+`runners.py` does the same for Anthropic's tool runner.
 """
 
 import functools
 import inspect
-import sys
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final
 
+from evidence_client.imports import ImportWatch
 from evidence_client.notes import ObjectNotes
+from evidence_client.runners import watch_runners
 
 Method = Callable[..., Any]
 
 _earlier: Final[ObjectNotes[list[object]]] = ObjectNotes()
 _requests: Final[ContextVar[list[tuple[object, object]] | None]] = ContextVar("requests", default=None)
 """During `send_message`: the `contents` and the response of each request, including those that its tools make."""
-_lock: Final = threading.Lock()
 
 
 def earlier_responses(response: object) -> list[object]:
-    """Return the responses or streams that came before this response in an SDK's loop."""
+    """Return the responses that came before this response in an SDK's loop."""
     return _earlier.get(response) or []
 
 
 def watch_loops() -> None:
     """Wrap the loops of the SDKs that have been imported since the last call. Never raises."""
-    if _unwatched.keys().isdisjoint(sys.modules.keys()) or not _lock.acquire(blocking=False):
-        return
-    try:
-        for name in [name for name in _unwatched if name in sys.modules]:
-            with suppress(AttributeError):  # another thread is still importing the module
-                _unwatched[name](sys.modules[name])
-                del _unwatched[name]
-    finally:
-        _lock.release()
+    _sdks.check()
 
 
 def _watch_chats(chats: Any) -> None:  # noqa: ANN401
@@ -49,12 +40,7 @@ def _watch_chats(chats: Any) -> None:  # noqa: ANN401
         models.generate_content = _report_request(models.generate_content)
 
 
-def _watch_runners(runners: Any) -> None:  # noqa: ANN401
-    for runner in (runners.BaseSyncToolRunner, runners.BaseAsyncToolRunner):
-        runner.until_done = _collect_turns(runner.until_done)
-
-
-_unwatched: Final = {"google.genai.chats": _watch_chats, "anthropic.lib.tools._beta_runner": _watch_runners}
+_sdks: Final = ImportWatch({"google.genai.chats": _watch_chats, "anthropic.lib.tools._beta_runner": watch_runners})
 
 
 def _collect_requests(send_message: Method) -> Method:
@@ -97,22 +83,9 @@ def _report_request(generate_content: Method) -> Method:
     return _like(generate_content, generate, generate_async)
 
 
-def _collect_turns(until_done: Method) -> Method:
-    def finish(runner: Any) -> object:  # noqa: ANN401
-        turns = list(runner)
-        return _note_earlier(until_done(runner), turns)
-
-    async def finish_async(runner: Any) -> object:  # noqa: ANN401
-        turns = [turn async for turn in runner]
-        return _note_earlier(await until_done(runner), turns)
-
-    return _like(until_done, finish, finish_async)
-
-
 def _note_earlier(result: object, responses: list[object]) -> object:
     with suppress(Exception):  # the service must get its result
-        messages = [getattr(response, "current_message_snapshot", response) for response in responses]
-        if earlier := [message for message in messages if message is not result]:
+        if earlier := [response for response in responses if response is not result]:
             _earlier.put(result, earlier)
     return result
 

@@ -13,10 +13,12 @@ from typing import Any, Final, SupportsFloat
 from evidence_client import frameworks
 from evidence_client.fields import count, get, text
 from evidence_client.loops import earlier_responses
-from evidence_client.protocols import ModelProtocol, chat, gemini, recognise
+from evidence_client.protocols import ModelProtocol, chat, gemini, langchain, recognise
 from evidence_client.responses import ModelReply, Replies, RequestMemory
 
 _SNAPSHOTS: Final = ("current_message_snapshot", "current_completion_snapshot")
+_COLLECTED: Final = ("ParsedMessage", "ParsedBetaMessage", "ParsedChatCompletion")
+"""The classes that the SDKs' stream helpers return from `get_final_…`, even if the stream was cut."""
 _FIRST_ERROR_STATUS: Final = 400
 
 
@@ -31,6 +33,7 @@ class ReplyReader:
         self.protocol: ModelProtocol | None = None
         self.framework: frameworks.Framework | None = None
         self.stream: Any = None
+        self.response: object = None
         self.cost: SupportsFloat | None = None
         """The cost that the caller passed, for all of these replies."""
         self.is_observed = False
@@ -40,7 +43,11 @@ class ReplyReader:
         self.was_interrupted = False
         """Whether its task was cancelled while reading the stream."""
         self.first_token_at: float | None = None
+        self.last_chunk_at: float | None = None
+        """When the service got its latest chunk; None while it waits for the next chunk."""
         self.ended_at: float | None = None
+        self.was_dropped = False
+        """Whether the stream may have been ended by a garbage collection, so that `ended_at` means nothing."""
         self._last_item: object = None
         self._has_whole_items = False
         self._provider_model: str | None = None
@@ -85,6 +92,7 @@ class ReplyReader:
         else:
             self.ended_at = time.perf_counter()
             self.protocol = protocol or self.protocol
+            self.response = payload
             self._read_response(payload, protocol)
 
     def read_chunk(self, chunk: object) -> None:
@@ -102,6 +110,7 @@ class ReplyReader:
         elif self._has_whole_items and _is_inner_stream(chunk):
             self._read_snapshot(previous)
             self.replies.begin().expects_end = True
+            return
         elif self.protocol is None:
             self.reply.has_output |= bool(chunk)
             _read_unknown(chunk, self.reply, is_chunk=True)
@@ -112,11 +121,14 @@ class ReplyReader:
             self.read_gateway(chunk)
             if self.reply.has_output:
                 self.first_token_at = time.perf_counter()
+        self.last_chunk_at = time.perf_counter()
 
     def read_end(self) -> None:
         """Read what an SDK has accumulated of the stream. Never raises."""
         if self.protocol is gemini and self.stream is None and not self.reply.has_output:
             self.reply.is_complete = True  # a whole response without candidates has the shape of a chunk
+        if self.protocol is langchain and self.stream is None and langchain.ends_stream(self._last_item):
+            self.read_exhausted()
         if self.framework is not None and frameworks.is_streaming(self.stream):
             self._read_calls(self.stream, self.framework)
         self._read_snapshot(self._last_item if self._has_whole_items else self.stream)
@@ -150,9 +162,22 @@ class ReplyReader:
         if reply.stated_cost is None and not self.replies.is_streamed:
             reply.stated_cost = get(hidden, "response_cost") or None  # 0 stands for an unknown price
 
+    def adopt_turns(self, turns: list[ModelReply]) -> None:
+        """Replace the replies by all turns of the tool runner that they came from."""
+        last = turns[-1]
+        if last.id is None and self.reply.id not in {turn.id for turn in turns[:-1]}:
+            self.reply.is_compaction = last.is_compaction
+            turns[-1] = self.reply  # the service has left the runner within this streamed turn
+        elif self.reply.failed:
+            step = next((turn for turn in reversed(turns) if not turn.is_compaction), last)
+            step.failed |= step.calls_tool  # the runner has raised an error before its answer
+        self.replies.steps = turns
+
     def _read_protocol_item(self, item: object, protocol: ModelProtocol) -> None:
-        is_whole = self._has_whole_items and protocol is not gemini and protocol.classify(item) == "response"
-        if is_whole:
+        part = protocol.classify(item)
+        if part is None:  # an error, or an item that the service has added to the stream
+            self.reply.failed |= get(item, "type") == "error" or (protocol is chat and bool(get(item, "error")))
+        elif part == "response" and self._has_whole_items and protocol is not gemini:
             _read_whole(item, protocol, self.replies.begin())
             self.read_gateway(item)
         elif protocol.begins_call(item, self.reply):
@@ -232,12 +257,16 @@ def _read_whole(response: object, protocol: ModelProtocol, reply: ModelReply) ->
     reply.is_complete = reply.has_output = True
     protocol.read_response(response, reply)
 
+    may_be_collected = type(response).__name__.startswith(_COLLECTED)
+    has_end = reply.reason or (protocol is chat and reply.usage.output_tokens)
+    if may_be_collected and not has_end:
+        reply.note_cut()
+
 
 def _read_unknown(payload: object, reply: ModelReply, *, is_chunk: bool) -> None:
-    """Read the fields that most APIs share: the model's name, token counts, and an error instead of an answer."""
+    """Read token counts, and an error instead of an answer. No text is read: the payload may be a structured answer."""
     if isinstance(payload, (str, bytes)):
         return
-    reply.set_model(get(payload, "model"))
 
     usage = get(payload, "usage")
     if count(usage, "input_tokens") and not is_chunk:
@@ -245,5 +274,7 @@ def _read_unknown(payload: object, reply: ModelReply, *, is_chunk: bool) -> None
         reply.usage.output_tokens = count(usage, "output_tokens")
 
     if error := get(payload, "error"):
-        reply.failed |= text(get(error, "message")) is not None or (isinstance(payload, dict) and len(payload) == 1)
-        reply.failed |= getattr(payload, "model", "") is None  # SDKs parse an unexpected body as an empty response
+        if isinstance(payload, dict):
+            reply.failed |= text(get(error, "message")) is not None or len(payload) == 1
+        else:  # SDKs parse an unexpected body as an empty response
+            reply.failed |= hasattr(payload, "usage") or get(payload, "type") == "error"

@@ -17,13 +17,15 @@ _REASONS: Final[dict[Ending, str]] = {
     "filtered": "content_filter content_filtered guardrail_intervened safety recitation blocklist prohibited_content "
     "spii model_armor image_safety image_recitation image_prohibited_content language escalation",
     "truncated": "length max_tokens max_output_tokens model_length model_context_window_exceeded context_exceeded "
-    "continuation",
+    "continuation max_messages reasoning_deadline_exceeded incomplete",
     "failed": "error failed server_timeout insufficient_system_resource malformed_function_call malformed_response "
     "malformed_model_output malformed_tool_use abort aborted cancelled canceled timeout network_error other "
-    "image_other no_image unexpected_tool_call too_many_tool_calls missing_thought_signature pup_limited_disabled",
+    "image_other no_image unexpected_tool_call too_many_tool_calls missing_thought_signature pup_limited_disabled "
+    "schema_enforcement_failed interrupted",
 }
 _ENDINGS: Final = {reason: ending for ending, reasons in _REASONS.items() for reason in reasons.split()}
-_TOOL_REASONS: Final = ("tool_call", "tool_calls", "tool_use", "function_call", "pause_turn")
+_TOOL_REASONS: Final = ("tool_call", "tool_calls", "tool_use", "function_call", "pause_turn", "compaction", "steered")
+"""The reasons after which another model call gives the answer."""
 _STANDARD_TIERS: Final = (None, "auto", "standard", "on_demand", "unspecified", "traffic_type_unspecified")
 
 
@@ -90,6 +92,8 @@ class ModelReply:
     """Whether text or media for the user arrived; None if the client cannot see the content."""
     calls_tool: bool = False
     """Whether the model asks for a tool call, which means that the final answer is still to come."""
+    is_compaction: bool = False
+    """Whether the call only summarises the conversation. It is billed, but is not the answer."""
     failed: bool = False
     fell_back: bool = False
 
@@ -107,6 +111,11 @@ class ModelReply:
         """Record a text for the user, or its absence. White space alone is no answer."""
         self.note_content(is_present=bool(value.strip() if isinstance(value, str) else value))
 
+    def note_cut(self) -> None:
+        """Record that an SDK has assembled this reply from a stream that lacked its end."""
+        self.failed = True
+        self.usage.output_tokens = self.stated_cost = None  # at most a running count
+
     def set_model(self, name: object) -> None:
         self.usage.model = text(name) or self.usage.model
 
@@ -119,11 +128,17 @@ class ModelReply:
         self.is_complete = True
         is_tool_call = name.lower() in _TOOL_REASONS
         self.calls_tool |= is_tool_call
+        self.is_compaction |= name == "compaction"
         ending = "finished" if is_tool_call else _ENDINGS.get(name.lower())
         self.failed |= ending == "failed"
         # After a model refuses to answer, the API also reports a normal stop, which must not overwrite the refusal.
         if self.ending in (None, "finished"):
             self.ending = ending or self.ending
+
+    def note_native_reason(self, reason: object) -> None:
+        """Record the provider's own reason, if a gateway has replaced it by a normal stop."""
+        if self.ending == "finished" and (text(reason) or "").lower() in _ENDINGS:
+            self.finish(reason)
 
 
 @dataclass

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
 Response = TypeVar("Response")
 
-_NO_MODEL: Final = (
-    "the response ({}) names no model, so the assigned model is recorded; pass the SDK's parsed response, "
-    "or call run.executed()"
+_UNKNOWN_PROTOCOL: Final = (
+    "the response ({}) has no known protocol, so the assigned model is recorded; pass the SDK's whole, parsed "
+    "response (with LangChain's structured output, set include_raw=True), or call run.executed()"
 )
 _UNKNOWN_ENDING: Final = (
     "the finish reason {!r:.60} is unknown, so only the output decides whether the request was answered; "
@@ -244,7 +244,7 @@ class Run:
 
     def _warn_if_unreadable(self, call: CallState, reader: ReplyReader, response_type: type) -> None:
         if reader in call.steps and not reader.is_understood:
-            self._evidence.skip("odd_value", _NO_MODEL.format(response_type.__name__))
+            self._evidence.skip("odd_value", _UNKNOWN_PROTOCOL.format(response_type.__name__))
 
     def _on_stream_end(self, call: CallState, reader: ReplyReader, response_type: type) -> None:
         if reader.reply.is_complete:
@@ -259,6 +259,7 @@ class Run:
                 return
             call.is_recorded = True
 
+        call.complete_runners()
         if call.answer is not None and call.answer.reason and call.answer.ending is None:
             self._evidence.skip("odd_value", _UNKNOWN_ENDING.format(call.answer.reason))
 

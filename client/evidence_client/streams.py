@@ -1,6 +1,7 @@
 """Observes a streamed response while the service reads it."""
 
 import inspect
+import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
@@ -68,14 +69,15 @@ class ObservedStream:
 
     def __del__(self) -> None:
         if self._reader.is_observed:
-            self._end()
+            self._end(GeneratorExit())
         else:  # the service may be reading the original stream instead of this wrapper
             self._reader.is_passed_on = False
 
     def _wrap_close(self, close: Callable[[], object]) -> Callable[[], object]:
         def end_and_close() -> object:
             self._reader.is_observed = True
-            self._end()
+            error = sys.exc_info()[1]
+            self._end(error if isinstance(error, GeneratorExit) else None)
             return close()
 
         return end_and_close
@@ -118,6 +120,9 @@ class ObservedStream:
         if self._has_ended:
             return
         self._has_ended = True
+        if error is None or isinstance(error, GeneratorExit):  # the reader has left, perhaps long ago
+            reader.ended_at = reader.ended_at or reader.last_chunk_at
+            reader.was_dropped = reader.ended_at is None and error is not None
         reader.ended_at = reader.ended_at or time.perf_counter()
         reader.read_end()
 
@@ -136,6 +141,7 @@ class _SyncStream(ObservedStream):
 
     def __next__(self) -> object:
         self._reader.is_observed = True
+        self._reader.last_chunk_at = None
         if self._chunks is None:
             self._chunks = iter(self._reader.stream)
         try:
@@ -165,6 +171,7 @@ class _AsyncStream(ObservedStream):
 
     async def __anext__(self) -> object:
         self._reader.is_observed = True
+        self._reader.last_chunk_at = None
         if self._chunks is None:
             self._chunks = aiter(self._reader.stream)
         try:

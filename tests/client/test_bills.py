@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 
 from evidence_client import Evidence, MemoryPublisher, Route
-from examples.rollback_loop.model_server import chat
+from examples.rollback_loop.model_server import chat, messages
 from tests.support.client.assignments import assigned
 from tests.support.client.billing import billing_server
 
@@ -82,6 +82,36 @@ def runner_of(sdk, decorate, tool, **options):
     )
 
 
+def message_of(turn):
+    return turn.get_final_message() if hasattr(turn, "get_final_message") else turn
+
+
+def show_progress(run, runner):
+    list(runner)
+    run.answered(runner.until_done())
+
+
+def pass_the_rest(run, runner):
+    next(runner)
+    list(run.answered(runner))
+
+
+def pass_it_when_done(run, runner):
+    list(runner)
+    run.answered(runner).until_done()
+
+
+def leave_at_the_answer(run, runner):
+    run.answered(next(message for message in map(message_of, runner) if message.stop_reason == "end_turn"))
+    runner.close()
+
+
+def pass_everything(run, runner):
+    for turn in run.answered(runner):
+        run.answered(message_of(run.answered(turn)))
+    run.answered(runner.until_done())
+
+
 @pytest.mark.parametrize("stream", [False, True])
 @pytest.mark.parametrize(
     "use",
@@ -89,6 +119,11 @@ def runner_of(sdk, decorate, tool, **options):
         pytest.param(lambda run, runner: list(run.answered(runner)), id="loop"),
         pytest.param(lambda run, runner: run.answered(runner).until_done(), id="runner until done"),
         pytest.param(lambda run, runner: run.answered(runner.until_done()), id="last message"),
+        show_progress,
+        pass_the_rest,
+        pass_it_when_done,
+        leave_at_the_answer,
+        pass_everything,
     ],
 )
 def test_the_tool_runner_is_billed_for_each_turn(server, stream, use):
@@ -98,7 +133,7 @@ def test_the_tool_runner_is_billed_for_each_turn(server, stream, use):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("stream", [False, True])
-@pytest.mark.parametrize("way", ["loop", "last message"])
+@pytest.mark.parametrize("way", ["loop", "last message", "progress"])
 async def test_the_asynchronous_tool_runner_is_billed_for_each_turn(server, stream, way):
     async def look_up(input: str) -> str:
         return weather(input)
@@ -109,7 +144,54 @@ async def test_the_asynchronous_tool_runner_is_billed_for_each_turn(server, stre
             if way == "loop":
                 assert len([turn async for turn in run.answered(runner)]) == 4
             else:
+                if way == "progress":
+                    assert len([turn async for turn in runner]) == 4
                 assert (await run.answered(runner.until_done())).stop_reason == "end_turn"
+
+
+def test_a_runner_that_spans_two_runs_is_billed_once(server):
+    with anthropic.Anthropic(**server.login) as sdk:
+        runner = runner_of(sdk, anthropic.beta_tool, weather)
+        with billed(server, CLAUDE, tools=["weather"], calls=1) as run:
+            run.answered(next(runner))
+        with billed(server, CLAUDE) as run:
+            run.answered(runner.until_done())
+
+
+@pytest.mark.parametrize("passes_runner", [False, True])
+@pytest.mark.parametrize(("reason", "marks"), [("end_turn", set()), ("max_tokens", {"truncated"})])
+@pytest.mark.parametrize(
+    "summary",
+    [{"content": [{"type": "compaction", "content": "Rain"}], "stop_reason": "compaction"}, {"content": []}],
+    ids=["summary", "no summary"],
+)
+def test_a_final_compaction_is_billed_but_is_not_the_answer(
+    provider, recorder, *, passes_runner, reason, marks, summary
+):
+    answer = messages(CLAUDE)[0]
+    provider.answers_with(answer | {"stop_reason": reason})
+    provider.answers_with(answer | summary | {"id": "msg_2"})
+    with anthropic.Anthropic(base_url=provider.url, api_key="none") as sdk, recorder.run() as run:
+        runner = runner_of(sdk, anthropic.beta_tool, weather)
+        for _ in run.answered(runner) if passes_runner else runner:
+            runner.compact_before_next_turn()
+        if not passes_runner:
+            run.answered(runner.until_done())
+    assert (recorder.call["inputTokens"], recorder.marks) == (200, marks)
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_a_runner_whose_later_turn_fails_has_failed(provider, recorder, stream):
+    whole, events = messages(CLAUDE)
+    events[-2]["delta"]["stop_reason"] = whole["stop_reason"] = "pause_turn"
+    provider.answers_with(events if stream else whole)
+    provider.answers_with({}, status=400)
+    with anthropic.Anthropic(base_url=provider.url, api_key="none") as sdk:
+        with recorder.run() as run:
+            turns = run.answered(runner_of(sdk, anthropic.beta_tool, weather, stream=stream))
+        with pytest.raises(anthropic.BadRequestError):
+            list(turns)
+    assert (recorder.call["inputTokens"], recorder.marks) == (100, {"failed"})
 
 
 # Gemini's automatic function calling

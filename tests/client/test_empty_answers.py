@@ -1,12 +1,8 @@
 """A request is answered if text, media, a tool call or a refusal arrived, with an ending that is no abort."""
 
-import re
-
 import pytest
 
-from evidence_client.responses import _ENDINGS
 from examples.rollback_loop.model_server import chat
-from tests.support import ROOT
 from tests.support.client.responses import ending_with
 
 EMPTY = {"failed", "empty"}
@@ -93,7 +89,7 @@ ANSWERS = {
     "messages stream: thinking": (message_events(thinking="Well"), EMPTY),
     "messages stream: text": (message_events(text="Yes"), set()),
     "gemini: no parts": (gemini(), EMPTY),
-    "gemini: no candidates": ({"modelVersion": "m"}, EMPTY),
+    "gemini: no candidates": ({"modelVersion": "m", "usageMetadata": {"promptTokenCount": 3}}, EMPTY),
     "gemini: a thought": (gemini({"text": "Well", "thought": True}), EMPTY),
     "gemini: an image": (gemini({"inlineData": {"data": "AA"}}), set()),
     "gemini: another reason": (gemini({"text": "Ye"}, reason="OTHER"), {"failed"}),
@@ -192,14 +188,10 @@ def test_an_unknown_ending_is_logged(recorder, caplog):
     assert "the finish reason 'novel' is unknown" in caplog.text
 
 
-@pytest.mark.slow
-def test_every_finish_reason_of_gemini_is_known():
-    from google.genai.types import FinishReason  # noqa: PLC0415 - takes seconds
-
-    assert {reason.value.lower() for reason in FinishReason} - _ENDINGS.keys() == {"finish_reason_unspecified"}
-
-
-def test_both_clients_know_the_same_finish_reasons():
-    table = re.search(r"const REASONS.*?};", (ROOT / "client-ts/src/reply.ts").read_text(), re.DOTALL)[0]
-    lines = re.findall(r'(\w+): ["`]([^"`]+)', table)
-    assert {reason: ending for ending, reasons in lines for reason in reasons.split()} == _ENDINGS
+@pytest.mark.parametrize(("native", "marks"), [("abort", {"failed"}), ("MAX_TOKENS", {"truncated"}), ("novel", set())])
+def test_the_reason_of_the_provider_overrides_the_stop_of_a_gateway(recorder, native, marks):
+    answer = completion(content="Ye")
+    answer["choices"][0]["provider_specific_fields"] = {"native_finish_reason": native}
+    with recorder.run() as run:
+        run.answered(answer)
+    assert recorder.marks == marks

@@ -284,7 +284,7 @@ def test_the_callback_may_close_the_publisher() -> None:
     assert closed == [0]
 
 
-def test_a_callback_that_hangs_does_not_block_the_service() -> None:
+def test_a_callback_that_hangs_does_not_block_the_service(caplog: pytest.LogCaptureFixture) -> None:
     hanging, gone = threading.Event(), threading.Event()
 
     def hang(_: Loss) -> None:
@@ -298,6 +298,7 @@ def test_a_callback_that_hangs_does_not_block_the_service() -> None:
     for number in range(1_000):
         publisher.publish(message(number))
     assert publisher.close(0) == 10
+    assert "10 events lost: unsent" in caplog.text
     assert time.monotonic() - began < 10
     gone.set()
 

@@ -1,9 +1,11 @@
 """The client's README is correct: its code runs, and its tables are complete."""
 
 import inspect
+import json
 import re
 import textwrap
 from collections.abc import Iterator
+from dataclasses import asdict
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, get_args
@@ -14,11 +16,14 @@ from openfeature import api
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.provider.in_memory_provider import InMemoryFlag, InMemoryProvider
 from openfeature.track import TrackingEventDetails
+from yggdrasil_engine.engine import UnleashEngine
 
 from evidence_client import Assignment, DropReason, Evidence, KafkaPublisher, MemoryPublisher, Run, SkipReason
 from evidence_client.events import MAX_VALUE_BYTES
 from evidence_client.kafka import DEFAULTS
+from examples.rollback_loop.model_server import chat
 from tests.support.client.flag_sdks import core, optimizely_sdk, statsig_core, statsig_specs
+from tests.support.flag_services.sdks import UNLEASH_STRATEGY
 
 
 @pytest.fixture
@@ -32,6 +37,14 @@ def flag_sdks() -> Iterator[dict[str, Any]]:
         yield {"statsig": statsig, "user": core.StatsigUser("conv_98271"), "optimizely": optimizely}
 
 
+def unleash_sdk() -> SimpleNamespace:
+    """Return Unleash's engine with the method of `UnleashClient`, whose package needs outdated dependencies."""
+    engine = UnleashEngine()
+    flag = {"name": "support_answer_model_route", "enabled": True, "strategies": [UNLEASH_STRATEGY]}
+    engine.take_state(json.dumps({"version": 2, "features": [flag]}))
+    return SimpleNamespace(get_variant=lambda *arguments: asdict(engine.get_variant(*arguments).variant))
+
+
 def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypatch: pytest.MonkeyPatch) -> None:
     """All blocks run in their order, with a MemoryPublisher in place of the one for Kafka."""
     monkeypatch.setattr("evidence_client.KafkaPublisher", lambda _: MemoryPublisher())
@@ -43,17 +56,21 @@ def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypat
             raise TimeoutError
         return "It left our warehouse on Friday."
 
+    def complete(model: str, **_: object) -> object:
+        return chat(model)[0]
+
     names: dict[str, Any] = {
         "Iterator": Iterator,
         "call_model": call_model,
         "stream_model": lambda _: iter(["It left", " our warehouse"]),
-        "openai": SimpleNamespace(chat=SimpleNamespace(completions=SimpleNamespace(create=dict))),
+        "openai": SimpleNamespace(chat=SimpleNamespace(completions=SimpleNamespace(create=complete))),
         "api": api,
         "EvaluationContext": EvaluationContext,
         "TrackingEventDetails": TrackingEventDetails,
         "provider": InMemoryProvider({"support_answer_model_route": InMemoryFlag("candidate", {"candidate": {}})}),
         "GrowthBook": GrowthBook,
         "features": {},
+        "unleash": unleash_sdk(),
         **flag_sdks,
     }
     for block in re.findall(r"^( *)```python\n(.*?)^ *```$", readme, re.MULTILINE | re.DOTALL):
@@ -75,6 +92,7 @@ def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypat
             assert [each["unitId"] for each in published.exposures] == ["conv_1", "conv_2"]
             names["chat"]("gpt-4.1", [], assignment)
             assert published.exposures[-1]["modelRoute"] == "gpt-4.1"
+    assert {names["assign"](f"user_{number}").variation for number in range(20)} == {"control", "candidate"}
     api.shutdown()
     names["growthbook"].destroy()
     [tracked] = [outcome for outcome in published.outcomes if outcome["event"] == "ticket_closed"]

@@ -7,7 +7,7 @@ import inspect
 from contextlib import suppress
 from typing import Any, Final
 
-from evidence_client.fields import count, get
+from evidence_client.fields import count, first, get, has
 from evidence_client.frameworks.delegation import as_reply, unlisted_calls
 from evidence_client.responses import TOKEN_COUNTS, ModelReply, Replies
 
@@ -16,7 +16,8 @@ _UNPRICED_DELEGATE: Final = "an agent has delegated to a model without a known u
 
 
 def is_result(payload: object) -> bool:
-    is_response = get(payload, "kind") == "response" and get(payload, "parts") is not None
+    has_own_fields = has(first(get(payload, "parts")), "part_kind") or has(payload, "provider_details")
+    is_response = get(payload, "kind") == "response" and has_own_fields
     return is_response or hasattr(type(payload), "new_messages")
 
 
@@ -53,7 +54,7 @@ def read_event(event: object, replies: Replies) -> None:
         replies.current.has_output = True
     elif kind in ("function_tool_call", "final_result"):
         replies.current.calls_tool = kind == "function_tool_call"
-    elif kind == "agent_run_result":
+    elif kind == "agent_run_result" and is_result(get(event, "result")):
         read_result(get(event, "result"), replies)
 
 

@@ -10,7 +10,11 @@ class ModelProtocol(Protocol):
     """The functions that each protocol module defines. A payload is an SDK's object or its JSON."""
 
     def classify(self, payload: object) -> PayloadKind | None:
-        """Return whether the payload is a response or a chunk; None if it belongs to another protocol."""
+        """Return whether the payload is a response or a chunk; None if it belongs to another protocol.
+
+        A structured answer can have fields such as `model`, `choices` or `done`, and its text must not be published.
+        So test for the protocol's own structure, never for common field names alone.
+        """
 
     def read_response(self, response: object, reply: ModelReply) -> None:
         """Read a whole response, or what an SDK has accumulated of a stream."""

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from evidence_client.content import read_content
-from evidence_client.fields import Json, as_json, count, get
+from evidence_client.fields import Json, as_json, count, first, get, has
 from evidence_client.responses import ModelReply, PayloadKind
 
 _MEDIA: Final = ("audio", "images")
@@ -14,15 +14,20 @@ _TICKS_PER_DOLLAR: Final = 1e10
 
 def classify(payload: object) -> PayloadKind | None:
     kind = get(payload, "object")
-    choices = get(payload, "choices")
-    if isinstance(choices, list) and choices:
-        is_chunk = kind == "chat.completion.chunk" or (kind != "chat.completion" and _is_delta(choices[0]))
-        return "chunk" if is_chunk else "response"
-    if kind == "chat.completion.chunk" or get(get(payload, "chunk"), "choices") is not None:
+    if kind == "chat.completion.chunk":
         return "chunk"
-    if kind == "chat.completion" or count(get(payload, "usage"), "prompt_tokens") is not None:
+    if kind == "chat.completion":
         return "response"
-    return "chunk" if choices == [] else None  # Azure begins a stream with its filter results
+
+    choices = get(payload, "choices")
+    if _is_choice(first(choices)) or kind == "text_completion":
+        return "chunk" if _is_delta(first(choices)) else "response"
+    if count(get(payload, "usage"), "prompt_tokens") is not None:  # an embedding, or the end of a stream
+        return "response"
+    if choices == [] and has(payload, "prompt_filter_results", "object"):  # as Azure begins a stream
+        return "chunk"
+    is_helper_event = get(payload, "type") == "chunk" and classify(get(payload, "chunk"))
+    return "chunk" if is_helper_event else None
 
 
 def read_response(response: object, reply: ModelReply) -> None:
@@ -44,7 +49,7 @@ def begins_call(chunk: object, reply: ModelReply) -> bool:
 def read_chunk(chunk: object, reply: ModelReply) -> None:
     reply.expects_end = True
     choices = get(chunk, "choices")
-    if choices is None:  # an event of the SDK's `.stream()` helper, or an error
+    if choices is None:  # an event of the SDK's `.stream()` helper, or only a usage
         chunk = get(chunk, "chunk") or chunk
         choices = get(chunk, "choices") or ()
 
@@ -112,6 +117,8 @@ def _read_choice(choice: object, message: object, reply: ModelReply) -> None:
     reply.calls_tool |= bool(get(message, "tool_calls") or get(message, "function_call"))
     if reason := get(choice, "finish_reason"):
         reply.finish(reason)
+        for source in (choice, get(choice, "provider_specific_fields")):  # of OpenRouter and LiteLLM
+            reply.note_native_reason(get(source, "native_finish_reason"))
 
 
 def _has_output(choices: Iterable[object]) -> bool:
@@ -129,6 +136,10 @@ def _read_head(body: object, reply: ModelReply) -> None:
     reply.bill.set_option("service_tier", get(body, "service_tier"))
     if (usage := get(body, "usage")) is not None:
         read_usage(usage, reply)
+
+
+def _is_choice(choice: object) -> bool:
+    return has(choice, "finish_reason") or has(get(choice, "delta") or get(choice, "message"), "role", *_OUTPUT)
 
 
 def _is_delta(choice: object) -> bool:

@@ -15,7 +15,7 @@ def classify(payload: object) -> PayloadKind | None:
         return "first_chunk"
     if not _EVENTS.isdisjoint(payload) or count(get(payload.get("metadata"), "usage"), "inputTokens") is not None:
         return "chunk"
-    return "response" if "stopReason" in payload and "output" in payload else None
+    return "response" if "stopReason" in payload and isinstance(payload.get("output"), dict) else None
 
 
 def read_response(response: object, reply: ModelReply) -> None:

@@ -4,7 +4,7 @@ import re
 from functools import cache
 from typing import Any, Final
 
-from evidence_client.fields import as_json, count, get, text
+from evidence_client.fields import as_json, count, first, get, has, text
 from evidence_client.responses import ModelReply, PayloadKind
 
 _DISCARDED: Final = (
@@ -14,7 +14,11 @@ _DISCARDED: Final = (
 
 
 def classify(payload: object) -> PayloadKind | None:
-    if _get(payload, "model_version") is None and _get(payload, "prompt_feedback") is None:
+    candidate = first(get(payload, "candidates"))
+    has_candidate = has(get(candidate, "content"), "parts") or has(candidate, "finishReason", "finish_reason")
+    has_usage = has(_get(payload, "usage_metadata"), "promptTokenCount", "prompt_token_count")
+    is_sdk_response = type(payload).__name__ == "GenerateContentResponse"
+    if not (is_sdk_response or has_candidate or has_usage or _is_blocked(payload)):
         return None
     candidates = get(payload, "candidates") or ()
     is_finished = _is_blocked(payload) or any(_get(candidate, "finish_reason") for candidate in candidates)

@@ -3,7 +3,7 @@
 from typing import Final
 
 from evidence_client.content import read_content
-from evidence_client.fields import Json, count, get
+from evidence_client.fields import Json, count, get, has
 from evidence_client.protocols import chat, messages
 from evidence_client.protocols.responses import BILLED_TOOLS
 from evidence_client.responses import ModelReply, PayloadKind
@@ -48,16 +48,28 @@ def read_response(response: object, reply: ModelReply) -> None:
         _read_blocks(get(message, "content"), reply)
         _add_usage(get(message, "usage_metadata"), reply)
 
+    was_streamed = not has(metadata, "token_usage", "usage", "status")  # `invoke` may collect a stream
+    if was_streamed and reply.expects_end and reply.reason is None:
+        if get(metadata.get("prompt_feedback"), "block_reason"):  # Gemini gives no finish reason for a blocked prompt
+            reply.finish("content_filter")
+        else:
+            reply.note_cut()
+
+
+def ends_stream(chunk: object) -> bool:
+    """Return whether this is a stream's last chunk, or a sum of chunks that includes it. A cut stream has one too."""
+    return bool(get(chunk, "chunk_position") == "last")
+
 
 def begins_call(chunk: object, reply: ModelReply) -> bool:
-    if not reply.is_complete or get(chunk, "chunk_position") == "last":
+    chunk = _unwrap(chunk)
+    if not reply.is_complete or ends_stream(chunk):
         return False
     return classify(chunk) is not None and get(chunk, "id") != reply.id
 
 
 def read_chunk(chunk: object, reply: ModelReply) -> None:
-    if get(chunk, "type") not in ("AIMessageChunk", "ai"):  # agents also stream the results of tools
-        return
+    chunk = _unwrap(chunk)
     content = get(chunk, "content")
     reply.id = get(chunk, "id")
     _read_message(chunk, reply)
@@ -96,6 +108,7 @@ def _read_metadata(metadata: Json, reply: ModelReply) -> None:
     reply.bill.set_option("service_tier", _once(metadata.get("service_tier")))
     for name in _REASONS:
         reply.finish(_once(metadata.get(name)))
+    reply.note_native_reason(_once(metadata.get("native_finish_reason")))
     if metadata.get("status") not in ("queued", "in_progress"):  # OpenAI's Responses API
         reply.finish(get(metadata.get("incomplete_details"), "reason") or metadata.get("status"))
 

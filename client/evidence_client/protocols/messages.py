@@ -3,7 +3,7 @@
 from typing import Final
 
 from evidence_client.content import read_block
-from evidence_client.fields import Json, as_json, count, get, text
+from evidence_client.fields import Json, as_json, count, get, has, text
 from evidence_client.protocols.chat import stated_cost
 from evidence_client.responses import ModelReply, PayloadKind
 
@@ -14,8 +14,8 @@ _INPUTS: Final = ("input_tokens", "cache_read_input_tokens", "cache_creation_inp
 def classify(payload: object) -> PayloadKind | None:
     kind = text(get(payload, "type"))
     if kind == "message_start":
-        return "first_chunk"
-    if kind == "message" and get(payload, "model") is not None:
+        return "first_chunk" if _is_message(get(payload, "message")) else None
+    if kind == "message" and _is_message(payload):
         return "response"
     return "chunk" if kind in _EVENTS else None
 
@@ -53,8 +53,10 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
         read_usage(get(chunk, "usage"), reply)
     elif event == "message_stop":
         reply.is_complete = True
-    elif event == "error":
-        reply.failed = True
+
+
+def _is_message(message: object) -> bool:
+    return has(message, "stop_reason") or count(get(message, "usage"), "input_tokens") is not None
 
 
 def _read_block(block: object, reply: ModelReply) -> None:

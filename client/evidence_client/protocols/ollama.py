@@ -1,6 +1,6 @@
 """Ollama's own API. Its models run on the service's machines, so they have no list price."""
 
-from evidence_client.fields import count, get
+from evidence_client.fields import count, get, has
 from evidence_client.responses import ModelReply, PayloadKind
 
 
@@ -8,7 +8,10 @@ def classify(payload: object) -> PayloadKind | None:
     done = get(payload, "done")
     if not isinstance(done, bool) or get(payload, "model") is None:
         return None
-    return "response" if done else "chunk"
+    has_message = get(get(payload, "message"), "role") == "assistant"
+    if done:
+        return "response" if has_message or has(payload, "done_reason", "eval_count") else None
+    return "chunk" if has_message or (has(payload, "response") and has(payload, "created_at")) else None
 
 
 def read_response(response: object, reply: ModelReply) -> None:

@@ -3,7 +3,7 @@
 from typing import Final
 
 from evidence_client.content import read_block, read_content
-from evidence_client.fields import as_json, count, get, text
+from evidence_client.fields import as_json, count, get, has, text
 from evidence_client.protocols.chat import stated_cost
 from evidence_client.responses import ModelReply, PayloadKind
 
@@ -16,7 +16,8 @@ def classify(payload: object) -> PayloadKind | None:
     event = text(get(payload, "type")) or ""
     if event.startswith("response."):
         return "first_chunk" if event == "response.created" else "chunk"
-    return "response" if get(payload, "object") == "response" else None
+    is_response = get(payload, "object") == "response" and has(payload, "output", "usage", "error")
+    return "response" if is_response else None
 
 
 def read_response(response: object, reply: ModelReply) -> None:
@@ -51,7 +52,7 @@ def read_chunk(chunk: object, reply: ModelReply) -> None:
     elif (response := get(chunk, "response")) is not None:
         read_response(response, reply)
     reply.is_complete |= event in _LAST_EVENTS
-    reply.failed |= event in ("error", "response.failed")
+    reply.failed |= event == "response.failed"
 
 
 def _read_output(output: list[object] | tuple[()], reply: ModelReply) -> None:

@@ -1,0 +1,1 @@
+"""Runs both clients in real servers, with brokers that are up, down or hanging."""

@@ -1,0 +1,71 @@
+"""One service for gunicorn, uvicorn and Celery. It does nothing at shutdown.
+
+The action `answer` records a run, `plain` does not, and `stream` streams until its reader leaves.
+"""
+# ruff: noqa: PLC0415 - each host imports only its own framework
+
+import json
+import os
+import time
+
+from evidence_client import Assignment, Evidence, KafkaPublisher
+from examples.rollback_loop.model_server import chat
+
+RESPONSE, CHUNKS = chat("gpt-4.1")
+ASSIGNMENT = Assignment("route", "user", "candidate", "user")
+
+evidence = Evidence(
+    KafkaPublisher(
+        {"bootstrap.servers": os.environ["BROKER"]},
+        topics=json.loads(os.environ["TOPICS"]),
+        exit_timeout=float(os.environ["EXIT_TIMEOUT"]),
+    )
+)
+
+
+def answer(action: str) -> bytes:
+    if action == "answer":
+        with evidence.run(ASSIGNMENT) as run:
+            run.answered(RESPONSE)
+    return b"ok"
+
+
+def endless_model():
+    while True:
+        yield CHUNKS[1]
+        time.sleep(0.02)
+
+
+def stream():
+    with evidence.run(ASSIGNMENT) as run:
+        for _ in run.answered(endless_model()):
+            yield b"word "
+
+
+def wsgi(environ, start_response):
+    action = environ["PATH_INFO"].strip("/")
+    start_response("200 OK", [])
+    return stream() if action == "stream" else [answer(action)]
+
+
+def asgi():
+    from fastapi import BackgroundTasks, FastAPI
+    from fastapi.responses import StreamingResponse
+
+    app = FastAPI()
+
+    @app.get("/stream")
+    def respond_in_chunks(afterwards: BackgroundTasks):
+        chunks = stream()
+        afterwards.add_task(chunks.close)
+        return StreamingResponse(chunks)
+
+    @app.get("/unclosed")
+    def respond_without_closing():
+        return StreamingResponse(stream())
+
+    @app.get("/{action}")
+    async def respond(action: str):
+        return answer(action)
+
+    return app
