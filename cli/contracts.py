@@ -13,9 +13,10 @@ from cli.console import ExitCode, JsonOption, enable_lossless_output, print_resu
 from contracts.changes import EFFECTS, ChangeEffect, ContractChange, changes
 from contracts.checklist import RULES, Severity, find_violations, secret_lines
 from contracts.durations import DAY
-from contracts.errors import ContractError, KafkaError, SettingsError, UnreadableTable
+from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnreadableTable
 from contracts.flag_reader import read_flag_file
 from contracts.flags import Contract, ContractBook, Metric, contract_of
+from contracts.planned_flags import PlannedFlag
 from contracts.schemas import event_schema, flag_file_schema, source_file_schema
 from contracts.source_files import Texts, check_sources, is_source_file
 from contracts.text import safe_text
@@ -108,10 +109,28 @@ def diff(
 ) -> None:
     """Show what changed, and whether it breaks something, begins a new epoch of facts, or has no effect."""
     end_of_day = ((_parse_date(as_of) - _EPOCH).days + 1) * DAY - 1
-    differences = changes(load_contracts(old, may_be_empty=True), load_contracts(new, may_be_empty=True), end_of_day)
+    before = load_contracts(old, may_be_empty=True)
+    differences = changes(before, load_contracts(new, may_be_empty=True), end_of_day, _read_endings(before))
     print_result(json.dumps([asdict(change) for change in differences]) if as_json else _format_changes(differences))
     if fail_on is not None and any(_has_effect(change, fail_on) for change in differences):
         raise typer.Exit(ExitCode.WRONG)
+
+
+def _read_endings(files: ContractBook) -> dict[str, bool]:
+    """Return whether each release plan has ended, for the flags whose steps are in a lake that can be read."""
+    plans = [file for file in files if file.plan]
+    if not plans:
+        return {}
+    from pipeline.runtime.settings import load  # noqa: PLC0415 - other checks start without these
+    from sinks.committing.contract_store import ContractStore  # noqa: PLC0415
+    from sinks.storage import open_storage  # noqa: PLC0415
+
+    try:
+        steps = ContractStore(open_storage(load().lake)).steps
+        flags = [PlannedFlag(file, steps.read(file.flag_key)) for file in plans]
+    except EvidenceError:  # CI need not have access to the lake
+        return {}
+    return {flag.file.flag_key: flag.winner is not None for flag in flags if flag.records}
 
 
 def _has_effect(change: ContractChange, effect: Literal["epoch", "restart", "breaking"]) -> bool:

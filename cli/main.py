@@ -36,7 +36,7 @@ COMMAND_GROUPS: Final = {
         "gate": CommandEntry(".gate", "gate", "Judge an offline evaluation before any traffic."),
         "plan": CommandEntry(".plan", "plan", "Estimate the sample size and duration of a test."),
         "readout": CommandEntry(".readout", "readout", "Say whether to expand, continue, pause or roll back."),
-        "release": CommandEntry(".release", "release_app", "Take the steps of a release plan, or show them."),
+        "release": CommandEntry(".release.cli", "release_app", "Take the steps of a release plan, or show them."),
         "serve": CommandEntry(".serve", "serve", "Serve readouts, signals and runbooks as web pages."),
         "backtest": CommandEntry(".signals.cli", "backtest", "Run a flag's rollback rules on past data."),
     },

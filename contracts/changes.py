@@ -15,7 +15,8 @@ Comments, layout, the order of names, the name of the file and the short form of
 import hashlib
 import json
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from types import MappingProxyType
 from typing import Any, Final, Literal
 
 from pydantic import BaseModel
@@ -65,18 +66,27 @@ class ContractChange:
     restarts: bool = False  # whether the readout stops counting a candidate's units so far
 
 
-def changes(old: ContractBook, new: ContractBook, now_us: int) -> list[ContractChange]:
+def changes(
+    old: ContractBook, new: ContractBook, now_us: int, have_ended: Mapping[str, bool] = MappingProxyType({})
+) -> list[ContractChange]:
     """Return what changed from the old contracts to the new ones, worst first, then by file and line.
 
     If the old file's states say that the experiment is not live at `now_us`, all its changes are additive, because no
     evidence is being collected. A flag without states counts as live.
+
+    The step from one release to the next begins a new epoch, but loses nothing. `have_ended` says by flag whether the
+    old file's release plan has ended. Where that is unknown, the new file shows it by retiring the loser.
     """
     # Workers keep using a flag whose file was deleted, so a removed flag breaks nothing.
     all_changes = [_change_of_whole_flag(contract, "removed") for contract in old if contract.flag_key not in new.flags]
     all_changes += [_change_of_whole_flag(contract, "added") for contract in new if contract.flag_key not in old.flags]
     for before in old:
         if (after := new.flags.get(before.flag_key)) is not None:
-            all_changes += _compare_fields(before, after, now_us)
+            differences = [*_compare_fields(before, after, now_us)]
+            retires_loser = not before.allocation.keys().isdisjoint(after.flag.retired)
+            has_ended = before.plan and have_ended.get(before.flag_key, retires_loser)
+            is_next_release = has_ended and before.experiment_key != after.experiment_key
+            all_changes += map(_after_release, differences) if is_next_release else differences
     return sorted(
         all_changes, key=lambda change: (-EFFECTS.index(change.effect), change.file, change.line, change.field)
     )
@@ -144,6 +154,11 @@ def _group_by_flag_and_epoch(contracts: Iterable[Contract]) -> dict[str, dict[st
     return flags
 
 
+def _after_release(change: ContractChange) -> ContractChange:
+    """Return a change with the effect that it has when no comparison is running."""
+    return replace(change, restarts=False, effect="epoch" if change.field == "experiment.key" else change.effect)
+
+
 def _change_of_whole_flag(contract: Contract, action: str) -> ContractChange:
     line = read_yaml(contract.text, contract.file).line(("flag", "key"))
     return ContractChange(
@@ -205,7 +220,7 @@ def _effect(path: Path, old: Mapping[Path, Any], new: Mapping[Path, Any]) -> Cha
     if path not in old and effect == "breaking":
         return "epoch"
     if path not in new and path[:2] == ("flag", "variations") and len(path) == 3:  # noqa: PLR2004 - the block of one name
-        return "breaking"
+        return "epoch" if path[2] in old.get(("flag", "retired"), ()) else "breaking"
     return effect
 
 

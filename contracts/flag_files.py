@@ -144,6 +144,10 @@ class Flag(_Block):
     )
     assignment: Assignment | None = Field(None, description="Who gets a variation.")
     rollback: RollbackDefault | None = Field(None, description="The target of a rollback.")
+    retired: tuple[VariationName, ...] = Field(
+        (),
+        description="Variations that have lost a release. Their late events are accepted, but no rollback serves them.",
+    )
 
 
 class StateEntry(_Block):

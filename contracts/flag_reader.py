@@ -248,6 +248,10 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
     yield from _check_variation_values(flag)
     if flag.rollback:
         yield from _check_defined(("flag", "rollback", "defaultVariation"), flag.rollback.default_variation, variations)
+    for name in flag.retired:
+        yield from _check_defined(("flag", "retired"), name, variations)
+        if experiment and experiment.release and (experiment.allocation or {}).get(name):
+            yield ("flag", "retired"), f"{name!r} has a share in the release's allocation; remove it from this list"
     if experiment is None:
         return
     if experiment.control is not None:

@@ -3,16 +3,15 @@
 Workers publish the result to the lake, so the join, the rules, the views and the readout need not know about plans.
 """
 
-import io
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from functools import cached_property, lru_cache
-from typing import Any, Final
+from typing import Final
 
-from ruamel.yaml import YAML
-from ruamel.yaml.comments import CommentedMap, CommentedSeq
+from ruamel.yaml.comments import CommentedMap
 
+from contracts.durations import DAY
 from contracts.exclusions import AttributeValue
 from contracts.flag_files import State
 from contracts.flags import Contract, load_contract
@@ -20,6 +19,7 @@ from contracts.release_history import ReleaseHistory
 from contracts.release_plan import SHARE_DIGITS, ReleasePlan, Stage
 from contracts.release_steps import RouteParts, Split, Step, StepTerms
 from contracts.times import MIN_TIME, format_time, to_microseconds
+from contracts.yaml_edits import add_exclusions, add_retired, dump_yaml, inline
 from contracts.yaml_lines import read_yaml
 
 STATE_OF_STAGE: Final[Mapping[str, State]] = {
@@ -27,7 +27,10 @@ STATE_OF_STAGE: Final[Mapping[str, State]] = {
     "canary": "canary",
     "ab": "ab",
     "expand": "decision",
+    "finish": "cleanup",
 }
+
+DEFAULT_FINISH_AFTER: Final = 7 * DAY
 
 
 @dataclass(frozen=True)
@@ -51,6 +54,7 @@ class PlannedFlag:
     def terms(self) -> StepTerms:
         """What a step that is approved now is for."""
         return StepTerms(
+            control=self.control,
             candidate=self.candidate,
             route=_route_parts(self.file, self.candidate),
             control_route=_route_parts(self.file, self.control),
@@ -74,10 +78,42 @@ class PlannedFlag:
     def next_stage(self) -> Stage | None:
         """The stage that comes next: the first one after a stop, and None after the last one."""
         stage = self.history.stage
+        if self.history.finish:
+            return None
         if stage is None or self.history.stop:
             return self.plan.stages[0]
         following: dict[Stage, Stage] = {"internal": "canary", "canary": "ab", "ab": "expand"}
         return following.get(stage)
+
+    @property
+    def winner(self) -> str | None:
+        """The variation that the release has left with all users; None while it runs, and before it begins."""
+        history = self.history
+        last = history.finish or history.stop or history.current
+        if last is None or last.is_pending:
+            return None
+        if not last.split.serves_candidate:
+            return self.control
+        return self.candidate if last.split.share == 1 else None
+
+    @property
+    def retired(self) -> str | None:
+        """The variation of this release that no rollback may serve."""
+        if self.history.is_control_retired:
+            return self.control
+        return self.candidate if self.history.finish and self.winner == self.control else None
+
+    @property
+    def finish_due_at(self) -> datetime | None:
+        """When the candidate will have had all users for long enough to retire control."""
+        since = next((step.since for step in reversed(self.history.attempt) if step.kind == "expand"), None)
+        return since and since + timedelta(microseconds=self.plan.finish_after or DEFAULT_FINISH_AFTER)
+
+    @property
+    def rollback_target(self) -> str:
+        """The variation that a rollback for harm serves. It is the candidate itself if nothing else is left."""
+        target = self.file.rollback_target or self.control
+        return self.candidate if target == self.retired else target
 
     def split_of(self, stage: Stage) -> Split:
         """Return the split of a stage. It keeps all exclusions, and nobody who has the candidate loses it."""
@@ -95,23 +131,24 @@ class PlannedFlag:
         del experiment["release"]
         experiment.ca.items.pop("release", None)
 
-        stages = {step.kind: step for step in self.history.attempt if step.kind in STATE_OF_STAGE}
+        finish = self.history.finish
+        steps = [step for step in self.history.attempt if finish is None or step.number <= finish.number]
+        stages = {step.kind: step for step in steps if step.kind in STATE_OF_STAGE}
         experiment.insert(position, "states", _states([*stages.values()]))
         if (test := stages.get("ab")) and test.since:
             length = (test.terms or self.terms).test_us
             experiment.insert(position, "decisionDate", _decision_date(test.since, length).isoformat())
         if compared := stages.get("ab") or stages.get("canary"):
             share = compared.split.share
-            experiment["allocation"] = _inline({self.control: round(1 - share, SHARE_DIGITS), self.candidate: share})
+            experiment["allocation"] = inline({self.control: round(1 - share, SHARE_DIGITS), self.candidate: share})
 
         # Internal users keep the candidate. They are not assigned at random, so they are left out from the canary on.
         unrandomised = compared.split.included if compared else ()
         left_out = [*self.history.split.excluded, *unrandomised]
-        _add_exclusions(content["flag"], [segment for segment in left_out if segment not in self.file.exclusions])
-        if self.file.attributes is not None:  # an exclusion needs its attribute, even if an edit has removed it
-            needed = {segment.attribute for segment in left_out}.difference(self.file.attributes)
-            experiment["attributes"].extend(sorted(needed))
-        return load_contract(_dump(content), self.file.file)
+        add_exclusions(content, [segment for segment in left_out if segment not in self.file.exclusions])
+        if self.retired:
+            add_retired(content["flag"], self.retired)
+        return load_contract(dump_yaml(content), self.file.file)
 
 
 def _route_parts(file: Contract, variation: str) -> RouteParts:
@@ -125,13 +162,13 @@ def _route_parts(file: Contract, variation: str) -> RouteParts:
 def _states(stages: Sequence[Step]) -> list[CommentedMap]:
     """Return the entries of `states`. Their times ascend even if the clocks of the steps disagree."""
     if not stages:
-        return [_inline({"state": "offline", "from": format_time(MIN_TIME)})]
+        return [inline({"state": "offline", "from": format_time(MIN_TIME)})]
 
     entries = []
     since = 0
     for step in stages:
         since = max(to_microseconds(step.since or step.approved_at), since + 1)
-        entries.append(_inline({"state": STATE_OF_STAGE[step.kind], "from": format_time(since, "microseconds")}))
+        entries.append(inline({"state": STATE_OF_STAGE[step.kind], "from": format_time(since, "microseconds")}))
     return entries
 
 
@@ -139,27 +176,3 @@ def _decision_date(start: datetime, length: int) -> date:
     """Return the first day that begins when the test has lasted `length` µs, or later."""
     end = start.astimezone(UTC) + timedelta(microseconds=length)
     return end.date() + timedelta(days=end.time() != time())
-
-
-def _add_exclusions(flag: dict[str, Any], segments: Sequence[AttributeValue]) -> None:
-    if not segments:
-        return
-    assignment = flag["assignment"] = flag.get("assignment") or CommentedMap()
-    entries = [_inline({segment.attribute: segment.value}) for segment in dict.fromkeys(segments)]
-    exclusions = assignment["exclusions"] = CommentedSeq([*assignment.get("exclusions", ()), *entries])
-    exclusions.fa.set_flow_style()
-
-
-def _inline(fields: Mapping[str, object]) -> CommentedMap:
-    block = CommentedMap(fields)
-    block.fa.set_flow_style()
-    return block
-
-
-def _dump(content: object) -> str:
-    yaml = YAML()
-    yaml.width = 10_000
-    yaml.indent(mapping=2, sequence=4, offset=2)
-    text = io.StringIO()
-    yaml.dump(content, text)
-    return text.getvalue()

@@ -27,13 +27,8 @@ class ReleaseHistory:
 
     @cached_property
     def all_steps(self) -> list[Step]:
-        """The steps of all releases, each with its newest status. A new step drops an earlier step that is pending."""
-        newest = {record.number: record for record in self.records}
-        steps = [*newest.values()]
-        for index, (step, following) in enumerate(pairwise(newest.values())):
-            if step.is_pending:
-                steps[index] = replace(step, status="dropped", detail=f"Step {following.number} has replaced it.")
-        return steps
+        """The steps of all releases."""
+        return newest_records(self.records)
 
     @cached_property
     def taken(self) -> list[Step]:
@@ -85,7 +80,25 @@ class ReleaseHistory:
         """The steps that count for the flag file. There are none after a change of its key or its candidate's route."""
         approvals = [step for step in self.last_attempt if step.kind != "stop"] or self.last_attempt
         counts = approvals and approvals[-1].experiment_key == self.experiment_key and self.covers(approvals[-1])
-        return self.last_attempt if counts else []
+        return self.last_attempt if counts or self.finish else []
+
+    @property
+    def finish(self) -> Step | None:
+        """The step that has finished this release. Only a rollback to an emergency route, and its end, may follow."""
+        steps = (step for step in self.last_attempt if step.experiment_key == self.experiment_key)
+        return next((step for step in steps if step.kind == "finish"), None)
+
+    @property
+    def is_control_retired(self) -> bool:
+        """Whether the flag file's control runs the route that the last `finish` has retired, as after a revert."""
+        finish = next((step for step in reversed(self.taken) if step.kind == "finish"), None)
+        if finish is None or finish.terms is None or not finish.split.serves_candidate:
+            return False
+        later = (step for step in self.taken if step.number > finish.number)
+        if any(step.stage and step.experiment_key != finish.experiment_key for step in later):
+            return False
+        is_known = bool(self.terms.control_route) or finish.experiment_key == self.experiment_key
+        return is_known and finish.terms.control_route == self.terms.control_route
 
     @property
     def current(self) -> Step | None:
@@ -167,12 +180,22 @@ class ReleaseHistory:
         return earlier[-1].split
 
 
+def newest_records(records: Sequence[Step]) -> list[Step]:
+    """Return each step of a log with its newest status. A new step drops an earlier step that is pending."""
+    newest = {record.number: record for record in records}
+    steps = [*newest.values()]
+    for index, (step, following) in enumerate(pairwise(newest.values())):
+        if step.is_pending:
+            steps[index] = replace(step, status="dropped", detail=f"Step {following.number} has replaced it.")
+    return steps
+
+
 def _continues(attempt: Sequence[Step], step: Step) -> bool:
     """Return whether a step belongs to an attempt: a stop, an exclusion, or a later stage of the same route."""
     previous = attempt[-1]
     if step.experiment_key != previous.experiment_key:
         return False
-    if step.stage is None:
+    if step.stage is None or any(earlier.kind == "finish" for earlier in attempt):
         return True
 
     reached = _stage_of(attempt)

@@ -20,7 +20,9 @@ Stage = Literal["internal", "canary", "ab", "expand"]
 
 STAGES: Final[tuple[Stage, ...]] = get_args(Stage)
 
-StepKind = Literal[Stage, "exclude", "stop"]
+Milestone = Literal[Stage, "finish"]
+
+StepKind = Literal[Stage, "exclude", "stop", "finish"]
 
 SHARE_DIGITS: Final = 3
 """Shares are multiples of 0.1%, which is the finest split that all supported flag services can set."""
@@ -87,10 +89,13 @@ class ReleasePlan(BaseModel):
     test: StageLength = Field(
         description="Length of the A/B test, such as `14d`. The next midnight (UTC) is the decision date."
     )
+    finish_after: StageLength | None = Field(
+        None, description="How long the candidate has all users before `finish` is due. The default is a week."
+    )
     automatic: tuple[StepKind, ...] = Field(
         (),
         description="The steps that need no approval once the readout proposes them: `internal`, `canary`, `ab`, "
-        "`expand`, `exclude` and `stop`.",
+        "`expand`, `exclude`, `stop` and `finish`.",
     )
 
     @property

@@ -90,6 +90,7 @@ class Split(Struct, frozen=True):
 class StepTerms(Struct, frozen=True, kw_only=True):
     """What the flag file said when a step was approved. A later edit of the file does not change the approval."""
 
+    control: str
     candidate: str
     route: RouteParts
     control_route: RouteParts
@@ -129,6 +130,8 @@ class Step(Struct, frozen=True, kw_only=True):
     """The reason for a step that the readout did not propose."""
     readout: str | None = None
     """The readout's next step at the approval."""
+    because: str = ""
+    """The readout's reason for a step that it proposed."""
     signal_id: str | None = None
     """For a rollback: its signal."""
 
@@ -155,7 +158,7 @@ class Step(Struct, frozen=True, kw_only=True):
 
     @property
     def stage(self) -> Stage | None:
-        """The stage that the step begins; None for an exclusion or a stop, which give the candidate to nobody new."""
+        """The stage that the step begins; None for the steps that give the candidate to nobody new."""
         return next((stage for stage in STAGES if stage == self.kind), None)
 
     @property

@@ -12,6 +12,7 @@ from typing import Final, Literal, get_args
 from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.exclusions import Exclusion
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
+from contracts.release_summaries import ReleaseSummary
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.release_result import ObservedPlan
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
@@ -388,6 +389,8 @@ class ObservedRelease:
     traces: Sequence[TraceRow] = ()
     """Examples for the metrics that are worse."""
     gates: Sequence[GateResult] = ()
+    ended: ReleaseSummary | None = None
+    """The steps of an earlier experiment that had a release plan."""
     early_traffic: Sequence[EarlyTraffic] = ()
     provisional: Sequence[ProvisionalMetric] = ()
     right_now: RecentActivity | None = None

@@ -9,6 +9,7 @@ from msgspec import Struct
 from contracts.exclusions import AttributeValue
 from contracts.release_plan import Stage, StepKind
 from contracts.release_steps import Split, Step
+from contracts.release_summaries import ReleaseSummary
 
 
 class GroupTraffic(Struct, frozen=True):
@@ -43,12 +44,12 @@ class ProposedStep(Struct, frozen=True):
     because: str = ""
     """For a step that is ready: the readout's reason."""
     is_automatic: bool = False
+    due_at: datetime | None = None
+    """For `finish`: when the plan takes it, or asks for it. A person may take it earlier."""
 
 
-ProblemCode = Literal["unapproved", "overdue", "halted", "traffic", "withdrawn"]
-"""More users get the candidate than were approved; a step has passed its deadline; the flag is not as the release left
-it; the traffic does not show the split; no worker has the flag file.
-"""
+ProblemCode = Literal["unapproved", "rollback_failing", "overdue", "halted", "traffic", "withdrawn"]
+"""See the table of problems in docs/responder.md."""
 
 
 class ReleaseProblem(Struct, frozen=True):
@@ -65,6 +66,8 @@ class ReleaseCheck(Struct, frozen=True):
     served: Split | None = None
     """Who gets the candidate according to the flag service; None if that is unknown."""
     problems: tuple[ReleaseProblem, ...] = ()
+    version: str = ""
+    """The version of the flag file that was checked."""
 
 
 class ObservedPlan(Struct, frozen=True):
@@ -119,10 +122,15 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     served: Split | None = None
     """Who gets the candidate according to the flag service; null if no responder can read that."""
     problems: Sequence[ReleaseProblem] = ()
+    finish: ProposedStep | None = None
+    """Once all users have the candidate: the step that retires control."""
+    is_finished: bool = False
+    releases: Sequence[ReleaseSummary] = ()
+    """All releases of the flag that have a step, oldest first."""
 
     def stage_step(self, stage: StepKind) -> ProposedStep | None:
         """Return the step that would begin a stage; None if that stage cannot come next."""
-        return next((step for step in (self.next_stage, self.resume) if step and step.kind == stage), None)
+        return next((step for step in (self.next_stage, self.resume, self.finish) if step and step.kind == stage), None)
 
     @property
     def pending(self) -> Step | None:

@@ -13,6 +13,7 @@ from contracts.exclusions import Exclusion
 from contracts.flag_files import Goal, State
 from contracts.flags import Role, Route
 from contracts.margins import Margin
+from contracts.release_summaries import ReleaseSummary
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.release_result import ReleaseProgress
 from signals.responses import RollbackRecord
@@ -469,6 +470,8 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     variations: Sequence[VariationRow] = ()
     release: ReleaseProgress | None = None
     """Null unless the flag file has a release plan."""
+    ended: ReleaseSummary | None = None
+    """The result of a release plan that is finished, or that a later release has followed."""
 
 
 class FullReadout(BaseReadout, frozen=True, kw_only=True):

@@ -26,6 +26,7 @@ from operations.flag_services.splits import (
     TargetingRule,
     interpret_targeting,
     name_variations,
+    new_default,
     only_variation,
     rules_for,
     segments_of,
@@ -95,9 +96,11 @@ class FeatBit(HttpService):
             rules.append(TargetingRule(only_variation(served), _segments(rule), rule))
         shares = sorted(definition["fallthrough"]["variations"], key=lambda share: share["rollout"])
         weights = [(names[share["id"]], _user_share(share)) for share in shares]
-        return interpret_targeting(
-            flag, Targeting(rules, weights, is_on=True, revision=definition["revision"], native=definition)
+        default = names.get(definition.get("disabledVariationId"))
+        targeting = Targeting(
+            rules, weights, is_on=True, revision=definition["revision"], native=definition, default=default
         )
+        return interpret_targeting(flag, targeting)
 
     def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
         """Replace the flag's rules and percentage rollout by the step's split. Fails if the revision has changed."""
@@ -127,6 +130,10 @@ class FeatBit(HttpService):
                 {"op": "replace", "path": f"/{part}", "value": targeting[part]} for part in ("rules", "fallthrough")
             ]
             self._send_change("PATCH", path, patch)
+        if default := new_default(flag, step, current.targeting):
+            self._send_change(
+                "PATCH", path, [{"op": "replace", "path": "/disabledVariationId", "value": identifiers[default]}]
+            )
 
     def _flag_path(self, key: str) -> str:
         return url_path("/api/v1/envs/{}/feature-flags/{}", self.environment, key)

@@ -20,7 +20,7 @@ from operations.flag_services.base import find_harmful, find_target
 from operations.flag_services.flagd_splits import read_targeting, write_targeting
 from operations.flag_services.flagd_targeting import gives_only, replace_variants, variant_name
 from operations.flag_services.rollback import CODE_DEFAULT, FlagServiceUnavailable, RollbackRefused, RollbackRequest
-from operations.flag_services.splits import ServiceSplit, interpret_targeting, name_variations
+from operations.flag_services.splits import ServiceSplit, interpret_targeting, name_variations, new_default, new_seed
 
 _LOCK: Final = threading.Lock()  # rollbacks, access checks and release steps each have a thread
 
@@ -86,7 +86,11 @@ class FlagdFile:
             if self._versions[key].revision != current.targeting.revision:
                 raise FlagServiceUnavailable(f"the flag in {self._path.name} has just been changed")
             definition = _find_flag(document["flags"], key, self._path.name)
-            definition["targeting"] = write_targeting(flag, step.split, current.targeting)
+            definition["targeting"] = write_targeting(
+                flag, step.split, current.targeting, new_seed(flag, step, current)
+            )
+            if default := new_default(flag, step, current.targeting):
+                definition["defaultVariant"] = current.targeting.native.variants[default]
             self._write(document, yaml)
 
     @contextmanager

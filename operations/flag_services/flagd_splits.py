@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Mapping
+from copy import deepcopy
 from typing import NamedTuple
 
 from contracts.exclusions import AttributeValue
@@ -12,6 +13,7 @@ from contracts.release_steps import Split
 from operations.flag_services.base import Json
 from operations.flag_services.flagd_targeting import Rule, variant_name
 from operations.flag_services.splits import (
+    SEED_PREFIX,
     Targeting,
     TargetingNotUnderstood,
     TargetingRule,
@@ -62,17 +64,19 @@ def read_targeting(flag: PlannedFlag, definition: Json, names: Mapping[str, str]
         if variation is None or not isinstance(weight, int):
             raise TargetingNotUnderstood("it must end in a variant, or in a fractional with whole-number weights")
         weights.append((variation, weight))
-    if default == flag.candidate:
+    if default == flag.candidate and any(weight and name != default for name, weight in weights):
         raise TargetingNotUnderstood(f"its defaultVariant is {flag.candidate}; make it {flag.control}")
 
     variants = {name: variant for variant, name in names.items()}
     details = _FlagdDetails(variants, [bucket for bucket in buckets if not isinstance(bucket, list)])
-    return Targeting(rules, weights, is_on=True, revision=revision, native=details)
+    return Targeting(rules, weights, is_on=True, revision=revision, native=details, default=default)
 
 
-def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> Rule:
+def write_targeting(flag: PlannedFlag, split: Split, current: Targeting, seed: str | None) -> Rule:
     """Return the JsonLogic for a split: an `if` with the rules, which ends in a `fractional` with the weights."""
     variants, bucket_by = current.native
+    if seed:
+        bucket_by = [_with_seed(bucket_by[0] if bucket_by else {"var": "targetingKey"}, seed)]
     # Weights must be whole numbers: percent where that is exact, and otherwise tenths of a percent.
     is_whole_percent = round(split.share * 1000) % 10 == 0
     total = 100 if is_whole_percent else 1000
@@ -84,6 +88,15 @@ def write_targeting(flag: PlannedFlag, split: Split, current: Targeting) -> Rule
         # An existing rule keeps its JsonLogic. A new rule has none yet.
         arguments += rule.native or [{"in": [{"var": rule.attribute}, rule.values]}, variants[rule.variation]]
     return {"if": [*arguments, fractional]} if arguments else fractional
+
+
+def _with_seed(unit: Rule, seed: str) -> Rule:
+    """Return the expression that hashes a seed and the unit. Without a unit it is null, so flagd serves the default."""
+    match unit:
+        case {"if": [inner, {"cat": [str(old_seed), _]}, None]} if old_seed.startswith(SEED_PREFIX):
+            return _with_seed(inner, seed)
+        case _:
+            return {"if": [unit, {"cat": [seed, deepcopy(unit)]}, None]}  # a copy, or YAML would get an anchor
 
 
 def _segments(condition: Rule) -> list[AttributeValue]:

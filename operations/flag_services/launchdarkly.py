@@ -1,16 +1,17 @@
 """Rolls a flag back, and sets its split, in LaunchDarkly."""
 
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from operations.flag_services.api import BadRequest
+from operations.flag_services.api import BadRequest, Forbidden
 from operations.flag_services.base import HttpService, Json, check_environment, find_harmful, find_target, url_path
 from operations.flag_services.launchdarkly_splits import read_targeting, write_targeting
 from operations.flag_services.rollback import FlagServiceUnavailable, RollbackRefused, RollbackRequest
-from operations.flag_services.splits import ServiceSplit, interpret_targeting
+from operations.flag_services.splits import ServiceSplit, interpret_targeting, new_default, new_seed
 
 _SEMANTIC_PATCH: Final = "application/json; domain-model=launchdarkly.semanticpatch"
 _DEPENDENTS: Final = "and the off variation of any flag that has this one as a prerequisite"
@@ -61,7 +62,17 @@ class LaunchDarkly(HttpService):
 
     def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
         patch = write_targeting(flag, step.split, current.targeting)
-        self.api.send("PATCH", self._flag_path(flag.file.flag_key), self._in_environment(patch))
+        path = self._flag_path(flag.file.flag_key)
+        _, names = current.targeting.native
+        if default := new_default(flag, step, current.targeting):
+            patch.append({"op": "replace", "path": "offVariation", "value": names.index(default)})
+        if seed := new_seed(flag, step, current):
+            with suppress(BadRequest, Forbidden):  # a role may forbid changing the salt; the step works without that
+                self.api.send(
+                    "PATCH", path, self._in_environment([*patch, {"op": "replace", "path": "salt", "value": seed}])
+                )
+                return
+        self.api.send("PATCH", path, self._in_environment(patch))
 
     def _flag_path(self, key: str) -> str:
         return url_path("/api/v2/flags/{}/{}", self.project, key)

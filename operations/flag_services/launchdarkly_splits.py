@@ -28,7 +28,11 @@ def read_targeting(flag: PlannedFlag, variations: Sequence[Json], state: Json) -
     if rollout.get("kind") == "experiment" or rollout.get("experimentAllocation") or rollout.get("seed"):
         raise TargetingNotUnderstood("its split belongs to an experiment or a rollout of LaunchDarkly; end that first")
     serves_off_variation = not state["on"] or state.get("prerequisites")  # users who fail a prerequisite get it
-    if serves_off_variation and state.get("offVariation") == names.index(flag.candidate):
+    if (
+        serves_off_variation
+        and state.get("offVariation") == names.index(flag.candidate)
+        and flag.winner != flag.candidate
+    ):
         raise TargetingNotUnderstood(f"its off variation is {flag.candidate}; make it {flag.control}")
 
     rules = []
@@ -44,6 +48,7 @@ def read_targeting(flag: PlannedFlag, variations: Sequence[Json], state: Json) -
         revision=str(state["version"]),
         native=(state, names),
         conditions=state.get("prerequisites") or [],
+        default=None if state.get("offVariation") is None else names[state["offVariation"]],
     )
 
 

@@ -137,8 +137,4 @@ def malformed_answers_as_outage() -> Iterator[None]:
 
 def rollback_target(contract: Contract | None) -> str:
     """Return the variation that a rollback of a flag serves."""
-    if contract is None:
-        return "fallback"
-    if contract.flag.rollback:
-        return contract.flag.rollback.default_variation
-    return contract.control or "fallback"
+    return (contract.rollback_target if contract else None) or "fallback"

@@ -9,13 +9,15 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby, takewhile
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, Final, Protocol, runtime_checkable
 
 from contracts.exclusions import AttributeValue
 from contracts.flags import variations_serving
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Split, Step
 from operations.flag_services.rollback import RollbackRefused, rollback_target
+
+SEED_PREFIX: Final = "release-"
 
 
 class TargetingNotUnderstood(RollbackRefused):
@@ -59,6 +61,8 @@ class Targeting:
     """What the service needs to write the flag back."""
     conditions: Any = None
     """Further conditions that limit who takes part in the split, in the service's format."""
+    default: str | None = None
+    """The variation for a flag that is off, or for a user whom the split cannot assign; None if the service has none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +83,10 @@ class ServiceSplit:
         """Return whether the flag is on and has this split. A person's own rules may exclude further segments."""
         has_same_users = (self.split.share, self.split.included) == (split.share, split.included)
         return self.targeting.is_on and has_same_users and {*split.excluded} <= {*self.split.excluded}
+
+    def has_taken(self, flag: PlannedFlag, step: Step) -> bool:
+        """Return whether the flag is as a step leaves it."""
+        return self.serves(step.split) and new_default(flag, step, self.targeting) is None
 
     def __str__(self) -> str:
         return f"it serves the candidate to {self.split}" if self.targeting.is_on else "it is off"
@@ -162,6 +170,30 @@ def weights_for(
     return [(name, weights[name]) for name in dict.fromkeys(order) if name in weights]
 
 
+def new_default(flag: PlannedFlag, step: Step, current: Targeting) -> str | None:
+    """Return the variation that replaces a retired default of the flag service; None if the default stays.
+
+    A variation without a route, such as `false`, may mean that the feature is off. It stays the default.
+    """
+    route = flag.file.variations.get(current.default or "")
+    if route is None or not route.parts or step.kind == "exclude":
+        return None
+    if step.kind == "finish":
+        return flag.candidate if current.default in {flag.control, *flag.file.flag.retired} else None
+    return flag.control if current.default in flag.file.flag.retired else None
+
+
+def new_seed(flag: PlannedFlag, step: Step, current: ServiceSplit) -> str | None:
+    """Return the seed with which a later release draws its users afresh; None if the flag's seed stays.
+
+    Otherwise the same users would be in every canary, and carry the effects of one candidate into the next test.
+    """
+    is_later_release = any(earlier.experiment_key != step.experiment_key for earlier in flag.history.taken)
+    if not is_later_release or current.served.share or not step.split.share:
+        return None
+    return SEED_PREFIX + hashlib.sha256(f"{step.flag_key} {step.experiment_key}".encode()).hexdigest()[:12]
+
+
 def name_variations(flag: PlannedFlag, variations: Sequence[Mapping[str, Any]], service: str) -> list[str]:
     """Return the flag file's name for each of a service's variations, matched by its name or else by its value.
 
@@ -174,12 +206,15 @@ def name_variations(flag: PlannedFlag, variations: Sequence[Mapping[str, Any]], 
         by_value = variations_serving(flag.file, value if isinstance(value, str) else json.dumps(value))
         # A name that another of the service's variations already has cannot be matched by value.
         unclaimed = [file_name for file_name in by_value if file_name not in service_names]
+        unclaimed.sort(key=flag.file.flag.retired.__contains__)  # a new candidate may repeat a retired route
         is_matched_by_value = unclaimed and name not in flag.file.variations
         names.append(unclaimed[0] if is_matched_by_value else name)
 
     for required in (flag.control, flag.candidate):
         if names.count(required) != 1:
-            raise TargetingNotUnderstood(f"it needs one variation {required} in {service}; use the flag file's names")
+            raise TargetingNotUnderstood(
+                f"it needs one variation {required} in {service}; add it under that name, for 0% of users"
+            )
     return names
 
 

@@ -16,6 +16,7 @@ from operations.flag_services.splits import (
     TargetingNotUnderstood,
     TargetingRule,
     interpret_targeting,
+    new_seed,
     rules_for,
 )
 from operations.flag_services.unleash_splits import (
@@ -80,11 +81,14 @@ class Unleash(HttpService):
         targeting = current.targeting
         split_strategy = targeting.native
         self._set_rules(flag, rules_for(flag, step.split, targeting), targeting)
-        if current.split.share != step.split.share:
+        seed = new_seed(flag, step, current) if "groupId" in (split_strategy.get("parameters") or {}) else None
+        if current.split.share != step.split.share or seed:
             patch = [
                 {"op": "test", "path": "/variants", "value": split_strategy["variants"]},
                 {"op": "replace", "path": "/variants", "value": weighted_variants(flag, step.split, targeting)},
             ]
+            if seed:  # the rollout is to 100%, so its group decides only the variant
+                patch.append({"op": "replace", "path": "/parameters/groupId", "value": seed})
             self.api.send("PATCH", self._path(key, "strategies", split_strategy["id"]), patch)
         if not targeting.is_on:
             self.api.send("POST", self._path(key, "on"))

@@ -9,7 +9,7 @@ from contracts.errors import EvidenceError, SettingsError
 from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
 from contracts.release_history import ReleaseHistory
-from contracts.release_plan import Stage, StepKind
+from contracts.release_plan import Milestone, Stage, StepKind
 from contracts.release_steps import Split, Step
 from readout.release_result import ProposedStep, ReleaseProgress
 from readout.show import release_words as words
@@ -49,6 +49,14 @@ def new_step(  # noqa: PLR0913 - the parts of an approval
     )
 
 
+def approve(  # noqa: PLR0913 - the parts of an approval
+    flag: PlannedFlag, proposed: ProposedStep, now: datetime, *, by: str, why: str | None = None, readout: str | None
+) -> Step:
+    """Return the approval of a step that a readout has proposed."""
+    step = new_step(flag, proposed.kind, proposed.split, now, by=by, why=why, readout=readout)
+    return replace(step, because=proposed.because)
+
+
 def new_stop(flag: PlannedFlag, now: datetime, *, by: str, why: str | None) -> Step:
     """Return the approval of a stop. It replaces a pending step, so it keeps that step's exclusions for a restart."""
     history = flag.history
@@ -72,26 +80,31 @@ def adoption(flag: PlannedFlag, split: Split, now: datetime, *, by: str, why: st
     history = flag.history
     if not split.serves_candidate:
         raise StepNotPossible("nobody has the candidate; use evidence release advance, or evidence release stop")
-    if split == history.split and not history.stop:
+    if history.finish and split.share < 1:
+        raise StepNotPossible("the release is finished; begin the next one with evidence release next")
+    if split == history.split == history.allowed and not history.stop:
         raise StepNotPossible("the flag already has the split of the release; see: evidence release status")
 
     stage: Stage = "canary" if split.share else "internal"
     is_reduced_test = history.stage == "ab" and not history.stop and split.share > flag.plan.canary
     if split.share >= flag.file.allocation[flag.candidate] or is_reduced_test:
         stage = "expand" if split.share == 1 else "ab"
-    only_excludes = not history.stop and split == history.split.without(split.excluded)
+    only_excludes = not history.stop and history.split != split == history.split.without(split.excluded)
     step = new_step(flag, "exclude" if only_excludes else stage, split, now, by=by, why=why)
     return step.settled("applied", now, "Adopted from the flag.")
 
 
-def step_to_advance(progress: ReleaseProgress, stage: Stage | None, why: str | None) -> ProposedStep:
+def step_to_advance(progress: ReleaseProgress, stage: Milestone | None, why: str | None) -> ProposedStep:
     """Return the step that the readout proposes, or else the named stage. Raises StepNotPossible."""
     # An earlier step is not applied yet, or the readout does not reflect the last step or edit.
     if (progress.pending and (stage or not progress.ready)) or not progress.is_current:
         raise StepNotPossible(f"wait, and try again. {words.describe_next(progress)}")
+    if stage == "finish" and progress.finish is None and not progress.is_finished:
+        raise StepNotPossible("only a release that is at all users, or was stopped, can be finished")
     step = (progress.stage_step(stage) or progress.next_stage) if stage else progress.next
     if step is None:
-        raise StepNotPossible("the release is complete; for the next release, change experiment.key")
+        following = "next" if progress.is_finished else "finish"
+        raise StepNotPossible(f"the release is complete; go on with: evidence release {following}")
     if stage and step.kind != stage:
         raise StepNotPossible(f"the next stage is {step.kind}, not {stage}; see: evidence release status")
 
@@ -110,6 +123,10 @@ def split_without(flag: PlannedFlag, segments: Sequence[AttributeValue]) -> Spli
     for segment in segments:
         if recorded_attributes is not None and segment.attribute not in recorded_attributes:
             raise SettingsError(f"{segment.attribute!r} is not in experiment.attributes; add it there, or correct it")
+    if history.finish:
+        raise StepNotPossible(
+            "the release is finished, so it has no other route for the segment; change the flag by hand"
+        )
     if history.stop or not history.split.serves_candidate:
         raise StepNotPossible("nobody has the candidate; add the segment to the flag file's exclusions instead")
     if history.pending and history.pending.status == "applying":

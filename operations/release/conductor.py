@@ -206,7 +206,8 @@ class ReleaseConductor:
 
         visit.problems = problems
         if self._policy.apply:
-            write_check(self._witnesses.storage, flag_key, ReleaseCheck(situation.served, tuple(problems)))
+            check = ReleaseCheck(situation.served, tuple(problems), situation.flag.file.version)
+            write_check(self._witnesses.storage, flag_key, check)
 
     def _send(self, situation: ReleaseSituation, notices: Iterable[ReleaseNotice]) -> None:
         flag_key = situation.flag.file.flag_key

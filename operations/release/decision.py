@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from contracts.release_steps import BY_PLAN, BY_RESPONDER, WRITE_TIME, Step
 from operations.flag_services.splits import ServiceSplit
-from operations.release.approvals import new_step, new_stop, verify_by_traffic
+from operations.release.approvals import approve, new_stop, verify_by_traffic
 from operations.release.problems import STAGE_DEADLINE, find_problems, sentence
 from operations.release.situation import ReleaseSituation
 from readout.decide.explain.release_steps import UNAPPROVED, WITHDRAWN
@@ -50,9 +50,9 @@ def decide(situation: ReleaseSituation) -> Step | None:
     pending = history.pending
     if (stop := history.open_stop) and pending in {None, stop}:
         return _continue_stop(situation, stop)
-    if pending and (service := situation.service.split) and service.serves(pending.split):
+    if pending and (service := situation.service.split) and service.has_taken(situation.flag, pending):
         return applied_record(pending, service, situation.now)
-    if stop := _take_back(situation) or _stop_unapproved(situation):
+    if not history.is_control_retired and (stop := _take_back(situation) or _stop_unapproved(situation)):
         return stop
 
     record = _continue_step(situation, pending) if pending else _verify(situation)
@@ -135,16 +135,16 @@ def _verify(situation: ReleaseSituation) -> Step | None:
 
 def _approve_automatically(situation: ReleaseSituation) -> Step | None:
     """Return the approval of the ready step, if the plan makes it automatic. Any doubt holds back a stage."""
-    proposed = situation.progress.ready if situation.progress else None
+    proposed = situation.ready_step
     if proposed is None or not proposed.is_automatic:
         return None
-    flag = situation.flag
-    step = new_step(flag, proposed.kind, proposed.split, situation.now, by=BY_PLAN, readout=situation.recommendation)
-    return None if step.stage and (situation.has_open_signal or find_problems(situation)) else step
+    if proposed.kind not in {"exclude", "stop"} and (situation.has_open_signal or find_problems(situation)):
+        return None
+    return approve(situation.flag, proposed, situation.now, by=BY_PLAN, readout=situation.recommendation)
 
 
 def _continue_step(situation: ReleaseSituation, step: Step) -> Step | None:
-    """Return the next record of a pending stage or exclusion whose split the service lacks. None means wait."""
+    """Return the next record of a pending step that the service has not taken. None means wait."""
     now = situation.now
     # If the flag service cannot be read, only the traffic can show that a person has applied the step.
     if situation.service.split is None and (verified := _verify(situation)):
@@ -155,15 +155,21 @@ def _continue_step(situation: ReleaseSituation, step: Step) -> Step | None:
     takeover = situation.describe_takeover(step.split)
     if refusal := situation.service.refusal or (takeover and f"a person has taken over: {takeover}"):
         return step.settled("refused", now, sentence(refusal))
-    if step.stage and (objection := _objection(situation, step)):
+    if step.kind != "exclude" and (objection := _objection(situation, step)):
         return step.settled("dropped", now, objection)
 
     # Each attempt adds a record, so the pause grows while the service keeps failing.
     is_paused = step.begun_at and now - step.begun_at < min((step.begun_at - step.approved_at) / 4, _MAX_RETRY_PAUSE)
-    has_evidence = step.stage is None or situation.progress_through(step)  # an exclusion waits for no readout
+    has_evidence = not _needs_readout(situation, step) or situation.progress_through(step)
     if situation.sets_splits and has_evidence and not is_paused and not situation.service.outage:
         return replace(step, status="applying", begun_at=now)
     return None
+
+
+def _needs_readout(situation: ReleaseSituation, step: Step) -> bool:
+    """Return whether a step waits for the lake. Every stage does, except a fresh order to undo a rollback."""
+    undoes_rollback = situation.history.stop and step.kind != situation.flag.next_stage
+    return step.stage is not None and not (undoes_rollback and situation.now < step.approved_at + _MAX_RETRY_PAUSE)
 
 
 def _objection(situation: ReleaseSituation, step: Step) -> str | None:
@@ -172,9 +178,10 @@ def _objection(situation: ReleaseSituation, step: Step) -> str | None:
     is_for_this_release = history.covers(step) and step.experiment_key == history.experiment_key
     # A person who sets the split by hand may take days, so only an edit of the candidate drops such a step.
     is_edited = step.version != situation.flag.file.version if situation.sets_splits else not is_for_this_release
+    needs_readout = _needs_readout(situation, step)
     objections = {
         "The flag file was changed after the approval.": is_edited,
-        "A rollback rule has fired.": situation.has_open_signal,
+        "A rollback rule has fired.": situation.has_open_signal and (needs_readout or not step.why),
         WITHDRAWN: situation.is_withdrawn,
         f"{UNAPPROVED}.": situation.sets_splits and situation.traffic.excess,
     }
@@ -182,7 +189,9 @@ def _objection(situation: ReleaseSituation, step: Step) -> str | None:
         if applies:
             return objection
     progress = situation.progress_through(step)
-    return _readout_objection(situation, step, progress) if progress and situation.sets_splits else None
+    return (
+        _readout_objection(situation, step, progress) if progress and needs_readout and situation.sets_splits else None
+    )
 
 
 def _readout_objection(situation: ReleaseSituation, step: Step, progress: ReleaseProgress) -> str | None:

@@ -7,10 +7,11 @@ from time import monotonic, sleep
 from contracts.errors import EvidenceError, UnknownFlag
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
+from contracts.release_summaries import ReleaseSummary, summarize_releases
 from operations.release.approvals import StepNotPossible, new_stop
 from readout.observe.live.protection import running_responders
 from signals.responses import ResponderPresence, read_presences
-from sinks.committing.contract_store import ContractStore, planned_flag, releases_of
+from sinks.committing.contract_store import ContractRelease, ContractStore, planned_flag, releases_of
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import Storage
 
@@ -24,15 +25,24 @@ class ReleaseDesk:
 
     def read(self) -> PlannedFlag:
         """Return the flag file that workers use, with its steps. Raises EvidenceError if it has no plan."""
-        read_lake_id(self.storage)  # raises if there is no lake
-        releases = releases_of(self.storage, self.flag_key)
-        if not releases:
-            raise UnknownFlag(f"the lake has no flag {self.flag_key}; check its key, and that a worker has its file")
-        flag = planned_flag(self.storage, releases[-1])
+        flag = planned_flag(self.storage, self._published_file())
         if flag is None:
             fix = "replace states and decisionDate by a line such as release: {canary: 5%, test: 14d}"
             raise EvidenceError(f"the flag file of {self.flag_key} has no release plan; {fix}")
         return flag
+
+    def find(self) -> PlannedFlag | None:
+        """Like `read`, but return None while the workers have no plan of this flag."""
+        try:
+            return planned_flag(self.storage, self._published_file())
+        except UnknownFlag:
+            return None
+
+    def releases(self) -> list[ReleaseSummary]:
+        """Return all releases of the flag, even if its file no longer has a plan."""
+        store = ContractStore(self.storage)
+        file = store.load(self._published_file().version)
+        return summarize_releases(store.steps.read(self.flag_key), file.experiment_key)
 
     def record(self, flag: PlannedFlag, step: Step) -> None:
         """Add a step to the release's log. Raises StepNotPossible if another step came after `flag` was read."""
@@ -47,6 +57,9 @@ class ReleaseDesk:
         """Record and return the approval of a rollback. A pending rollback is kept, unless it has failed before."""
         while True:
             flag = self.read()
+            if flag.rollback_target == flag.candidate:
+                fix = "name an emergency route in rollback.defaultVariation, or change the flag by hand"
+                raise StepNotPossible(f"{flag.control} is retired, so a rollback has no route to serve; {fix}")
             stop = flag.history.stop
             if stop and stop.is_pending and not stop.detail:
                 return stop
@@ -71,3 +84,10 @@ class ReleaseDesk:
             if newest.is_taken or newest.detail or monotonic() >= deadline:
                 return newest
             sleep(0.5)
+
+    def _published_file(self) -> ContractRelease:
+        read_lake_id(self.storage)  # raises if there is no lake
+        releases = releases_of(self.storage, self.flag_key)
+        if not releases:
+            raise UnknownFlag(f"the lake has no flag {self.flag_key}; check its key, and that a worker has its file")
+        return releases[-1]

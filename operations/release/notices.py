@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from contracts.release_steps import BY_PLAN, Step
+from contracts.release_summaries import summarize_releases
 from operations.notifications.updates import STATUS_TITLES, IncidentStatus, IncidentUpdate, response_name
 from operations.release.problems import is_overdue
 from operations.release.rollbacks import is_requested, stop_as_signal
@@ -15,6 +16,7 @@ from sinks.committing.step_store import log_id
 
 _PROBLEM_TITLES: Final[Mapping[ProblemCode, str]] = {
     "unapproved": release_steps.UNAPPROVED,
+    "rollback_failing": "Requests fail after the rollback",
     "overdue": "Step overdue",
     "halted": "Release halted",
     "traffic": "The traffic differs from the split",
@@ -51,6 +53,8 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
     name = _name(step.flag_key, step.experiment_key, f"{step.number}-{step.kind}")
     if step.is_taken:
         lines = [f"The flag serves {words.describe_split(step.split)}.", release_steps.describe_approval(step)]
+        if step.kind == "finish":
+            lines[0] = words.describe_cleanup(summarize_releases(situation.flag.records, step.experiment_key)[-1])
         return ReleaseNotice(name, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines, needs_action=False)
     # If the plan's approval is dropped, the plan approves the step again when it is due.
     if step.status == "refused" or (step.status == "dropped" and step.by != BY_PLAN):
@@ -76,13 +80,13 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
         if history.open_stop and history.open_stop is history.last and is_about_stop:
             continue  # the stop's own notices report that
         name = f"{problems_directory(file.flag_key)}/{log_id(problem.text)}"
-        if problem.code in {"unapproved", "traffic"} and not situation.service_exceeds:
+        if problem.code in {"unapproved", "rollback_failing", "traffic"} and not situation.service_exceeds:
             # Findings in the traffic come and go with chance, so they are notified once per step and day.
             name = _name(file.flag_key, problem.text, f"{history.next_number}-{situation.now.date()}")
         yield ReleaseNotice(name, f"{_PROBLEM_TITLES[problem.code]}: {file.flag_key}", [problem.text, problem.fix])
 
     progress = situation.progress
-    step = progress.ready if progress else None
+    step = situation.ready_step
     if progress and step and not step.is_automatic and (step.kind in {"exclude", "stop"} or not problems):
         lines = [
             *filter(None, [step.because]),

@@ -31,18 +31,27 @@ _CHECK_THE_SDK: Final = (
 def find_problems(situation: ReleaseSituation) -> list[ReleaseProblem]:
     """Return the problems of a release, the most urgent first. A text stays the same while its problem does."""
     difference = _unapproved_users(situation) or _halt(situation) or _differing_traffic(situation)
-    return [*filter(None, [difference, _overdue_step(situation), _withdrawal(situation)])]
+    return [*filter(None, [_failing_rollback(situation), difference, _overdue_step(situation), _withdrawal(situation)])]
 
 
 def is_overdue(situation: ReleaseSituation) -> bool:
     """Return whether a step has been pending beyond its deadline."""
     history = situation.history
-    deadline = STAGE_DEADLINE if history.pending and history.pending.stage else REDUCTION_DEADLINE
+    deadline = REDUCTION_DEADLINE if history.pending and history.pending.kind in {"exclude", "stop"} else STAGE_DEADLINE
     return history.pending_since is not None and situation.now >= history.pending_since + deadline
 
 
 def sentence(clause: str) -> str:
     return f"{capitalize_first(clause)}."
+
+
+def _failing_rollback(situation: ReleaseSituation) -> ReleaseProblem | None:
+    reached = next((step for step in reversed(situation.history.last_attempt) if step.stage), None)
+    if not situation.traffic.failing or reached is None:
+        return None
+    text = f"Since the rollback, most requests of {join_names(situation.traffic.failing)} fail."
+    undo = command(f"advance --to {reached.kind} --why REASON", reached.flag_key)
+    return ReleaseProblem("rollback_failing", text, f"To give the candidate to {reached.split} again: {undo}")
 
 
 def _unapproved_users(situation: ReleaseSituation) -> ReleaseProblem | None:
@@ -71,7 +80,9 @@ def _halt(situation: ReleaseSituation) -> ReleaseProblem | None:
     if history.pending or situation.has_open_signal:  # the change may be that step, or a rule's rollback
         return None
     if situation.service.refusal:
-        is_complete = flag.next_stage is None and not history.split.excluded  # its flag may have been cleaned up
+        is_complete = history.finish or (
+            flag.next_stage is None and not history.split.excluded
+        )  # its flag may have been cleaned up
         fix = "Until that is corrected, the release takes no step, and only the traffic shows who gets the candidate."
         return None if is_complete else ReleaseProblem("halted", sentence(situation.service.refusal), fix)
 

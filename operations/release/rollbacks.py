@@ -9,7 +9,7 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_history import ReleaseHistory
 from contracts.release_steps import BY_RESPONDER, WRITE_TIME, Step
 from contracts.times import MAX_TIME, to_datetime, to_microseconds
-from operations.flag_services.rollback import RollbackRequest, rollback_target
+from operations.flag_services.rollback import RollbackRequest
 from operations.release.approvals import new_stop
 from readout.result import NextStep
 from signals.signal import Evidence, Signal
@@ -43,7 +43,7 @@ def rollback_request(flag: PlannedFlag, stop: Step, recommendation: NextStep | N
     The flag file's rollback target is for harm. The users of a candidate that has merely lost or changed get control.
     """
     keeps_control = stop.by == BY_RESPONDER or (stop.readout or recommendation) == "keep_control"
-    target = flag.control if keeps_control else rollback_target(flag.file)
+    target = flag.control if keeps_control and flag.retired != flag.control else flag.rollback_target
     signal = stop_as_signal(flag, stop, now)
     return RollbackRequest(
         signal, target, apply=True, contract=flag.file, own_changes=[(0, MAX_TIME)], may_restart=True

@@ -12,7 +12,7 @@ from contracts.times import to_microseconds
 from operations.flag_services.splits import ServiceSplit
 from operations.readouts.schedule import ScheduledReadout
 from operations.traffic.rollbacks import RollbackVerdict
-from readout.release_result import GroupTraffic, ReleaseProgress
+from readout.release_result import GroupTraffic, ProposedStep, ReleaseProgress
 from readout.result import NextStep
 
 MAX_LAKE_LAG: Final = timedelta(minutes=30)
@@ -36,6 +36,8 @@ class TrafficReport(NamedTuple):
     """The groups of users in which the candidate has far more than its allowed share."""
     stop_verdict: RollbackVerdict | None = None
     """Whether a stop that is not verified has worked; None if it is too early to tell."""
+    failing: Sequence[str] = ()
+    """The variations that mostly fail since a recent stop has sent users to them."""
     outlasts_stop: bool = False
     """Whether requests of the candidate still begin, well after that stop."""
 
@@ -101,6 +103,16 @@ class ReleaseSituation:
         """The next step of that readout."""
         return self.readout.result.next_step if self.readout and self.progress else None
 
+    @property
+    def ready_step(self) -> ProposedStep | None:
+        """The step that lacks only its approval."""
+        progress = self.progress
+        if progress is None:
+            return None
+        finish = progress.finish
+        is_due = finish and finish.status == "ready" and finish.due_at and finish.due_at <= self.now
+        return progress.ready or (finish if is_due and not progress.pending else None)
+
     def progress_through(self, step: Step) -> ReleaseProgress | None:
         """Return the release's progress, if its readout is recent and has all records up to a step's approval."""
         progress = self.progress
@@ -123,7 +135,7 @@ class ReleaseSituation:
             applied_so_far = before.without({*after.excluded} & {*service.split.excluded})
             return (
                 None
-                if service.serves(applied_so_far)
+                if service.serves(applied_so_far) or service.serves(after)
                 else f"the release serves the candidate to {before}, but {service}"
             )
 

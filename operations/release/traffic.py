@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Final, NamedTuple
 
-from contracts.durations import MINUTE
+from contracts.durations import DAY, HOUR, MINUTE
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import WRITE_TIME, Split, Step
 from contracts.times import to_microseconds
@@ -12,7 +12,7 @@ from operations.release.policy import ResponsePolicy
 from operations.release.situation import TrafficReport
 from operations.release.tracker import ReleaseTracker
 from operations.traffic.rollbacks import RollbackEvidence, judge_rollback, weigh_traffic
-from operations.traffic.shares import UnitExposure, find_excess
+from operations.traffic.shares import UnitExposure, find_excess, find_failing
 from operations.traffic.topics import RecentExposures, RecentHeartbeats
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
@@ -75,17 +75,20 @@ class ReleaseTraffic:
         history = flag.history
         since = self._update_baseline(flag, served, now).since
         sample = self._samples.get(flag.file.flag_key)
+        failing = _failing_since_stop(flag, sample.units if sample else (), now)
         stop = history.open_stop
         if stop is None or history.pending not in {None, stop}:
             units = [unit for unit in sample.units if unit.began_at >= since] if sample else []
-            return TrafficReport(find_excess(units, flag.candidate, history.allowed, now))
+            return TrafficReport(find_excess(units, flag.candidate, history.allowed, now), failing=failing)
 
         evidence = sample.evidence if sample else RollbackEvidence([], 0, 0, 0)
         read_at = sample.read_at if sample else 0
         verdict = judge_rollback(evidence, _time_of(stop), self._policy.verification, read_at=read_at, now=now)
         settled_at = _time_of(stop) + WRITE_TIME // timedelta(microseconds=1)
         return TrafficReport(
-            stop_verdict=verdict, outlasts_stop=evidence.harmful_began_at > max(settled_at, now - MINUTE)
+            failing=failing,
+            stop_verdict=verdict,
+            outlasts_stop=evidence.harmful_began_at > max(settled_at, now - MINUTE),
         )
 
     def _sample(self, flag: PlannedFlag, now: int) -> _Sample:
@@ -112,6 +115,14 @@ class ReleaseTraffic:
         baseline = _Baseline(history.allowed, served, now + self._policy.grace if is_reduced else since)
         self._baselines[flag.file.flag_key] = baseline
         return baseline
+
+
+def _failing_since_stop(flag: PlannedFlag, units: Sequence[UnitExposure], now: int) -> list[str]:
+    stop = flag.history.last_taken
+    if stop is None or stop.kind != "stop" or now - _time_of(stop) > DAY:
+        return []
+    since = max(_time_of(stop), now - HOUR)
+    return find_failing(unit for unit in units if unit.began_at >= since and unit.variation != flag.candidate)
 
 
 def _time_of(step: Step) -> int:

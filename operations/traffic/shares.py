@@ -22,6 +22,9 @@ _TOLERANCE: Final = 0.5
 _DECISIVE_LOG_RATIO: Final = math.log(1_000_000)
 """A canary of 5% that goes to everyone reaches this with 6 units."""
 
+_LATEST_UNITS: Final = 20
+_MIN_FAILURES: Final = 5
+
 
 class UnitExposure(NamedTuple):
     """The last exposure of a unit."""
@@ -31,6 +34,7 @@ class UnitExposure(NamedTuple):
     attributes: Collection[tuple[str, str]]
     is_excluded: bool
     """Whether the flag file leaves the unit out of the test."""
+    has_failed: bool = False
 
 
 def find_excess(units: Iterable[UnitExposure], candidate: str, allowed: Split, now: int) -> list[GroupTraffic]:
@@ -52,3 +56,14 @@ def find_excess(units: Iterable[UnitExposure], candidate: str, allowed: Split, n
                 excess.append(group)
                 break
     return excess
+
+
+def find_failing(units: Iterable[UnitExposure]) -> list[str]:
+    """Return the variations that have failed for most of their latest 20 units, and for at least 5 units."""
+    failures = defaultdict[str, list[bool]](list)
+    for unit in sorted(units, key=lambda unit: unit.began_at):
+        failures[unit.variation].append(unit.has_failed)
+    latest = {name: has_failed[-_LATEST_UNITS:] for name, has_failed in sorted(failures.items())}
+    return [
+        name for name, has_failed in latest.items() if sum(has_failed) >= max(_MIN_FAILURES, len(has_failed) // 2 + 1)
+    ]

@@ -55,6 +55,7 @@ class _Exposure(NamedTuple):
     unit_id: str | None = None
     attributes: Sequence[tuple[str, str]] = ()
     is_excluded: bool = False
+    has_failed: bool = False
 
 
 def read_signals(tail: TopicTail) -> list[Signal]:
@@ -118,7 +119,7 @@ class RecentExposures:
             # A backlog or a replay of old events says nothing about who gets a variation now.
             began_at = min(arrived_at, exposure.event_time)
             units[exposure.unit_id] = UnitExposure(
-                began_at, exposure.variation, exposure.attributes, exposure.is_excluded
+                began_at, exposure.variation, exposure.attributes, exposure.is_excluded, exposure.has_failed
             )
             units.move_to_end(exposure.unit_id)
             if len(units) > _MAX_UNITS:
@@ -149,6 +150,7 @@ class RecentExposures:
                 unit_id=row["unit_id"],
                 attributes=row["attributes"] or (),
                 is_excluded=row["is_excluded"],
+                has_failed=bool(row["failed"]),
             )
 
         for refusal in decoded.refused:

@@ -51,6 +51,7 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         next_step="pause" if has_severe_signal else None,
         next_steps={},
         notes=[*observed.notes, *describe_skipped_steps(contract, observed)],
+        ended=observed.ended,
         gates=observed.gates,
         timeline=observed.timeline,
         experiments=observed.experiments,

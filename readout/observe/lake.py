@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from contracts.flags import Contract
+from contracts.release_summaries import summarize_releases
 from contracts.times import to_microseconds
 from readout.observe import timeline
 from readout.observe.comparison import add_comparison, count_units, select_population
@@ -22,7 +23,7 @@ from readout.observed import (
     RecordLosses,
 )
 from signals.responses import RollbackReader, read_presences
-from sinks.committing.contract_store import planned_flag
+from sinks.committing.contract_store import ContractStore, planned_flag
 from sinks.storage import open_storage
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.population import ExperimentPopulation
@@ -72,7 +73,11 @@ def observe_snapshot(
 
     gates = current_results(storage, history.contract)
     observed = replace(observed, gates=gates, early_traffic=[*find_early_traffic(history)])
-    if not observed.imported and not observed.is_superseded:
+    if observed.is_superseded:
+        releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
+        by_key = {release.experiment_key: release for release in releases}
+        observed = replace(observed, ended=by_key.get(history.contract.experiment_key))
+    elif not observed.imported:
         observed = _add_present_state(observed, reader, history, metadata)
     return Observation(observed, population)
 

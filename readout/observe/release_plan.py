@@ -65,7 +65,8 @@ def observe_plan(
         for step in (flag.history.current, flag.history.pending)
     )
     last_candidate_call = int(history.traffic.last[history.traffic.is_variation(flag.candidate)].max(initial=0))
-    is_checked = any(responder.mode == "rolls_back" for responder in responders)
+    check = read_check(storage, flag.file.flag_key)
+    is_checked = check.version == flag.file.version and any(responder.mode == "rolls_back" for responder in responders)
     return ObservedPlan(
         text=flag.file.text,
         records=flag.records,
@@ -77,7 +78,7 @@ def observe_plan(
         signalled_segments=[*_signalled_segments(flag, signals)],
         is_withdrawn=flag.file.version in PlanWithdrawals(storage).withdrawn(to_microseconds(now)),
         candidate_seen_at=to_datetime(last_candidate_call) if last_candidate_call else None,
-        check=read_check(storage, flag.file.flag_key) if is_checked else ReleaseCheck(),
+        check=check if is_checked else ReleaseCheck(),
     )
 
 

@@ -6,7 +6,8 @@ from typing import Final, Literal, NamedTuple
 from contracts.formatting import share
 from contracts.release_plan import STAGES, StepKind
 from contracts.release_steps import Split, Step, StepStatus
-from readout.decide.explain.release_steps import command, describe_traffic
+from contracts.release_summaries import ReleaseSummary
+from readout.decide.explain.release_steps import command, describe_result, describe_traffic
 from readout.format import moment
 from readout.release_result import ProposedStep, ReleaseProgress
 
@@ -17,6 +18,7 @@ TITLES: Final[Mapping[StepKind, str]] = {
     "expand": "All users",
     "exclude": "Exclusion",
     "stop": "Rollback",
+    "finish": "Finished",
 }
 ACTIONS: Final[Mapping[StepKind, str]] = {
     "internal": "Start internal traffic",
@@ -25,6 +27,7 @@ ACTIONS: Final[Mapping[StepKind, str]] = {
     "expand": "Expand to all users",
     "exclude": "Exclude a segment",
     "stop": "Roll back",
+    "finish": "Finish the release",
 }
 RESULTS: Final[Mapping[StepKind, str]] = {
     "internal": "Internal traffic has started",
@@ -33,6 +36,7 @@ RESULTS: Final[Mapping[StepKind, str]] = {
     "expand": "Expanded to all users",
     "exclude": "Segment excluded",
     "stop": "Rolled back",
+    "finish": "The release is finished",
 }
 STATUSES: Final[Mapping[StepStatus, str]] = {
     "approved": "approved, not applied yet",
@@ -67,13 +71,39 @@ def path(progress: ReleaseProgress) -> Iterator[PathStop]:
         # After a restart, the later stages were taken only in an earlier attempt.
         step = taken_steps.get(stage) if index <= reached_index else None
         note = _describe_share_and_start(step) if step else ""
-        if index == reached_index and not progress.is_stopped:
+        if step is None and progress.is_finished:
+            continue
+        if index == reached_index and not (progress.is_stopped or progress.is_finished):
             yield PathStop(TITLES[stage], "present", note)
         else:
             yield PathStop(TITLES[stage], "past" if step else "ahead", note)
 
         if index == reached_index and (stop := progress.stop):
             yield PathStop(TITLES["stop"], "stopped", moment(stop.since or stop.approved_at))
+
+    if progress.is_finished and not progress.is_stopped:
+        yield PathStop(TITLES["finish"], "present", _describe_share_and_start(taken_steps["finish"]))
+    elif progress.finish:
+        yield PathStop(TITLES["finish"], "ahead", "")
+
+
+def describe_release(release: ReleaseSummary) -> str:
+    """Return a line such as "v2 (gpt-4.1) against v1 (gpt-4o): v2 was released"."""
+    routes = []
+    for name in (release.candidate, release.control):
+        parts = ", ".join(release.routes.get(name, {}).values())
+        routes.append(f"{name} ({parts})" if parts else name)
+    return f"{' against '.join(routes)}: {describe_result(release)}."
+
+
+def describe_cleanup(release: ReleaseSummary) -> str:
+    """Say what can be removed after `finish`."""
+    if release.result != "released":
+        return f"{release.control} stays the baseline. You can remove {release.candidate} from your code."
+    baseline = f"{release.candidate} is the baseline; make it the default in your code."
+    if excluded := " and ".join(map(str, release.steps[-1].split.excluded)):
+        return f"{baseline} Keep {release.control}, which still serves {excluded}."
+    return f"{baseline} No rollback goes to {release.control} any more, so you can remove it."
 
 
 def _describe_share_and_start(step: Step) -> str:
@@ -91,7 +121,7 @@ def step_cells(step: Step) -> list[str]:
     status = [
         f"{STATUSES[step.status].capitalize()}.",
         step.detail,
-        f"Reason: {step.why.rstrip('.')}." if step.why else "",
+        f"Reason: {step.why.rstrip('.')}." if step.why else step.because,
     ]
     time = moment(step.since or step.approved_at)
     return [f"{step.number}. {TITLES[step.kind]}", time, str(step.split), step.by, " ".join(filter(None, status))]
@@ -108,7 +138,7 @@ def describe_record(step: Step) -> str:
 def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
     """Say what a proposed step does, as in "Start the canary, with the candidate for 5% of users"."""
     action = ACTIONS[step.kind] + (" again" if progress.is_stopped else "")
-    is_split_obvious = step.kind == "stop" or (step.kind == "expand" and not step.split.excluded)
+    is_split_obvious = step.kind in {"stop", "finish"} or (step.kind == "expand" and not step.split.excluded)
     return f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split)}."
 
 
@@ -125,7 +155,8 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
     for problem in progress.problems:
         yield "Problem", f"{problem.text} {problem.fix}"
     yield "Next", describe_next(progress)
-    if (step := progress.ready) and not step.is_automatic:
+    step = progress.ready or (None if progress.pending else progress.finish)
+    if step and step.status == "ready" and not step.is_automatic:
         yield "Approve", approval_command(flag_key, step)
 
 
@@ -141,13 +172,28 @@ def describe_next(progress: ReleaseProgress) -> str:
 
     step = progress.next
     if step is None:
-        return "The release is complete. Remove the losing route from your code."
+        return _describe_ending(progress)
     action = describe_action(progress, step)
     if step.status != "ready":
         return f"{action} Not yet: {step.waits_for}"
     if progress.problems and step.kind in STAGES:
         return f"{action} It waits until the problem is solved."
     return f"{action} {'It is automatic.' if step.is_automatic else 'It waits for approval.'}"
+
+
+def _describe_ending(progress: ReleaseProgress) -> str:
+    """Say what follows the last stage."""
+    release = progress.releases[-1]
+    step = progress.finish
+    if progress.resume:
+        return f"To return to {release.candidate}, run evidence release advance with --to expand and --why."
+    if step is None:
+        return f"{describe_cleanup(release)} Begin the next release with evidence release next."
+
+    action = f"{ACTIONS['finish']}. Until then, keep {release.control} working: rollbacks need it."
+    if step.status != "ready":
+        return f"{action} Not yet: {step.waits_for}"
+    return f"{action} It is automatic on {moment(step.due_at)} UTC." if step.is_automatic and step.due_at else action
 
 
 def by_hand(split: Split) -> str:
@@ -168,4 +214,4 @@ def instruction(split: Split) -> str:
 
 def approval_command(flag_key: str, step: ProposedStep) -> str:
     """Return the command that approves exactly this step, so that an old notification approves no later step."""
-    return command(step.kind if step.kind in {"exclude", "stop"} else f"advance --to {step.kind}", flag_key)
+    return command(f"advance --to {step.kind}" if step.kind in STAGES else step.kind, flag_key)

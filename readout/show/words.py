@@ -81,7 +81,7 @@ def how_to_stop(readout: BaseReadout) -> str | None:
     rollback = leading_rollback(readout)
     is_rolled_back = rollback is not None and rollback.status != "still_exposed"
     needs_stop = readout.proposal in {"pause", "roll_back"} and not readout.imported
-    if not needs_stop or is_rolled_back or manual_stop(readout):
+    if not needs_stop or is_rolled_back or manual_stop(readout) or readout.ended:
         return None
 
     if readout.next_step == "exclude_segment" and readout.decision.scoped:

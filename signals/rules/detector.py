@@ -273,7 +273,7 @@ class Detector(ABC, Generic[Rule]):
         rollback = self.contract.flag.rollback
         action = (experiment and experiment.rollback_action) or Action()
         immediate = action.immediate
-        if rollback and variation == rollback.default_variation:
+        if (rollback or self.contract.flag.retired) and variation == self.contract.rollback_target:
             immediate = f"switch the feature off: the rollback target, {variation}, is itself harmful"
         elif numbers.get(TARGET_IS_HEALTHIER) == 0:
             immediate = "look for a shared cause, such as a provider: a rollback would not help"

@@ -34,11 +34,10 @@ def target_of(contract: Contract) -> str | None:
 
     This is normally the target itself. It is control if the target gets no traffic and control runs the same model.
     """
-    rollback = contract.flag.rollback
+    target = contract.rollback_target
     control = contract.control
-    if rollback is None or control is None:
-        return rollback.default_variation if rollback else control
-    target = rollback.default_variation
+    if target is None or control is None:
+        return target
     model = contract.variations[target].model_route
     is_like_control = model is not None and model == contract.variations[control].model_route
     return control if is_like_control and target not in contract.allocation else target

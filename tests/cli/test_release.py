@@ -5,7 +5,7 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from cli.release import release_app
+from cli.release.cli import release_app
 from contracts.errors import EvidenceError
 from contracts.flags import load_contract
 from contracts.times import to_datetime
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 def release(tmp_path, monkeypatch):
     with FlagdFlag(tmp_path, lambda: 0) as flag:
         release = Rehearsal(tmp_path, flag, "canary: 20%, test: 14d")
-        monkeypatch.setattr("cli.release._now", lambda: to_datetime(release.now))
+        monkeypatch.setattr("cli.release.session.now", lambda: to_datetime(release.now))
         for name, value in {
             "EVIDENCE_LAKE": release.settings.lake,
             "EVIDENCE_FLAGS": release.file.parent,
@@ -116,3 +116,30 @@ def test_a_stop_says_whether_it_has_taken_effect(release, monkeypatch):
 
     release.now += 600_000_000
     assert "No responder has answered" in run(release, "stop", exit_code=4)
+
+
+def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
+    def wait(code, *options):
+        return run(release, "wait", "--timeout", "0s", *options, exit_code=code)
+
+    assert "waits for approval" in wait(6)
+    assert "can be finished" in run(release, "finish", "--yes")
+    release.flag.set_by_hand(1)
+    run(release, "adopt", "--share", "100%", "--why", "the old model ends today", "--yes")
+    wait(7)
+    release.serve(1, 100)
+    release.respond(1)
+    assert "has reached expand" in wait(0)
+    wait(6, "--to", "finish")
+    assert "No rollback goes to control any more" in run(release, "finish", "--yes")
+    wait(0, "--to", "finish")
+
+    assert "Add the variation v3 (newer)" in run(release, "next", "--candidate", "newer")
+    assert "do not use this flag file of test_2 yet" in wait(7)
+    assert "deploy that file" in run(release, "next", "--candidate", "newest")
+    release.files.read()
+    run(release, "stop", "--why", "too expensive")
+    assert "too expensive" in wait(5)
+    history = " ".join(run(release, "history").split())
+    assert "test candidate (new) against control (old): candidate was released." in history
+    assert "ada Verified. Adopted from the flag. Reason: the old model ends today." in history

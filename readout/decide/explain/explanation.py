@@ -5,8 +5,15 @@ from typing import Final
 
 from contracts.formatting import amount
 from contracts.release_steps import Step
+from contracts.release_summaries import ReleaseSummary
 from readout.decide.explain.reasons import reasons
-from readout.decide.explain.release_steps import UNAPPROVED, describe_approval, stop_headline
+from readout.decide.explain.release_steps import (
+    UNAPPROVED,
+    describe_approval,
+    describe_decision,
+    describe_result,
+    stop_headline,
+)
 from readout.decide.explain.rollbacks import explain_rollback, leading_rollback, rollback_headline, stopped_variations
 from readout.decide.explain.undecided import (
     NEVER,
@@ -49,6 +56,8 @@ def headline(readout: BaseReadout) -> str:
     """
     if unapproved_traffic(readout):
         return UNAPPROVED
+    if decided := decided_release(readout):
+        return f"Finished: {describe_result(decided)}" if decided.is_finished else f"{decided.candidate} has all users"
     if rollback := leading_rollback(readout):
         return rollback_headline(rollback, readout.as_of)
     if stop := manual_stop(readout):
@@ -65,6 +74,8 @@ def summary(readout: BaseReadout) -> str:
     """Explain the headline in one paragraph: the rollback that was made, or else the reasons for the next step."""
     if problem := unapproved_traffic(readout):
         return problem.text
+    if decided := decided_release(readout):
+        return describe_decision(decided)
     if rollback := leading_rollback(readout):
         return explain_rollback(readout, rollback)
     if stop := manual_stop(readout):
@@ -80,7 +91,8 @@ def summary(readout: BaseReadout) -> str:
 
 def brief(readout: BaseReadout) -> str:
     """Return the first reason for the next step. After a rollback, or without such a reason, return the summary."""
-    if isinstance(readout, FullReadout) and not is_guessed(readout) and not leading_rollback(readout):
+    is_settled = leading_rollback(readout) or decided_release(readout)
+    if isinstance(readout, FullReadout) and not (is_guessed(readout) or is_settled or unapproved_traffic(readout)):
         sentences = reasons(readout)
         if sentences:
             return sentences[0]
@@ -96,6 +108,13 @@ def unapproved_traffic(readout: BaseReadout) -> ReleaseProblem | None:
     """Return the responder's finding that the candidate has more users than its release allows."""
     problems = readout.release.problems if readout.release else ()
     return next((problem for problem in problems if problem.code == "unapproved"), None)
+
+
+def decided_release(readout: BaseReadout) -> ReleaseSummary | None:
+    """Return the release if it needs no more advice: it has ended, or its candidate has all users and shows no harm."""
+    progress = readout.release
+    is_expanded = progress and progress.finish and readout.next_step not in STOP_STEPS
+    return progress.releases[-1] if progress and is_expanded else readout.ended
 
 
 def manual_stop(readout: BaseReadout) -> Step | None:

@@ -5,6 +5,7 @@ from typing import Final
 
 from contracts.formatting import share
 from contracts.release_steps import Step
+from contracts.release_summaries import ReleaseSummary
 from readout.format import moment
 from readout.release_result import GroupTraffic, SplitTraffic
 
@@ -18,6 +19,24 @@ def stop_headline(stop: Step) -> str:
         return "A rollback is approved, but not applied yet"
     status = "verified" if stop.status == "verified" else "not verified yet"
     return f"Rolled back on {moment(stop.since or stop.approved_at)}, {status}"
+
+
+def describe_result(release: ReleaseSummary) -> str:
+    """Say in a few words what came of a release."""
+    return {
+        "running": f"{release.candidate} is being tested",
+        "released": f"{release.candidate} was released",
+        "stopped": f"{release.candidate} was stopped",
+        "replaced": f"{release.candidate} was replaced without a result",
+    }[release.result]
+
+
+def describe_decision(release: ReleaseSummary) -> str:
+    """Say when a release was decided, by whom and why."""
+    step = release.deciding_step
+    if step is None:
+        return ""
+    return f"Decided on {moment(step.since or step.approved_at)} UTC. {describe_approval(step)} {step.because}".strip()
 
 
 def describe_approval(step: Step) -> str:

@@ -37,6 +37,8 @@ def find_obstacles(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
 
 def _before_start(flag: PlannedFlag, readout: BaseReadout) -> Iterator[Obstacle]:
     """Yield why the candidate may not get its first users, at the start of a release or after a rollback."""
+    if flag.history.is_control_retired and not flag.history.finish:
+        yield Obstacle("early", f"{flag.control} runs the route that the last release has retired.")
     if stop := flag.history.open_stop:
         yield (
             Obstacle("blocked", "The rollback must take effect first.")

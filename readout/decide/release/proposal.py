@@ -9,8 +9,10 @@ from contracts.flags import load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import SHARE_DIGITS, StepKind
 from contracts.release_steps import Split
+from contracts.release_summaries import summarize_releases
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import command
+from readout.decide.release.ending import propose_finish, without_orders
 from readout.decide.release.obstacles import Obstacle, find_obstacles
 from readout.observed import EarlyTraffic
 from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress
@@ -30,7 +32,7 @@ def with_release(readout: BaseReadout, observed: ObservedPlan, unexplained: Sequ
         readout.decision, stop=command("stop", readout.flag_key), scoped=command("exclude", readout.flag_key)
     )
     progress = release_progress(flag, readout, observed, unexplained)
-    return replace(readout, release=progress, variations=variations, decision=decision)
+    return replace(without_orders(readout, progress), release=progress, variations=variations, decision=decision)
 
 
 def release_progress(
@@ -56,8 +58,11 @@ def release_progress(
         harmed_segments=harmed,
         is_current=observed.is_current,
         has_responder=observed.has_responder,
-        resume=_propose_resumption(flag, obstacles),
+        resume=None if observed.is_withdrawn else _propose_resumption(flag, obstacles),
         candidate_seen_at=observed.candidate_seen_at,
+        finish=propose_finish(flag, readout, observed),
+        is_finished=history.finish is not None,
+        releases=summarize_releases(flag.records, history.experiment_key),
         served=observed.check.served,
         problems=observed.check.problems,
     )
@@ -72,7 +77,7 @@ def _propose_stop_or_exclusion(
     """
     history = flag.history
     split = history.split
-    if history.stop or not split.serves_candidate:
+    if history.stop or history.finish or not split.serves_candidate:
         return None
 
     remaining = split.without([*harmed, *flag.exclusions])
@@ -108,13 +113,18 @@ def _propose_stage(
 
 
 def _propose_resumption(flag: PlannedFlag, obstacles: Sequence[Obstacle]) -> ProposedStep | None:
-    """Return the step back to the split that a rollback has ended; None if a restart begins at that stage anyway."""
+    """Return the step back to the split that a rollback has ended; None if a restart begins at that stage anyway.
+
+    A rollback can make things worse, so a reason overrules every obstacle to this step, even an open signal.
+    """
     history = flag.history
     reached = next((step for step in reversed(history.last_attempt) if step.stage), None)
-    if not history.stop or reached is None or reached.kind == flag.next_stage:
+    has_lost = flag.retired == flag.candidate
+    if not history.stop or has_lost or reached is None or reached.kind == flag.next_stage:
         return None
     split = reached.split.without([*history.split.excluded, *flag.exclusions])
-    return _stage_step(reached.kind, split, [*obstacles, Obstacle("early", "A restart begins at the first stage.")])
+    step = _stage_step(reached.kind, split, [*obstacles, Obstacle("early", "It skips the earlier stages.")])
+    return replace(step, status="early")
 
 
 def _stage_step(stage: StepKind, split: Split, obstacles: Sequence[Obstacle]) -> ProposedStep:

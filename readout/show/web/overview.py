@@ -85,7 +85,7 @@ def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> 
         headline=explanation.headline(readout),
         reason=explanation.brief(readout),
         as_of=readout.as_of,
-        proposal=readout.proposal,
+        proposal="pause" if explanation.unapproved_traffic(readout) else readout.proposal,
         next_step=readout.next_step,
         state=next((step.state for step in readout.states if step.current), None),
         owner=readout.decision.owner,

@@ -178,9 +178,7 @@ def test_a_webhook_gets_a_stop_until_the_traffic_shows_it(release):
 def test_only_harm_sends_users_to_the_emergency_route(release, advice, served, is_automatic):
     release.edit("candidate: new}", "candidate: new, fallback: cheap}\n  rollback: {defaultVariation: fallback}")
     release.edit("expand]", "stop]" if is_automatic else "]")
-    document = json.loads(release.flag.file.read_text())
-    document["flags"][release.flag.key]["variants"]["fallback"] = "fallback"
-    release.flag.file.write_text(json.dumps(document))
+    release.flag.add_variation("fallback")
     go(release, advice)
     if not is_automatic:
         stop(release)

@@ -1,7 +1,5 @@
 """No step gives the feature to users outside its audience, or the candidate to users who cannot be bucketed."""
 
-import json
-
 import pytest
 
 from contracts.exclusions import AttributeValue
@@ -69,9 +67,7 @@ def test_featbit_takes_steps_where_a_token_may_only_patch(release):
 
 @pytest.mark.parametrize("release", ["flagd"], indirect=True)
 def test_flagd_keeps_users_out_who_have_no_key_or_whom_a_rule_keeps_out(release):
-    document = json.loads(release.flag.file.read_text())
-    document["flags"][release.flag.key]["variants"]["off"] = "off"
-    release.flag.file.write_text(json.dumps(document))
+    release.flag.add_variation("off")
     release.flag.add_rule("off")
     begin(release)
     assert variations(release, email="ada@example.com", plan="enterprise", role="employee") == {"off"}

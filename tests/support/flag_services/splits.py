@@ -51,10 +51,13 @@ class HostedFlag(Double):
     def service(self):
         return flag_service(self.name, url=self.url, token=self.token, project=self.project, environment="production")
 
-    def served(self, users=400, **attributes):
+    def served(self, users=400, variation="candidate", **attributes):
         """Return the users who get the candidate, of those with these attributes."""
         assign = self.sdk()
-        return {user for user in range(users) if assign(f"user {user}", attributes) == "candidate"}
+        return {user for user in range(users) if assign(f"user {user}", attributes) == variation}
+
+    def default(self):
+        """Return the variation that the service falls back on, if it has one."""
 
     def answer(self, method, path, _headers, body):
         if method == "GET":
@@ -83,6 +86,15 @@ class FeatBitFlag(HostedFlag):
         self.flag["variations"] = [{"id": name.upper(), "name": name, "value": name} for name in NAMES]
         self.flag |= {"variationMap": {name.upper(): name for name in NAMES}, "targetUsers": [], "rules": []}
         self.flag["fallthrough"] = {"variations": [{"id": "CONTROL", "rollout": [0, 1]}]}
+        self.flag["disabledVariationId"] = "CONTROL"
+
+    def add_variation(self, name):
+        self.flag["variations"].append({"id": name.upper(), "name": name, "value": name})
+        self.flag["variationMap"][name.upper()] = name
+        self.touch()
+
+    def default(self):
+        return self.flag["disabledVariationId"].lower()
 
     def read(self, path):
         if not path.endswith(self.key):
@@ -125,11 +137,19 @@ class LaunchDarklyFlag(HostedFlag):
     name = "launchdarkly"
 
     def create(self):
-        self.state = {"on": False, "offVariation": 0, "fallthrough": {"variation": 0}, "rules": []}
+        self.state = {"on": False, "offVariation": 0, "fallthrough": {"variation": 0}, "rules": [], "salt": "s"}
+        self.names = [*NAMES]
+
+    def add_variation(self, name):
+        self.names.append(name)
+        self.touch()
+
+    def default(self):
+        return self.names[self.state["offVariation"]]
 
     def read(self, _path):
         state = self.state | {"version": self.revision, "lastModified": self.changed_at // 1000}
-        variations = [{"_id": name, "name": name, "value": name} for name in NAMES]
+        variations = [{"_id": name, "name": name, "value": name} for name in self.names]
         return 200, {"variations": variations, "environments": {"production": state}}
 
     def change(self, _method, path, body):
@@ -152,7 +172,7 @@ class LaunchDarklyFlag(HostedFlag):
 
     def sdk(self):
         file = self.folder / "launchdarkly.json"
-        flag = {**self.state, "key": self.key, "version": 1, "salt": "s", "variations": NAMES}
+        flag = {**self.state, "key": self.key, "version": 1, "variations": self.names}
         file.write_text(json.dumps({"flags": {self.key: flag}}))
         source = Files.new_data_source([str(file)])
         config = Config("key", update_processor_class=source, send_events=False, diagnostic_opt_out=True)
@@ -174,6 +194,14 @@ class FlagdFlag(HostedFlag):
         self.url = str(self.file)
         flag = {"state": "ENABLED", "variants": {name: name for name in NAMES}, "defaultVariant": "control"}
         self.file.write_text(json.dumps({"flags": {self.key: flag}}))
+
+    def add_variation(self, name):
+        document = json.loads(self.file.read_text())
+        document["flags"][self.key]["variants"][name] = name
+        self.file.write_text(json.dumps(document))
+
+    def default(self):
+        return json.loads(self.file.read_text())["flags"][self.key]["defaultVariant"]
 
     def edit(self, change):
         document = json.loads(self.file.read_text())
@@ -267,6 +295,12 @@ class UnleashFlag(HostedFlag):
     def add_rule(self, variation):
         constraint = {"contextName": "email", "operator": "STR_ENDS_WITH", "values": ["@example.com"]}
         self.send("POST", "/strategies", unleash_strategy({variation: 1000}, constraints=[constraint], sortOrder=-9))
+
+    def add_variation(self, name):
+        strategy = self.current()["strategies"][-1]
+        variant = {"name": name, "weight": 0, "weightType": "fix", "stickiness": "default"}
+        patch = [{"op": "replace", "path": "/variants", "value": [*strategy["variants"], variant]}]
+        self.send("PATCH", f"/strategies/{strategy['id']}", patch)
 
     def add_child(self, name):
         self.children.append(name)

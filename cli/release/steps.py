@@ -1,54 +1,37 @@
-"""The commands `evidence release status`, `advance`, `exclude`, `stop`, `adopt` and `freeze`."""
+"""The commands that approve a step: `evidence release advance`, `exclude`, `stop`, `adopt` and `finish`."""
 
 import getpass
-from dataclasses import replace
-from datetime import UTC, datetime
 from typing import Annotated, Final
 
-import msgspec
 import typer
-from rich.table import Table
-from rich.text import Text
 
-from cli.console import ExitCode, JsonOption, confirm, decode_argument, print_result, print_table
-from cli.progress import delayed_progress
+from cli.console import ExitCode, confirm, decode_argument, print_result
+from cli.release import session
+from cli.release.session import FlagArgument, open_desk, read_release
 from contracts.errors import SettingsError
 from contracts.exclusions import AttributeValue
 from contracts.limits import MAX_NAME_LENGTH
 from contracts.lookalikes import hidden_in_name
 from contracts.planned_flags import PlannedFlag
-from contracts.release_plan import Stage, read_share
+from contracts.release_plan import Milestone, read_share
 from contracts.release_steps import Split, Step
+from contracts.release_summaries import summarize_releases
 from contracts.text import safe_text
-from operations.new_flag_file import save_flag_file
-from operations.readouts.compute import compute_readout
 from operations.release.approvals import (
     StepNotPossible,
     adoption,
+    approve,
     new_step,
     split_without,
     step_to_advance,
     verify_by_traffic,
 )
 from operations.release.desk import ReleaseDesk
-from pipeline.flag_directory import read_flag_files
-from pipeline.runtime.settings import load
-from readout.release_result import ReleaseProgress
-from readout.result import BaseReadout
 from readout.show import release_words as words
 from signals.responses import read_presences
-from sinks.storage import open_storage
-
-release_app = typer.Typer(
-    name="release",
-    add_completion=False,
-    no_args_is_help=True,
-    help="Take the steps of a release plan. The commands record approvals in the lake; evidence respond applies them.",
-)
 
 STOP_TIMEOUT_S: Final = 30
 
-FlagArgument = Annotated[str, typer.Argument(help="The key of the flag.")]
 WhyOption = Annotated[
     str | None,
     typer.Option(metavar="TEXT", help="The reason. The lake keeps it with your user name, so leave out personal data."),
@@ -56,41 +39,19 @@ WhyOption = Annotated[
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
 
-@release_app.command()
-def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
-    """Show the steps so far, the split as planned and as observed, and what the next step waits for."""
-    _, _, progress = _read(_desk(flag))
-    if as_json:
-        print_result(msgspec.json.encode(progress).decode())
-        return
-
-    stops = (
-        f"[{stop.title}]" if stop.position in {"present", "stopped"} else stop.title for stop in words.path(progress)
-    )
-    print_result(safe_text(f"{flag}  {' → '.join(stops)}") + "\n")
-    if progress.steps:
-        print_table(_steps_table(progress))
-        print_result("")
-    summary = Table.grid(padding=(0, 2))
-    for title, text in words.summary(flag, progress):
-        summary.add_row(Text(title, "bold"), Text(safe_text(text), overflow="fold"))
-    print_table(summary)
-
-
-@release_app.command()
 def advance(
     flag: FlagArgument,
     *,
     to: Annotated[
-        Stage | None, typer.Option(help="Take only this stage: the next one, or the one that a rollback has ended.")
+        Milestone | None, typer.Option(help="Take only this stage: the next one, or the one that a rollback has ended.")
     ] = None,
     why: WhyOption = None,
     yes: YesOption = False,
 ) -> None:
     """Take the step that the readout proposes, or restart after a rollback. Going against the readout needs --why."""
-    desk = _desk(flag)
-    planned, readout, progress = _read(desk)
-    if planned.history.pending and (shown := verify_by_traffic(planned.history, progress, _now())):
+    desk = open_desk(flag)
+    planned, readout, progress = read_release(desk)
+    if planned.history.pending and (shown := verify_by_traffic(planned.history, progress, session.now())):
         desk.record(planned, shown)
         print_result(safe_text(f"{words.describe_record(shown)} For the next step, run the command again."))
         return
@@ -103,12 +64,15 @@ def advance(
     elif step.because:
         print_result(safe_text(step.because))
     _confirm(yes=yes)
-    approval = new_step(planned, step.kind, step.split, _now(), by=_user(), why=reason, readout=readout.next_step)
+    approval = approve(planned, step, session.now(), by=_user(), why=reason, readout=readout.next_step)
+    if step.kind == "finish" and not progress.has_responder:  # the split stays, so there is nothing to wait for
+        _record_finish(desk, planned, approval.settled("applied", session.now(), ""))
+        print_result(safe_text(f"Also make {planned.candidate} the default in your flag service."))
+        return
     desk.record(planned, approval)
     _say_what_follows(desk, approval)
 
 
-@release_app.command()
 def exclude(
     flag: FlagArgument,
     segments: Annotated[
@@ -123,8 +87,8 @@ def exclude(
 ) -> None:
     """Take a segment out, in the flag service and in the analysis. A segment that is not harmed needs --why."""
     named = [*map(_parse_segment, segments or ())]
-    desk = _desk(flag)
-    planned, readout, progress = _read(desk)
+    desk = open_desk(flag)
+    planned, readout, progress = read_release(desk)
     excluded = planned.history.split.excluded
     proposed = [*progress.harmed_segments, *(segment for segment in planned.exclusions if segment not in excluded)]
     if not named and not proposed:
@@ -138,12 +102,11 @@ def exclude(
 
     print_result(safe_text(f"{flag}: {words.ACTIONS['exclude']}, which leaves {words.describe_split(split)}."))
     _confirm(yes=yes)
-    approval = new_step(planned, "exclude", split, _now(), by=_user(), why=reason, readout=readout.next_step)
+    approval = new_step(planned, "exclude", split, session.now(), by=_user(), why=reason, readout=readout.next_step)
     desk.record(planned, approval)
     _say_what_follows(desk, approval)
 
 
-@release_app.command()
 def stop(
     flag: FlagArgument,
     *,
@@ -151,13 +114,13 @@ def stop(
     _yes: Annotated[bool, typer.Option("--yes", "-y", help="Has no effect: a rollback never asks.")] = False,
 ) -> None:
     """Roll the candidate back, and wait for the flag to change. Exits 4 if the responder has not changed it."""
-    desk = _desk(flag)
-    step = desk.stop(_now(), _user(), _reason(why))
+    desk = open_desk(flag)
+    step = desk.stop(session.now(), _user(), _reason(why))
     if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
         print_result(safe_text(f"Approved step {step.number}. The flag is unchanged. {words.instruction(step.split)}"))
         return
 
-    is_running = any(responder.mode == "rolls_back" for responder in desk.responders(_now()))
+    is_running = any(responder.mode == "rolls_back" for responder in desk.responders(session.now()))
     step = desk.await_attempt(step, STOP_TIMEOUT_S if is_running else 0)
     if step.is_taken:
         print_result(safe_text(f"Approved step {step.number}. {step.detail} The responder verifies that by traffic."))
@@ -173,7 +136,6 @@ def stop(
     raise typer.Exit(ExitCode.PARTLY)
 
 
-@release_app.command()
 def adopt(
     flag: FlagArgument,
     *,
@@ -188,9 +150,9 @@ def adopt(
     reason = _reason(why)
     if reason is None:
         raise SettingsError("no readout has proposed this split, so it needs a reason; add --why REASON")
-    desk = _desk(flag)
-    planned, _, progress = _read(desk)
-    step = adoption(planned, _split_to_adopt(planned, progress.served, share), _now(), by=_user(), why=reason)
+    desk = open_desk(flag)
+    planned, _, progress = read_release(desk)
+    step = adoption(planned, _split_to_adopt(planned, progress.served, share), session.now(), by=_user(), why=reason)
     print_result(safe_text(f"{flag}: Adopt {words.describe_split(step.split)}, as the step {step.kind}."))
     if step.kind in {"canary", "ab"}:
         print_result("That stage begins now, so earlier units do not count.")
@@ -199,56 +161,31 @@ def adopt(
     print_result(f"Recorded step {step.number}. The responder verifies it by traffic.")
 
 
-@release_app.command()
-def freeze(
-    flag: FlagArgument,
-    *,
-    only_print: Annotated[bool, typer.Option("--print", help="Print the new flag file, and write nothing.")] = False,
-) -> None:
-    """Replace the plan in the flag file by the states, the split and the exclusions that its steps have set."""
-    planned = _desk(flag).read()
-    if only_print:
-        print_result(planned.contract().text.rstrip("\n"))
+def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False) -> None:
+    """End the release. The variation with all users becomes the baseline, and no rollback goes to the other one."""
+    desk = open_desk(flag)
+    planned = desk.read()
+    history = planned.history
+    if not history.stop or history.finish:
+        advance(flag, to="finish", why=why, yes=yes)
         return
+    if history.open_stop or history.pending:
+        raise StepNotPossible("the rollback is not verified yet, or a restart is pending; see: evidence release status")
 
-    if pending := planned.history.pending:
-        raise StepNotPossible(f"step {pending.number} is not applied yet; wait for it, or stop the release")
-    local = read_flag_files(load().flags).contracts.flags.get(flag)
-    if local is None or local.version != planned.file.version:
-        raise SettingsError(f"EVIDENCE_FLAGS lacks the file of {flag} that workers use; update it, or add --print")
-    save_flag_file(replace(planned.contract(), file=local.file), overwrite=True)
-    print_result(
-        safe_text(f"Wrote {local.file} with states. From now on, edit that file and the flag service by hand.")
-    )
+    print_result(safe_text(f"{flag}: Finish the release, and keep {planned.control}."))
+    _confirm(yes=yes)
+    step = new_step(planned, "finish", history.split, session.now(), by=_user(), why=_reason(why))
+    _record_finish(desk, planned, step.settled("verified", session.now(), ""))
 
 
-def _desk(flag: str) -> ReleaseDesk:
-    return ReleaseDesk(open_storage(load().lake), flag)
-
-
-def _read(desk: ReleaseDesk) -> tuple[PlannedFlag, BaseReadout, ReleaseProgress]:
-    """Return the release, and its readout under the flag file that workers use."""
-    settings = load()
-    while True:
-        planned = desk.read()
-        with delayed_progress() as progress:
-            readout = compute_readout(settings, desk.flag_key, now=_now(), progress=progress)
-        release = readout.release
-        if release and release.version == planned.file.version and planned.history.has_same_outcomes(release.steps):
-            return planned, readout, release
-        if desk.read() == planned:
-            raise StepNotPossible(f"the readout of {desk.flag_key} is not about its plan yet; see: evidence status")
-
-
-def _steps_table(progress: ReleaseProgress) -> Table:
-    table = Table(*words.STEP_COLUMNS, box=None, pad_edge=False)
-    for step in progress.steps:
-        table.add_row(*(Text(safe_text(cell)) for cell in words.step_cells(step)))
-    return table
+def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step) -> None:
+    desk.record(planned, step)
+    *_, release = summarize_releases([*planned.records, step], step.experiment_key)
+    print_result(safe_text(f"Recorded step {step.number}. {words.describe_cleanup(release)}"))
 
 
 def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
-    responders = desk.responders(_now())
+    responders = desk.responders(session.now())
     if step.kind == "stop" and any(responder.mode_for(step.flag_key) == "rolls_back" for responder in responders):
         following = "The responder rolls the flag back; evidence release status shows the result."
     elif step.kind != "stop" and any(responder.sets_splits for responder in responders):
@@ -297,7 +234,3 @@ def _user() -> str:
         return getpass.getuser()
     except (KeyError, OSError):  # a container's user may have no name
         return "unknown"
-
-
-def _now() -> datetime:
-    return datetime.now(UTC)

@@ -1,0 +1,93 @@
+"""The commands that rewrite a flag file: `evidence release next` and `freeze`."""
+
+from dataclasses import replace
+from typing import Annotated
+
+import typer
+
+from cli.console import decode_argument, print_result
+from cli.release.session import FlagArgument, local_file, open_desk
+from contracts.errors import SettingsError
+from contracts.planned_flags import PlannedFlag
+from contracts.text import safe_text
+from operations.new_flag_file import save_flag_file
+from operations.release.approvals import (
+    StepNotPossible,
+)
+from operations.release.next_file import NextRelease, next_flag_file
+from readout.decide.explain.release_steps import command
+
+PrintOption = Annotated[bool, typer.Option("--print", help="Print the new flag file, and write nothing.")]
+
+
+def next_release(  # noqa: PLR0913 - the options of the command
+    flag: FlagArgument,
+    *,
+    candidate: Annotated[str | None, typer.Option(metavar="MODEL", help="The next candidate's model.")] = None,
+    prompt: Annotated[str | None, typer.Option(metavar="VERSION", help="Its prompt version.")] = None,
+    retrieval: Annotated[str | None, typer.Option(metavar="PROFILE", help="Its retrieval profile.")] = None,
+    name: Annotated[
+        str | None, typer.Option(help="Its name in the flag service. Default: such as v3 after v2.")
+    ] = None,
+    key: Annotated[str | None, typer.Option(help="The experiment key. Default: the last key, with a number.")] = None,
+    only_print: PrintOption = False,
+) -> None:
+    """Rewrite the flag file for the next release: the winner is control, and the candidate is a new variation.
+
+    The candidate has the winner's route, apart from what you name.
+    """
+    named = {"modelRoute": candidate, "promptVersion": prompt, "retrievalProfile": retrieval}
+    route = {field: decode_argument(value) for field, value in named.items() if value}
+    if not route:
+        raise SettingsError("say what the next candidate runs, with --candidate MODEL, --prompt or --retrieval")
+    planned = open_desk(flag).read()
+    local = local_file(flag)
+    if local is None or local.plan is None:
+        raise SettingsError(f"EVIDENCE_FLAGS has no file with a release plan for {flag}; run this where that file is")
+    if local.experiment_key != planned.file.experiment_key:
+        problem = f"{local.file} has the release {local.experiment_key}, but workers use {planned.file.experiment_key}"
+        raise StepNotPossible(f"{problem}; deploy that file, or restore it")
+
+    before = PlannedFlag(local, planned.records)
+    after = PlannedFlag(next_flag_file(before, NextRelease(route, name, key)))
+    if only_print:
+        print_result(after.file.text.rstrip("\n"))
+        return
+    save_flag_file(after.file, overwrite=True)
+    for line in _describe_next_release(after):
+        print_result(safe_text(line))
+
+
+def freeze(
+    flag: FlagArgument,
+    *,
+    only_print: PrintOption = False,
+) -> None:
+    """Replace the plan in the flag file by the states, the split and the exclusions that its steps have set."""
+    planned = open_desk(flag).read()
+    if only_print:
+        print_result(planned.contract().text.rstrip("\n"))
+        return
+
+    if pending := planned.history.pending:
+        raise StepNotPossible(f"step {pending.number} is not applied yet; wait for it, or stop the release")
+    local = local_file(flag)
+    if local is None or local.version != planned.file.version:
+        raise SettingsError(f"EVIDENCE_FLAGS lacks the file of {flag} that workers use; update it, or add --print")
+    save_flag_file(replace(planned.contract(), file=local.file), overwrite=True)
+    print_result(
+        safe_text(f"Wrote {local.file} with states. From now on, edit that file and the flag service by hand.")
+    )
+
+
+def _describe_next_release(flag: PlannedFlag) -> list[str]:
+    file = flag.file
+    route = ", ".join(value for _, value in flag.terms.route)
+    is_automatic = flag.plan.stages[0] in flag.plan.automatic
+    start = "the release starts by itself" if is_automatic else f"run: {command('advance', file.flag_key)}"
+    return [
+        f"Wrote {file.file}: {file.experiment_key} tests {flag.candidate} against {flag.control}.",
+        f"Add the variation {flag.candidate} ({route}) to the flag, with a fixed share of 0%.",
+        f"If your code chooses the route by the variation's name, add {flag.candidate} there first.",
+        f"Then deploy the file, and {start}",
+    ]

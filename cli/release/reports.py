@@ -1,0 +1,120 @@
+"""The commands that only read: `evidence release status`, `history` and `wait`."""
+
+from collections.abc import Sequence
+from time import monotonic, sleep
+from typing import Annotated, Final
+
+import msgspec
+import typer
+from rich.table import Table
+from rich.text import Text
+
+from cli.console import JsonOption, print_result, print_table
+from cli.release import session
+from cli.release.session import FlagArgument, local_file, open_desk, read_release
+from contracts.durations import parse_duration
+from contracts.errors import SettingsError
+from contracts.planned_flags import PlannedFlag
+from contracts.release_plan import Milestone
+from contracts.release_steps import Step
+from contracts.text import safe_text
+from operations.readouts.compute import compute_readout
+from operations.release.desk import ReleaseDesk
+from operations.release.waiting import WaitAnswer, answer_from_log, answer_from_readout
+from pipeline.runtime.settings import load
+from readout.show import release_words as words
+
+_EXIT_CODES: Final = {"reached": 0, "stopped": 5, "needs_person": 6, "not_yet": 7}
+_POLL_S: Final = 2
+_READOUT_PAUSE_FACTOR: Final = 10
+"""While it waits, the command spends at most a tenth of the time on readouts."""
+
+
+def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
+    """Show the steps so far, the split as planned and as observed, and what the next step waits for."""
+    _, _, progress = read_release(open_desk(flag))
+    if as_json:
+        print_result(msgspec.json.encode(progress).decode())
+        return
+
+    stops = (
+        f"[{stop.title}]" if stop.position in {"present", "stopped"} else stop.title for stop in words.path(progress)
+    )
+    print_result(safe_text(f"{flag}  {' → '.join(stops)}") + "\n")
+    if progress.steps:
+        print_table(_steps_table(progress.steps))
+        print_result("")
+    summary = Table.grid(padding=(0, 2))
+    for title, text in words.summary(flag, progress):
+        summary.add_row(Text(title, "bold"), Text(safe_text(text), overflow="fold"))
+    print_table(summary)
+
+
+def history(flag: FlagArgument, as_json: JsonOption = False) -> None:
+    """List all releases of the flag: their routes, results and steps, and who approved each step and why."""
+    releases = open_desk(flag).releases()
+    if as_json:
+        print_result(msgspec.json.encode(releases).decode())
+        return
+    if not releases:
+        print_result(safe_text(f"{flag} has taken no step yet."))
+    for release in releases:
+        print_result(safe_text(f"{release.experiment_key}  {words.describe_release(release)}"))
+        print_table(_steps_table(release.steps))
+        print_result("")
+
+
+def wait(
+    flag: FlagArgument,
+    *,
+    to: Annotated[Milestone, typer.Option("--to", "--for", help="The step to wait for.")] = "expand",
+    timeout: Annotated[str, typer.Option(metavar="DURATION", help="How long to wait; 0s looks once.")] = "30m",
+    experiment: Annotated[
+        str | None, typer.Option(metavar="KEY", help="The release. Default: that of the flag file in EVIDENCE_FLAGS.")
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Wait until the traffic shows a step of one release.
+
+    Exits 0 if the step is reached, 5 if the release was stopped, 6 if it needs a person, and 7 at the timeout.
+    """
+    try:
+        deadline = monotonic() + parse_duration(timeout) / 1e6
+    except ValueError as error:
+        raise SettingsError(f"--timeout: {error}") from None
+    answer = _await_answer(open_desk(flag), experiment or _local_plan(flag), to, deadline)
+    print_result(msgspec.json.encode(answer._asdict()).decode() if as_json else safe_text(answer.detail))
+    raise typer.Exit(_EXIT_CODES[answer.status])
+
+
+def _local_plan(flag_key: str) -> PlannedFlag:
+    local = local_file(flag_key)
+    if local is None or local.plan is None:
+        raise SettingsError(f"EVIDENCE_FLAGS has no release plan of {flag_key}; name the release with --experiment KEY")
+    return PlannedFlag(local)
+
+
+def _await_answer(desk: ReleaseDesk, expected: PlannedFlag | str, goal: Milestone, deadline: float) -> WaitAnswer:
+    """Read the log every few seconds, and the readout less often, until they give an answer or the time is over."""
+    answer = WaitAnswer("not_yet", "The workers have no release plan of this flag yet.")
+    readout_due_at = 0.0
+    while True:
+        planned = desk.find()
+        if planned and (settled := answer_from_log(planned, expected, goal)):
+            answer = settled
+        elif planned and (began := monotonic()) >= readout_due_at:
+            readout = compute_readout(load(), desk.flag_key, now=session.now())
+            if desk.find() != planned:
+                continue
+            answer = answer_from_readout(readout)
+            readout_due_at = began + _READOUT_PAUSE_FACTOR * (monotonic() - began)
+        if answer.status != "not_yet" or monotonic() >= deadline:
+            return answer
+        sleep(_POLL_S)
+
+
+def _steps_table(steps: Sequence[Step]) -> Table:
+    table = Table(*words.STEP_COLUMNS, box=None, pad_edge=False)
+    for step in steps:
+        table.add_row(*(Text(safe_text(cell)) for cell in words.step_cells(step)))
+    return table

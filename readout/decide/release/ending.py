@@ -1,0 +1,51 @@
+"""Proposes the step `finish`, and takes the orders out of the readout of a release that has ended."""
+
+from msgspec.structs import replace
+
+from contracts.planned_flags import PlannedFlag
+from readout.decide.explain import explanation
+from readout.decide.explain.release_steps import WITHDRAWN
+from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress
+from readout.result import STOP_STEPS, BaseReadout
+
+
+def propose_finish(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan) -> ProposedStep | None:
+    """Return the step that retires control; None unless the candidate has all users."""
+    history = flag.history
+    if history.finish or flag.winner != flag.candidate:
+        return None
+
+    expansion = next(step for step in reversed(history.attempt) if step.stage)
+    has_new_harm = readout.next_step in STOP_STEPS and readout.next_step != expansion.readout
+    has_signal = any(signal.holds_release and signal.variation != flag.control for signal in readout.signals)
+    traffic = observed.traffic.status if observed.traffic else "too_few"
+    is_shown = traffic == "shown" or (traffic == "too_few" and expansion.status == "verified")
+    obstacles = {
+        WITHDRAWN: observed.is_withdrawn,
+        "The traffic does not show yet that all users have the candidate.": not is_shown,
+        f"{explanation.headline(readout)}. {explanation.brief(readout)}": has_new_harm or has_signal,
+    }
+    waits_for = " ".join(reason for reason, applies in obstacles.items() if applies)
+    return ProposedStep(
+        kind="finish",
+        split=history.split,
+        status="early" if waits_for else "ready",
+        waits_for=waits_for,
+        is_automatic="finish" in flag.plan.automatic and history.steps[-1].status != "refused",
+        due_at=flag.finish_due_at,
+    )
+
+
+def without_orders(readout: BaseReadout, progress: ReleaseProgress) -> BaseReadout:
+    """Return the readout of a finished release without a next step, unless something has gone wrong since."""
+    has_signal = any(signal.holds_release and signal.severity == "severe" for signal in readout.signals)
+    if not progress.is_finished or progress.is_stopped or has_signal:
+        return readout
+    return replace(
+        readout,
+        ended=progress.releases[-1],
+        next_step=None,
+        next_steps=dict.fromkeys(readout.next_steps),
+        proposal=None,
+        proposals=dict.fromkeys(readout.proposals),
+    )
