@@ -68,7 +68,7 @@ ROUTE_COLUMNS: Final = (*ROUTE_DIMENSIONS, "settings")
 """The columns in which an exposure says what ran."""
 
 UNUSED_STATES: Final[frozenset[State | None]] = frozenset({None, "offline", "cleanup"})
-"""Facts that begin in these states are marked `wrong_state`; None is before the first state."""
+"""The states in which no candidate should have users; None is before the first state."""
 
 Role = Literal["primary", "guardrail", "other"]
 """A metric's role: it should improve (primary), must not get worse (guardrail), or is only reported (other)."""
@@ -370,6 +370,21 @@ class Contract:
     def state_at(self, at_us: int) -> State | None:
         """Return the state of the experiment at a time; None before the first, and for a flag without states."""
         return next((state for state, since in reversed(self.states) if since <= at_us), None)
+
+    def fact_state(self, variation: str, at_us: int) -> State | None:
+        """Return the state of a fact. Before the first state, control and the rollback target are `offline`.
+
+        So queries can rely on this: a fact without a state and without `wrong_state` is of a flag that has no states.
+        """
+        is_established = bool(self.states) and variation not in self.candidates
+        return self.state_at(at_us) or ("offline" if is_established else None)
+
+    def is_wrong_state(self, variation: str, at_us: int) -> bool:
+        """Return whether a fact gets the mark `wrong_state`. Someone must serve the users while a test is offline."""
+        state = self.fact_state(variation, at_us)
+        if state == "offline":
+            return variation in self.candidates
+        return bool(self.states) and state in UNUSED_STATES
 
 
 class ContractBook:

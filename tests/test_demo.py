@@ -21,7 +21,6 @@ from readout.observe.lake import observe
 from readout.result import FullReadout
 from tests.support.installation import installed
 from tests.support.pages import ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
-from tests.support.readout.lakes import FLAG, Unit, written
 from unit_metrics.views import connect
 
 pytestmark = pytest.mark.timeout(900)  # the first test also builds a wheel and runs the demo, maybe on a busy machine
@@ -68,20 +67,11 @@ def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[
     rehearse(terminal, exchanges("", docs("forgetting")))
     page, chapter = docs("other-tools"), "Reading the files"
     [shown] = blocks(chapter, "text", page)
+    assert rows(shown.text) == rows(blocks("Comparing variations", "console", docs("analysing"))[0].text)
+    terminal.type("evidence export results --to results")
     for script in blocks(chapter, "python", page):
         (terminal.directory / "analyse.py").write_text(script.text)
         assert rows(terminal.type("python analyse.py")) == rows(shown.text)
-
-
-@pytest.mark.slow
-def test_the_scripts_for_facts_find_the_units_of_a_flag_without_states(tmp_path: Path) -> None:
-    flag = re.sub(r"  states:\n(    - .*\n)+", "", FLAG)
-    units = [Unit(f"u{number}", ("control", "candidate")[number % 2], number, resolved=True) for number in range(60)]
-    written(tmp_path / "lake", units, flag)
-    scripts = "\nprint('====')\n".join(each.text for each in blocks("Reading the files", "python", docs("other-tools")))
-    (tmp_path / "analyse.py").write_text(scripts.replace("support_answer_model_route", "answers"))
-    for printed in Terminal(tmp_path).type("python analyse.py").split("===="):
-        assert rows(printed) == [("candidate", "30", "1.0"), ("control", "30", "1.0")]
 
 
 @pytest.mark.slow
@@ -118,16 +108,16 @@ def test_a_lake_copied_into_a_bucket_can_be_read_there(demo: tuple[Terminal, str
         if file.is_file():
             store.put(file.relative_to(lake).as_posix(), file)
     assert "verdict: nothing wrong" in terminal.type(f"EVIDENCE_LAKE={bucket_lake} evidence verify --lake-only")
-    page, chapter = docs("other-tools"), "Reading the files"
-    registered = (
-        "import duckdb\nfrom sinks.storage.bucket_files import BucketFiles\n"
-        f"duckdb.register_filesystem(BucketFiles({bucket_lake!r}))\n"
-    )
-    [shown] = blocks(chapter, "text", page)
-    for script in blocks(chapter, "python", page):
-        text = script.text.replace("lake/tables", f"{bucket_lake}/tables")
-        (terminal.directory / "analyse.py").write_text((registered if "duckdb" in text else "") + text)
-        assert rows(terminal.type("python analyse.py")) == rows(shown.text)
+    readers = re.findall(r"\| `(\w+\.read_parquet.+)` \|", docs("other-tools"))
+    script = [
+        "import duckdb, pandas as pd, polars as pl",
+        "from sinks.storage.bucket_files import BucketFiles",
+        f"duckdb.register_filesystem(BucketFiles({bucket_lake!r}))",
+        *(f"print(len({reader.replace('lake', place)}))" for reader in readers for place in ("lake", bucket_lake)),
+    ]
+    (terminal.directory / "analyse.py").write_text("\n".join(script))
+    with closing(connect(lake)) as connection:
+        assert terminal.type("python analyse.py").split() == [str(len(connection.table("facts")))] * 6
 
 
 @pytest.mark.slow
@@ -142,23 +132,16 @@ def test_the_notebook_runs(demo: tuple[Terminal, str], monkeypatch: pytest.Monke
 
 
 @pytest.mark.slow
-def test_a_ratio_metric_in_growthbook_is_the_unweighted_mean_of_the_units(demo: tuple[Terminal, str]) -> None:
-    """DuckDB has other names for some functions of Trino."""
+def test_a_ratio_metric_in_growthbook_is_the_figure_of_the_readout(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    names = {"arrays_overlap": "list_has_any", "ARRAY[": "[", "element_at(metrics, 'resolved')": "metrics['resolved']"}
     page = docs("other-tools")
-    view, assignment, metric = (block.text for block in blocks("GrowthBook", "sql", page))
-    for trino, here in names.items():
-        view, metric = view.replace(trino, here), metric.replace(trino, here)
+    [shown] = blocks("Reading the files", "text", page)
+    assignment, metric = (block.text for block in blocks("GrowthBook", "sql", page))
     with closing(connect(terminal.directory / "lake")) as connection:
-        connection.execute(view)
-        ratio = "SELECT variation_id, count(*), sum(resolved) / count(resolved)"
+        connection.execute("CREATE TABLE units AS FROM comparison_support_answer_model_route")
+        ratio = "SELECT variation_id, count(*), round(sum(resolved) / sum(weight), 3)"
         found = connection.sql(f"{ratio} FROM ({assignment}) LEFT JOIN ({metric}) USING (unit_id) GROUP BY ALL")
-        first = "DISTINCT ON (unit_id) * FROM units_support_answer_model_route ORDER BY window_start"  # of both epochs
-        units = f"SELECT variation, count(*), avg(resolved) FROM (SELECT {first}) GROUP BY ALL"  # noqa: S608
-        assert sorted(found.fetchall()) == [  # the view also counts late records
-            (*row, pytest.approx(resolved, abs=0.002)) for *row, resolved in sorted(connection.sql(units).fetchall())
-        ]
+        assert sorted(rows(str(found.fetchall()))) == rows(shown.text)
 
 
 def test_every_record_has_the_fate_that_was_planted(demo: tuple[Terminal, str]) -> None:

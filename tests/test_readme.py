@@ -13,19 +13,22 @@ import yaml
 
 from contracts.columns import KINDS
 from contracts.fates import MARKS, UNJOINED_REASONS
-from contracts.flags import Contract, load_contract
+from contracts.flags import Contract
 from contracts.planned_flags import PlannedFlag
+from evidence_pipeline import open_lake
 from examples.rollback_loop.model_server import model_server
 from operations.demo.broker import embedded_broker
+from operations.dev.starter import StarterFlag
 from operations.release.approvals import new_step
 from pipeline.runtime.settings import Settings
 from tests.support.client.topics import Topics
+from tests.support.commands import running
 from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import joined
+from tests.support.waiting import until
 from unit_metrics.views import connect
 
-[FLAG_FILE] = blocks("One release", "yaml")
 [SERVICE] = blocks("One release", "python")
 
 PAGES: Final = (
@@ -52,25 +55,50 @@ def test_a_file_of_tickets_becomes_the_readout_that_is_shown(tmp_path: Path) -> 
     rehearse(Terminal(tmp_path), exchanges("", page))
 
 
+# from JSON to facts
+
+
+@pytest.mark.embedded
+def test_json_on_kafka_becomes_a_fact_and_a_dead_letter_that_is_repaired(tmp_path, monkeypatch) -> None:
+    chapter = "From JSON to facts"
+    start, publish = blocks(chapter, "sh")
+    [script] = blocks(chapter, "python")
+    _, init, dev = start.text.splitlines()
+    monkeypatch.chdir(tmp_path)
+    terminal = Terminal(tmp_path, replaced={"uv run --no-project --with confluent-kafka": "python"})
+    assert SERVICE.text in terminal.type(init)
+
+    def wait_for_solved(value):
+        lake = open_lake(terminal.variables["EVIDENCE_LAKE"])
+        until(lambda: lake.sql("FROM live_facts WHERE metrics['solved'] = ?", [value]), 120, "the joined outcome")
+
+    log = tmp_path / "dev.log"
+    with running({}, *dev.split()[1:], "--port=0", "--broker-port=0", log=log) as process:
+        try:
+            until(lambda: "All data is temporary" in log.read_text(), 120, "the start")
+            terminal.type(re.search("export .+", log.read_text())[0])
+            broker = terminal.variables["EVIDENCE_BOOTSTRAP_SERVERS"]
+            Path("publish.py").write_text(script.text.replace("127.0.0.1:19092", broker))
+            terminal.type(publish.text)
+
+            wait_for_solved(1)
+            rehearse(terminal, exchanges(chapter))
+            terminal.type(re.search("evidence dlq replay .+", README)[0])
+            wait_for_solved(0.5)
+        finally:
+            process.terminate()
+            process.wait(60)
+
+
 # one release
-
-
-@pytest.mark.slow
-def test_the_readme_shows_what_evidence_init_writes_and_prints(tmp_path: Path) -> None:
-    [commands] = blocks("One release", "sh")
-    _, init = commands.text.splitlines()
-    printed = Terminal(tmp_path).type(init)
-
-    assert SERVICE.text in printed
-    written = (tmp_path / "flags" / "answer.yaml").read_text().splitlines()
-    assert [line for line in FLAG_FILE.text.splitlines() if line not in written] == ["  guardrailMetrics: [cost]"]
 
 
 @pytest.mark.embedded
 def test_the_service_gives_facts_without_marks_and_a_value_for_every_metric(
     tmp_path: Path, settings_for: Callable[..., Settings]
 ) -> None:
-    flag = in_its_canary(load_contract(FLAG_FILE.text, "answer.yaml"))
+    starter = StarterFlag("answer", "gpt-4o", "gpt-4.1", plan={"canary": "5%", "test": "28d"})
+    flag = in_its_canary(starter.save(tmp_path, datetime.now(UTC)))
     names = {f"{kind}s_topic": f"{kind}s" for kind in KINDS}
     with embedded_broker() as bootstrap, model_server({}) as model_url:
         topics = Topics(settings_for(bootstrap, **names))
@@ -91,7 +119,7 @@ def test_the_service_gives_facts_without_marks_and_a_value_for_every_metric(
         facts = lake.sql("SELECT variation, flags, metrics FROM facts ORDER BY variation").fetchall()
 
     assert [(variation, marks) for variation, marks, _ in facts] == [("candidate", []), ("control", [])]
-    declared = yaml.safe_load(FLAG_FILE.text)["experiment"]["metrics"]
+    declared = yaml.safe_load(flag.text)["experiment"]["metrics"]
     for _, _, metrics in facts:
         assert {name for name, value in metrics.items() if value} == {*declared}
 

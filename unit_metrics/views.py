@@ -33,6 +33,9 @@ from unit_metrics.tasks.reader import LakePart, SnapshotReader
 
 _T = TypeVar("_T")
 
+AddViews = Callable[[duckdb.DuckDBPyConnection, LakePart], None]
+"""Creates views that need code of a higher package, on the connection's snapshot."""
+
 
 def connect(  # noqa: PLR0913 - options that narrow what is read
     lake: str | Path,
@@ -42,6 +45,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     flag_views: bool = True,
     longest_window: int = 0,
     since: int = 0,
+    add_views: AddViews | None = None,
 ) -> duckdb.DuckDBPyConnection:
     """Return an in-memory DuckDB connection with the views of the lake, a directory or a URL; close it after use.
 
@@ -66,9 +70,12 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     def attempt() -> duckdb.DuckDBPyConnection:
         snapshot = _take_snapshot(storage, flag, longest_window, since)
         connection = connect_to_snapshot(location, snapshot, checkpoints, flag_views=flag_views)
-        if flag_views:
-            with closed_on_error(connection, location):
-                create_comparison_views(connection, LakePart(location, snapshot, checkpoints))
+        whole = LakePart(location, snapshot, checkpoints)
+        with closed_on_error(connection, location):
+            if flag_views:
+                create_comparison_views(connection, whole)
+            if add_views:
+                add_views(connection, whole)
         return connection
 
     return retry_on_compaction(attempt)
@@ -89,6 +96,7 @@ def read_with_retries(  # noqa: PLR0913 - the options of `connect`
     flag_views: bool = True,
     longest_window: int = 0,
     since: int = 0,
+    add_views: AddViews | None = None,
 ) -> Iterator[_T]:
     """Yield the result of `read` on a connection to the lake, which is closed after the block.
 
@@ -97,7 +105,13 @@ def read_with_retries(  # noqa: PLR0913 - the options of `connect`
 
     def attempt() -> tuple[duckdb.DuckDBPyConnection, _T]:
         connection = connect(
-            lake, checkpoints, flag=flag, flag_views=flag_views, longest_window=longest_window, since=since
+            lake,
+            checkpoints,
+            flag=flag,
+            flag_views=flag_views,
+            longest_window=longest_window,
+            since=since,
+            add_views=add_views,
         )
         with closed_on_error(connection, lake):
             return connection, read(connection)

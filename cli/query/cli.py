@@ -15,6 +15,7 @@ from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
 from contracts.text import safe_text
 from contracts.times import format_time
+from operations.live_facts import create_live_facts
 from pipeline.runtime.settings import Settings, load
 from unit_metrics.query.failures import translate_query_error
 from unit_metrics.query.read_only import check_read_only, lock_settings
@@ -60,7 +61,7 @@ def run_query(settings: Settings, sql: str, form: OutputFormat = "text", width: 
 
 
 def _run_once(settings: Settings, sql: str, form: OutputFormat, width: int | None) -> Iterator[str]:
-    with closing(connect(settings.lake)) as connection:
+    with closing(connect(settings.lake, add_views=create_live_facts)) as connection:
         try:
             lock_settings(connection)
             check_read_only(connection, sql, settings.lake)
@@ -92,4 +93,4 @@ def _explain_no_rows(connection: duckdb.DuckDBPyConnection, settings: Settings) 
         return "0 rows; there are no facts yet, nor exposures: see evidence status"
     first_window_end = min(exposed + load_contract(text, "").window_us for text, exposed in first_exposures)
     closes = first_window_end + settings.allowed_lateness + settings.out_of_orderness
-    return f"0 rows; there are no facts yet, the first metric window closes at about {format_time(closes)[:16]}Z"
+    return f"0 rows; no fact is final before about {format_time(closes)[:16]}Z, but live_facts has the open windows"

@@ -32,6 +32,19 @@ def allow_drift(
             fact["clean"] = False
 
 
+def allow_wrong_state(facts: Sequence[TableRow], stored: Sequence[TableRow], contracts: Mapping[str, Contract]) -> None:
+    """Add the mark `wrong_state` to each expected fact whose stored fact got it from a release up to 0.6.0.
+
+    Those releases also marked control while the experiment was offline, and gave it no state before the first state.
+    """
+    stored_with_mark = {fact_key(row) for row in stored if "wrong_state" in row["flags"]}
+    for fact in facts:
+        if fact["state"] == "offline" and fact_key(fact) in stored_with_mark:
+            fact["state"] = contracts[fact["contract_version"]].state_at(fact["window_start"])
+            fact["flags"] = sorted({*fact["flags"], "wrong_state"}, key=MARKS.index)
+            fact["clean"] = False
+
+
 def allow_order(
     facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:

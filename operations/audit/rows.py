@@ -101,6 +101,8 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
     outcomes = [event for event in counted if event.kind == "outcome"]
     opener = exposures[0]
     state = _state_at(opener.event_time, contract)
+    is_waiting = bool(contract.states) and state in {None, "offline"}
+    is_candidate = opener.variation in contract.candidates
     marks = {
         "fallback_contaminated": any(event.fallback_used for event in exposures),
         "variation_mismatch": any(event.variation != opener.variation for event in counted),
@@ -108,7 +110,7 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
         "crossover": crosses,
         "assignment_unit_mismatch": any(_is_other_unit(event, contract) for event in exposures),
         "excluded_unit": any(_is_excluded(event, contract) for event in exposures),
-        "wrong_state": bool(contract.states) and state in {None, "offline", "cleanup"},
+        "wrong_state": (is_waiting and is_candidate) or state == "cleanup",
     }
     return {
         "flag_key": opener.flag_key,
@@ -116,7 +118,7 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
         "unit_id": opener.unit_id,
         "assignment_unit": opener.assignment_unit,
         "variation": opener.variation,
-        "state": state,
+        "state": "offline" if is_waiting and not is_candidate else state,
         "window_start": opener.event_time,
         "window_end": opener.event_time + contract.window_us,
         "last_exposure_at": exposures[-1].event_time,

@@ -151,6 +151,7 @@ def _allow_known_differences(
         joined.unjoined = _as_outside_window(joined.unjoined)
         unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
     legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], contracts)
+    legacy_results.allow_wrong_state(joined.facts, unit_rows["facts"], contracts)
     legacy_results.allow_order(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_shares(joined.facts, joined.events, unit_rows["facts"], contracts)
 

@@ -44,7 +44,7 @@ _FOREIGN_VARIABLES: Final = (PREFIX, "APPRISE_", "FEATBIT_", "FLAGS_", "PAGES_UR
 _QUICK_SETTINGS: Final = {"checkpoint_interval": "1s", "web_port": "0", "log_level": "WARNING"}
 _QUICK_RESPONSES: Final = ("--no-readouts", "--verify-for", "10s", "--check-every", "5s")
 _SAMPLE_PLAN: Final = {"canary": "20%", "canaryTime": "20s", "test": "1d", "automatic": ["canary", "ab", "expand"]}
-_SAMPLE_FLAG: Final = StarterFlag("answer", "gpt-4.1", "gpt-5", plan=_SAMPLE_PLAN, window="5s")
+_SAMPLE_FLAG: Final = StarterFlag("answer", "gpt-4o", "gpt-4.1", plan=_SAMPLE_PLAN, window="5s")
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,8 +114,9 @@ class DevSession:
         self.show(f"Open        {pages_url}{page}")
         self.show(f"Flag files  {flags}; edits apply at once")
         self.show(f"Lake        {settings.lake}")
-        if any(contract.plan for contract in book):
-            self.show(f"For evidence release, in another terminal: export EVIDENCE_LAKE={shlex.quote(settings.lake)}")
+        self.show("In another terminal:")
+        self.show(f"  export EVIDENCE_LAKE={shlex.quote(settings.lake)} EVIDENCE_BOOTSTRAP_SERVERS={broker}")
+        self.show('  evidence query "SELECT unit_id, variation, metrics, final_at FROM live_facts"')
         self.show("All data is temporary: Ctrl-C stops everything, and deletes it.")
         if sample:
             self._play(sample, settings)

@@ -59,7 +59,8 @@ def _exposures_by_mark(contract: Contract, exposures: pa.Table) -> Mapping[str, 
     window_starts = to_microseconds(exposures["event_time"])
     all_false = np.zeros(len(exposures), np.bool_)
     contracts = DictionaryColumn(np.zeros_like(indices), [contract])
-    facts = FactBuilder(contracts, window_starts, window_starts + contract.window_us, all_false)
+    variations = DictionaryColumn.encode(exposures["variation"])
+    facts = FactBuilder(contracts, variations, window_starts, window_starts + contract.window_us, all_false)
     facts.add(exposures, indices, indices, all_false)
     marks_by_fact = facts.rows(slice(None), exposures, 0, 0)["flags"].combine_chunks()
 

@@ -13,6 +13,7 @@ import pyarrow as pa
 from rich.console import Console
 
 from contracts.errors import EvidenceError
+from operations.live_facts import create_live_facts
 from operations.results.tables import flag_keys, metrics_table
 from pipeline.runtime.settings import load_dask_scheduler
 from readout import result
@@ -112,7 +113,7 @@ class Lake:
             rows = connection.sql(query, params=parameters or None)
             return pa.table({}) if rows is None else rows.to_arrow_table()  # a COPY has no rows
 
-        with read_with_retries(self._location, read) as rows:
+        with read_with_retries(self._location, read, add_views=create_live_facts) as rows:
             return rows
 
     def __repr__(self) -> str:

@@ -178,7 +178,9 @@ def _write_events_and_facts(
     opener = windows.opener[closing]
     start = windows.start[closing]
     variation = events.variation.take(opener)
-    facts = FactBuilder(events.contract.take(opener), start, windows.end[closing], windows.crossing()[closing])
+    facts = FactBuilder(
+        events.contract.take(opener), variation, start, windows.end[closing], windows.crossing()[closing]
+    )
 
     # `windows` includes windows that stay open, but only closing windows get a fact number.
     fact_of_window = np.full(len(windows), -1)

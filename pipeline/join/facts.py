@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
 from contracts.fates import MARKS, Mark
-from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, UNUSED_STATES, Contract
+from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract
 from pipeline.join.metrics import OUTCOME_COLUMNS, FactMetrics
 from sinks.formats.arrays import (
     Booleans,
@@ -49,12 +49,14 @@ CountColumn = Literal["exposures", "fallbacks", "failures", "outcomes", "guardra
 class FactBuilder:
     """Builds the facts of some windows, numbered from 0. Add their events in any order and in any number of pieces."""
 
-    def __init__(self, contract: DictionaryColumn, start: Integers, end: Integers, crosses: Booleans) -> None:
-        """Take each metric window's contract, its start and end in µs, and whether it is a crossover."""
+    def __init__(
+        self, contract: DictionaryColumn, variation: DictionaryColumn, start: Integers, end: Integers, crosses: Booleans
+    ) -> None:
+        """Take each metric window's contract and variation, its start and end in µs, and whether it is a crossover."""
         self._contract = contract
         self._start = start
         self._end = end
-        self._state = contract.zip_with(_latest_state_changes(contract.values, start))
+        self._state = contract.zip_with(variation, _latest_state_changes(contract.values, start))
         self._last_exposure = start.copy()
         self._metrics = FactMetrics(contract, start)
 
@@ -62,7 +64,7 @@ class FactBuilder:
         self._counts = {name: np.zeros(len(start), np.int64) for name in names}
         # These two marks depend only on the window. All other marks depend on its events.
         self._counts["crossover"] += crosses
-        self._counts["wrong_state"] += self._state.where(_is_wrong_state)
+        self._counts["wrong_state"] += self._state.where(Contract.is_wrong_state)
 
     def add(self, events: pa.Table, fact: Integers, rank: Integers, is_mismatched: Booleans) -> None:
         """Add joined events to their facts.
@@ -119,7 +121,7 @@ class FactBuilder:
 
         computed: dict[str, pa.Array | int] = {
             "experiment_key": contract.map_to_strings(lambda contract: contract.experiment_key),
-            "state": self._state.take(fact_range).map_to_strings(Contract.state_at),
+            "state": self._state.take(fact_range).map_to_strings(Contract.fact_state),
             "window_start": pa.array(self._start[fact_range], TIMESTAMP),
             "window_end": pa.array(self._end[fact_range], TIMESTAMP),
             "last_exposure_at": pa.array(self._last_exposure[fact_range], TIMESTAMP),
@@ -145,11 +147,6 @@ def _has_route_drift(contract: Contract, variation: str, *reported: str | None) 
     """Return whether an exposure ran something other than the contract names for its variation."""
     route = contract.variations.get(variation)
     return route is not None and bool(route.drift(*reported))
-
-
-def _is_wrong_state(contract: Contract, at: int) -> bool:
-    """Return whether the experiment had not begun, was offline or in cleanup."""
-    return bool(contract.states) and contract.state_at(at) in UNUSED_STATES
 
 
 def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> DictionaryColumn:

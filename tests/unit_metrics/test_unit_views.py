@@ -298,3 +298,32 @@ def test_metrics_of_random_streams_match_a_plain_python_model(tmp_path, seed):
         for unit, hour in begun.items()
         for mine in [[each for each in sent if each.unit == unit]]
     }
+
+
+def with_test_from(hour, window="24h", **more):
+    states = f"  states: [{{state: ab, from: 2026-06-07T{hour:02}:00:00Z}}]\n"
+    return flag(metric("m", "mean", window, **more), states)
+
+
+@pytest.mark.parametrize("closed", [True, False])
+def test_after_a_restart_the_units_are_those_of_the_readout(tmp_path, closed):
+    """Some users of the failed attempt return within their first window."""
+    lake = Lake(tmp_path, with_test_from(0, minimumWindow="1h"))
+    for hour, numbers, value in [(1, range(20), 2), (6, range(10, 30), 8), (9, range(30, 32), 8)]:
+        visits = [(f"u{n}", hour + n / 100, ("control", "candidate")[n % 2]) for n in numbers]
+        lake.publish([exposure(*visit) for visit in visits], [outcome(*visit, x=value) for visit in visits])
+    lake.publish([], [], close=closed)
+    lake.use(with_test_from(5, minimumWindow="1h"))
+
+    query = "SELECT variation, count(*), avg(m) FROM {} GROUP BY ALL ORDER BY ALL"
+    expected = [("candidate", 11, 8), ("control", 11, 8)]
+    assert lake.ask(query.format("units_route")) == lake.ask(query.format("comparison_route")) == expected
+
+
+@pytest.mark.parametrize("view", ["facts", "open_units"])
+def test_only_candidates_are_marked_before_the_first_state(tmp_path, view):
+    lake = Lake(tmp_path, with_test_from(5))
+    lake.publish([exposure("u", 1), exposure("v", 1, "candidate", modelRoute="b")], [], close=view == "facts")
+    rows = lake.ask(f"SELECT variation, state, flags FROM {view} ORDER BY ALL")
+    assert rows == [("candidate", None, ["wrong_state"]), ("control", "offline", [])]
+    assert lake.ask("FROM units_route") == []

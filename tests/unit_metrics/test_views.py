@@ -14,6 +14,7 @@ import pytest
 
 from contracts.errors import DamagedFile, LakeError, StorageUnavailable
 from contracts.fates import MARKS
+from operations.live_facts import create_live_facts
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import FileRef
 from sinks.formats.tables import TABLES, stage_table
@@ -95,12 +96,14 @@ def described_in(page: Path) -> dict[str, list[str]]:
 
 def test_every_column_is_documented(lake: _Lake) -> None:
     lake.storage.create_once("contracts/1.yaml", flag_file("f", "<metric>"))
-    with lake.open() as connection:
+    lake.list_files()
+    with connect(lake.root, add_views=create_live_facts) as connection:
         relations = [name for (name,) in connection.execute("SHOW TABLES").fetchall()]
-        columns = {name.replace("_f", "_<flag key>"): list(described(connection, name)) for name in relations}
+        columns = {re.sub("_f$", "_<flag key>", name): list(described(connection, name)) for name in relations}
     page = described_in(PAGE)
     assert page.pop("metrics_<flag key>") == []
     assert columns.pop("metrics_<flag key>") == [*page["facts"], "<metric>"]
+    assert columns.pop("live_facts") == [*page["facts"], *page.pop("live_facts")]
     assert page == columns
 
 

@@ -1,5 +1,5 @@
 {# The query of metric windows that have no fact, given the relation that has their exposures. #}
-{% macro open_units(events) %}
+{% macro open_units(events, per_experiment=false) %}
 -- A row is a unit of a flag with an open metric window. It describes the earliest such window, in the columns of a fact.
 -- The marks have the same meaning as in facts. variation_mismatch is only set when the window closes.
 WITH models AS (
@@ -18,6 +18,7 @@ judged AS (
     -- A row is an exposure whose window is open, with its marks.
     SELECT
         exposed.*,
+        rules.experiment_key,
         NOT exposed.fallback_used AND exposed.failed IS NOT TRUE AND exposed.cancelled IS NOT TRUE AND (
             coalesce(models.is_other, false)
             OR exposed.prompt_version <> routes.prompt_version
@@ -58,7 +59,7 @@ begun AS (
         bool_or(is_other_unit) AS is_other_unit,
         bool_or(is_excluded) AS is_excluded
     FROM judged
-    GROUP BY flag_key, unit_id
+    GROUP BY flag_key, unit_id {{ ", experiment_key" if per_experiment }}
 )
 SELECT
     begun.flag_key,
@@ -89,6 +90,7 @@ SELECT
 FROM begun
 LEFT JOIN source.states
     ON states.contract_version = begun.contract_version
+    AND states.variation = begun.variation
     AND begun.window_start >= states.since
     AND begun.window_start < states.until
 LEFT JOIN manifests USING (partition)

@@ -5,11 +5,24 @@ its fact lacks some events: late events, or events without a flag.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import pairwise
+from typing import NamedTuple
 
 from contracts.flags import Contract, Metric
+from contracts.times import MAX_TIME
 from unit_metrics.query.metrics import EventName, group_by_source
 from unit_metrics.query.templates import render
 from unit_metrics.unit_values.eligibility import matches_sql
+
+
+class _Experiment(NamedTuple):
+    """An experiment as its newest flag file describes it. As in readouts, that also applies to its earlier units."""
+
+    versions: list[str]
+    tests: list[tuple[int, int]] | None
+    """The spans of the state `ab`, in µs; None if the file has no states. A restart drops the earlier spans."""
+    is_excluded: str | None
+    """The SQL for whether an attribute excludes a window. Facts do not keep the `segments` of their exposures."""
 
 
 def units_query(
@@ -25,16 +38,17 @@ def units_query(
     sources = group_by_source(metrics, versions, flagless_events)
     by_title = {column.title: (column, source) for source in sources for column in source.columns}
     columns = [by_title[title] for title in metrics]
-    exclusions = [*_later_exclusions(versions)]
-    return render("query/units.sql", flag_key=flag_key, sources=sources, columns=columns, later_exclusions=exclusions)
+    experiments = [*_experiments(versions)]
+    return render("query/units.sql", flag_key=flag_key, sources=sources, columns=columns, experiments=experiments)
 
 
-def _later_exclusions(versions: Sequence[Contract]) -> Iterator[tuple[list[str], str]]:
-    """Yield the versions of each experiment, with the SQL for whether its newest version excludes a window.
-
-    Only exclusions by attribute apply to earlier facts, because facts do not keep the `segments` of their exposures.
-    """
+def _experiments(versions: Sequence[Contract]) -> Iterator[_Experiment]:
     for key, newest in {version.experiment_key: version for version in versions}.items():
-        if newest.excluded_values:
-            of_experiment = [version.version for version in versions if version.experiment_key == key]
-            yield of_experiment, matches_sql(newest.excluded_values, "map_entries(attributes)")
+        states = pairwise([*newest.states, (None, MAX_TIME)])
+        tests = [(since, until) for (state, since), (_, until) in states if state == "ab"]
+        excluded = newest.excluded_values
+        yield _Experiment(
+            versions=[version.version for version in versions if version.experiment_key == key],
+            tests=tests if newest.states else None,
+            is_excluded=matches_sql(excluded, "map_entries(attributes)") if excluded else None,
+        )

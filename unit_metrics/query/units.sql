@@ -32,6 +32,18 @@
 )
 {% endmacro %}
 
+{# Whether a time is in the A/B test of the row's experiment. `otherwise` applies to an experiment without states. #}
+{% macro is_in_test(time, otherwise="true") %}
+(CASE WHEN false THEN false
+{% for experiment in experiments if experiment.tests is not none %}
+    WHEN list_contains({{ experiment.versions | texts }}, contract_version) THEN false
+    {% for start, end in experiment.tests %}
+        OR epoch_us({{ time }}) BETWEEN {{ start }} AND {{ end - 1 }}
+    {% endfor %}
+{% endfor %}
+ELSE {{ otherwise }} END)
+{% endmacro %}
+
 {# Whether recomputing a fact from its events could change its values. #}
 {% set is_stale %}
 (false
@@ -43,32 +55,44 @@
 -- A row is a unit of the A/B test in an epoch, in the variation of its first exposure. Nothing that happens after the
 -- assignment removes a unit from the test or moves it to another variation.
 WITH closed AS NOT MATERIALIZED (
-    -- A row is a fact.
-    SELECT *, window_start >= {{ since }} AS has_events FROM facts WHERE flag_key = {{ flag_key | literal }}
+    -- A row is a fact that began in the test.
+    SELECT *, window_start >= {{ since }} AS has_events
+    FROM facts
+    WHERE flag_key = {{ flag_key | literal }} AND {{ is_in_test("window_start") }}
 ),
 late AS MATERIALIZED (
     -- A row is an event that is in no fact, for example because it was late.
     FROM source.unjoined_records
     WHERE flag_key = {{ flag_key | literal }} AND reason <> 'outside_window' AND event_time >= {{ since }}
 ),
-late_exposures AS (
-    -- A row is an exposure that would have opened a window in the test, if it had arrived in time.
+entering_exposures AS (
+    -- A row is a decided exposure in the test that belongs to none of these facts. It was late, or it falls into a window
+    -- from before the test, as when a user of the canary or of a failed attempt returns.
     FROM late
-    WHERE kind = 'exposure' AND NOT EXISTS (
+    WHERE kind = 'exposure' AND {{ is_in_test("event_time") }} AND NOT EXISTS (
         FROM closed
         WHERE (closed.unit_id, closed.variation) = (late.unit_id, late.variation)
             AND late.event_time >= window_start AND late.event_time < window_end
-    ) AND NOT EXISTS (
-        FROM source.states
-        WHERE states.contract_version = late.contract_version AND states.state IS DISTINCT FROM 'ab'
-            AND late.event_time >= states.since AND late.event_time < states.until
     )
+    {% for experiment in experiments %}
+    {% for start, end in experiment.tests or () %}
+    UNION ALL BY NAME
+    SELECT * EXCLUDE ("values") REPLACE (map_entries(attributes) AS attributes)
+    FROM events
+    WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND list_contains({{ experiment.versions | texts }}, contract_version)
+        AND window_start >= {{ since }} AND window_start < make_timestamptz({{ start }})
+        AND event_time >= make_timestamptz({{ start }}) AND event_time < make_timestamptz({{ end }})
+    {% endfor %}
+    {% endfor %}
+),
+open_exposures AS NOT MATERIALIZED (
+    FROM source.open_events WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND {{ is_in_test("event_time") }}
 ),
 unclosed AS MATERIALIZED (
-    -- A row is a window without a fact: it is still open, or its exposure was late.
-    FROM ({{ open_units("source.open_events") }}) WHERE flag_key = {{ flag_key | literal }}
+    -- A row is a window without a fact.
+    FROM ({{ open_units("open_exposures", per_experiment=true) }})
     UNION ALL
-    FROM ({{ open_units("late_exposures") }})
+    FROM ({{ open_units("entering_exposures", per_experiment=true) }})
 ),
 revised AS (
     -- A row is a unit with events that its facts lack.
@@ -104,10 +128,10 @@ first_windows AS (
     -- A row is the first window of a unit in an epoch; later windows are not independent of it. Units that should not have
     -- been assigned are left out, which affects all variations alike. A flag without states is always in its test.
     FROM windows
-    WHERE (state = 'ab' OR state IS NULL)
-        AND NOT list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch', 'wrong_state'])
-        {% for versions, is_excluded in later_exclusions %}
-        AND (list_contains({{ versions | texts }}, contract_version) AND ({{ is_excluded }})) IS NOT TRUE
+    WHERE {{ is_in_test("entered_at", otherwise="coalesce(state, 'ab') = 'ab' AND NOT list_contains(flags, 'wrong_state')") }}
+        AND NOT list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch'])
+        {% for experiment in experiments if experiment.is_excluded %}
+        AND (list_contains({{ experiment.versions | texts }}, contract_version) AND ({{ experiment.is_excluded }})) IS NOT TRUE
         {% endfor %}
     QUALIFY row_number() OVER (PARTITION BY epoch, unit_id ORDER BY entered_at, variation, checkpoint) = 1
 ),
@@ -172,9 +196,9 @@ SELECT
     entered_at AS window_start,
     coalesce(answered OR has_outcome, false) AS answered,
     {% for column, source in columns %}
-    -- A unit has a value once the metric's own window has ended, because early outcomes are a biased sample.
+    -- A unit has a value once the metric's own (minimum) window has ended, because early outcomes are a biased sample.
     CASE
-        WHEN entered_at + INTERVAL {{ column.metric.window_us }} MICROSECOND
+        WHEN entered_at + INTERVAL {{ column.metric.window.minimum }} MICROSECOND
         {% if source.table %}
             <= (SELECT max(event_time) FROM {{ source.table }} WHERE event_time <= now())  -- it may be from last night
         {% else %}

@@ -5,13 +5,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict
 from functools import partial
-from itertools import groupby, pairwise
+from itertools import groupby, pairwise, product
 from operator import itemgetter
 from typing import Any, Final
 
 import pyarrow as pa
 
-from contracts.flags import ROUTE_DIMENSIONS, UNUSED_STATES, Contract
+from contracts.flags import ROUTE_DIMENSIONS, Contract
 from sinks.committing.archives import RangeListName, read_ranges, read_removals
 from sinks.committing.manifest import Manifest
 from sinks.snapshot import LakeSnapshot
@@ -70,12 +70,10 @@ def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) ->
             parts = {dimension: getattr(route, dimension) for dimension in ROUTE_DIMENSIONS}
             parts["settings"] = json.dumps(route.settings)
             tables["source.routes"].append(version | parts | {"variation": name, "model_pattern": route.model_pattern})
-        entries = [(None, _BEGINNING), *contract.states, (None, _END)] if contract.states else []
-        for (state, since), (_, until) in pairwise(entries):
-            is_wrong = state in UNUSED_STATES
-            tables["source.states"].append(
-                version | {"state": state, "since": since, "until": until, "is_wrong": is_wrong}
-            )
+        changes = [_BEGINNING, *(since for _, since in contract.states), _END] if contract.states else []
+        for name, (since, until) in product(contract.variations, pairwise(changes)):
+            state = {"state": contract.fact_state(name, since), "is_wrong": contract.is_wrong_state(name, since)}
+            tables["source.states"].append(version | state | {"variation": name, "since": since, "until": until})
     return tables
 
 

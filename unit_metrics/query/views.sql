@@ -51,9 +51,9 @@ CREATE TABLE source.routes (
     model_pattern VARCHAR, settings VARCHAR
 );
 
--- A row is a state of a version's experiment, with its time span.
+-- A row is a state of a version's experiment for one variation, with its time span.
 CREATE TABLE source.states (
-    contract_version VARCHAR, state VARCHAR, since TIMESTAMPTZ, until TIMESTAMPTZ, is_wrong BOOLEAN
+    contract_version VARCHAR, variation VARCHAR, state VARCHAR, since TIMESTAMPTZ, until TIMESTAMPTZ, is_wrong BOOLEAN
 );
 
 -- A row is a fact with the epoch of its contract.

@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 from datetime import date
 from pathlib import Path
 
@@ -157,6 +158,7 @@ def test_a_broken_file_does_not_stop_the_check_of_other_files(flags: Path) -> No
     assert [contract.file for contract in contracts] == ["flags/6.yaml"]
 
 
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS refuses file names that are not UTF-8")
 def test_file_names_are_escaped_for_the_terminal(flags: Path, contracts: Run) -> None:
     (flags / os.fsdecode(b"x\xff\n\x1b.yaml")).write_text("")
     ended = contracts("check")

@@ -53,10 +53,10 @@ def moving(tmp_path: Path, lake: Path, monkeypatch: pytest.MonkeyPatch) -> Calla
         begun = True
         return value
 
-    def connect_to_it(at: Path) -> duckdb.DuckDBPyConnection:
+    def connect_to_it(at: Path, **options) -> duckdb.DuckDBPyConnection:
         nonlocal begun
         begun = False
-        connection = connect(at)
+        connection = connect(at, **options)
         connection.execute("SET threads = 1")
         connection.create_function("move", move, ["BIGINT"], "BIGINT", side_effects=True)
         return connection
@@ -156,7 +156,7 @@ def test_a_query_of_a_new_lake_reports_when_the_first_facts_come(tmp_path: Path)
     lab.checkpoint(writer, close=False)
     copy_lake(lab.storage, LocalStorage(tmp_path / "lake"))
     settings = Settings(lake=tmp_path / "lake", allowed_lateness="1h", out_of_orderness="1m")
-    expected = "0 rows; there are no facts yet, the first metric window closes at about 2026-06-08T01:01Z"
+    expected = "0 rows; no fact is final before about 2026-06-08T01:01Z, but live_facts has the open windows"
     assert [*run_query(settings, "FROM facts LIMIT 5")] == [expected]
 
 

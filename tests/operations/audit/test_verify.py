@@ -9,6 +9,7 @@ import pytest
 
 from contracts.errors import LakeError, SettingsError
 from contracts.events import MODELS
+from contracts.flags import load_contract
 from operations.audit.audit import audit
 from operations.audit.report import CHECKS, TOPIC_CHECKS, AuditCheck, AuditReport
 from operations.audit.topics import AuditedTopics
@@ -27,7 +28,7 @@ from tests.support.lake.auditing import (
     wrong,
 )
 from tests.support.lake.memory_storage import MemoryStorage
-from tests.support.pipeline.lab import TOPICS, Lab, exposure, outcome
+from tests.support.pipeline.lab import FLAG, TOPICS, Lab, exposure, outcome
 
 Rows = list[dict[str, Any]]
 
@@ -531,3 +532,20 @@ def test_the_json_report_has_the_results_of_all_checks(lab: Lab) -> None:
 def test_temporary_files_are_deleted(lab: Lab, tmp_path: Path) -> None:
     assert audit(lab.storage, topics_of(lab), scratch=tmp_path).clean
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.slow
+def test_control_before_the_first_state_may_have_the_mark_of_earlier_releases() -> None:
+    flag = FLAG + "  states: [{state: ab, from: 2026-06-07T05:00:00Z}]\n"
+    lab = Lab(contracts=(load_contract(flag, "route.yaml"),))
+    open_lake(lab.storage, lambda: "lake")
+    writer = lab.writer()
+    lab.publish("exposures", exposure("early", 1), exposure("in the test", 6))
+    lab.read_all(writer)
+    lab.checkpoint(writer, close=True, everything=True)
+    assert wrong(audited(lab)) == {}
+
+    marked = {"state": None, "flags": ["wrong_state"], "clean": False}
+    rewrite(lab, "facts", lambda rows: [row | marked for row in rows])
+    [example] = check_of(audited(lab), "facts").examples
+    assert "in the test" in example

@@ -1,0 +1,94 @@
+"""The view `live_facts`: all facts, and a provisional fact for each metric window that is still open.
+
+A query runs the worker's own join on the open events, one partition at a time, and writes nothing. So a provisional
+fact is the fact that its window gets if no further event arrives.
+"""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Final
+
+import duckdb
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.columns import TIMESTAMP
+from pipeline.join.close import close
+from pipeline.join.open_events import CloseInput
+from pipeline.runtime.settings import Settings, load
+from sinks.committing.manifest import Manifest, StoredFile
+from sinks.formats.segments import SegmentReader, open_segment
+from sinks.formats.tables import FACTS
+from sinks.storage import open_storage, parallel_map
+from unit_metrics.query.failures import translated_file_errors
+from unit_metrics.query.lazy import LazyTable
+from unit_metrics.tasks.reader import LakePart
+
+_SCHEMA: Final = FACTS.append(pa.field("final_at", TIMESTAMP))
+
+_VIEW: Final = """
+    CREATE VIEW live_facts WITH (defer_binding) AS
+    SELECT *, true AS is_final FROM facts
+    UNION ALL BY NAME
+    SELECT
+        provisional.* EXCLUDE ("checkpoint") REPLACE (
+            nullif(model_route, '') AS model_route,
+            nullif(prompt_version, '') AS prompt_version,
+            nullif(retrieval_profile, '') AS retrieval_profile
+        ),
+        window_start::DATE AS dt, epoch, false AS is_final
+    FROM source.provisional_facts AS provisional
+    LEFT JOIN source.contracts USING (contract_version)
+"""
+
+
+def create_live_facts(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
+    """Create the view; pass this function to `connect`."""
+    connection.execute("USE source")
+    connection.from_arrow(LazyTable(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
+    connection.execute("USE memory.main")
+    connection.execute(_VIEW)
+
+
+def _provisional_facts(lake: LakePart) -> Iterator[pa.RecordBatch]:
+    settings = load()
+    for manifest in lake.snapshot.manifests:
+        if manifest.segments:
+            with translated_file_errors(lake.location):
+                yield from _join_open_events(lake, manifest, settings)
+
+
+def _join_open_events(lake: LakePart, manifest: Manifest, settings: Settings) -> list[pa.RecordBatch]:
+    storage = open_storage(lake.location)
+
+    def open_all(files: Sequence[StoredFile]) -> list[SegmentReader]:
+        return [*map(open_segment, files, parallel_map(storage.source, files))]
+
+    # An analyst's machine may not have the workers' settings.
+    lateness = manifest.closes[-1].allowed_lateness if manifest.closes else settings.allowed_lateness
+    delay = pa.scalar(lateness + settings.out_of_orderness, pa.duration("us"))
+    contracts = {contract.version: contract for contract in lake.snapshot.contracts}
+    inputs = CloseInput(
+        partition=manifest.partition,
+        checkpoint=manifest.seq,
+        closed_through=manifest.closed_through,
+        watermark=manifest.closed_through or 0,
+        allowed_lateness=lateness,
+        horizons=manifest.horizons,
+        contracts={version: contracts[version] for version in manifest.contracts},
+        old=open_all([segment for segment in manifest.segments if not manifest.is_new(segment)]),
+        new=open_all([segment for segment in manifest.segments if manifest.is_new(segment)]),
+        residue=open_all(manifest.residue),
+        everything=True,
+        strict_through=manifest.strict_through,
+        generation=manifest.generation,
+    )
+
+    batches: list[pa.RecordBatch] = []
+
+    def keep_facts(table: str, rows: pa.Table) -> None:
+        if table == "facts":
+            batches.extend(rows.append_column("final_at", pc.add(rows["window_end"], delay)).cast(_SCHEMA).to_batches())
+
+    close(inputs, keep_facts, settings.memory_limit)
+    return batches
