@@ -13,7 +13,7 @@ Mark = Literal[
     "crossover",  # the unit has an overlapping window of another variation
     "assignment_unit_mismatch",  # an exposure names another kind of unit than the contract
     "excluded_unit",  # an exposure is in an excluded segment, or outside the eligible segment
-    "wrong_state",  # a candidate ran before the experiment or while it was offline, or anything ran in cleanup
+    "wrong_state",  # a candidate ran before the experiment or while it was offline, or a loser ran in cleanup
 ]
 MARKS: Final[tuple[Mark, ...]] = get_args(Mark)
 """The reasons why a fact is not clean, in the order in which the column `flags` lists them."""

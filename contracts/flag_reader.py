@@ -248,10 +248,7 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
     yield from _check_variation_values(flag)
     if flag.rollback:
         yield from _check_defined(("flag", "rollback", "defaultVariation"), flag.rollback.default_variation, variations)
-    for name in flag.retired:
-        yield from _check_defined(("flag", "retired"), name, variations)
-        if experiment and experiment.release and (experiment.allocation or {}).get(name):
-            yield ("flag", "retired"), f"{name!r} has a share in the release's allocation; remove it from this list"
+    yield from _check_retired(flag, experiment, variations)
     if experiment is None:
         return
     if experiment.control is not None:
@@ -274,6 +271,13 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
     yield from _rules_without_control(experiment, variations)
     yield from _check_release_plan(experiment, content["experiment"])
     yield from _check_exclusions(flag, experiment.attributes)
+
+
+def _check_retired(flag: Flag, experiment: Experiment | None, variations: Collection[str]) -> Iterator[FieldProblem]:
+    for name in flag.retired:
+        yield from _check_defined(("flag", "retired"), name, variations)
+        if experiment and experiment.release and (experiment.allocation or {}).get(name):
+            yield ("flag", "retired"), f"{name!r} has a share in the release's allocation; remove it from this list"
 
 
 def _check_exclusions(flag: Flag, attributes: Collection[str] | None) -> Iterator[FieldProblem]:

@@ -344,10 +344,17 @@ class Contract:
 
     @property
     def candidates(self) -> list[str]:
-        """The variations besides control and the target of a rollback."""
+        """The variations besides control, the declared target of a rollback, and retired variations."""
         rollback = self.flag.rollback
-        established = {self.control, rollback.default_variation if rollback else None}
+        established = {self.control, rollback.default_variation if rollback else None, *self.flag.retired}
         return [name for name in self.variations if name not in established]
+
+    @property
+    def rollback_target(self) -> str | None:
+        """The variation that a rollback serves: the declared target, control, or the winner if those are retired."""
+        declared = self.flag.rollback.default_variation if self.flag.rollback else None
+        choices = (declared, self.control, *(self.allocation if self.flag.retired else ()))
+        return next((name for name in choices if name and name not in self.flag.retired), None)
 
     @property
     def live_since(self) -> int:
@@ -384,7 +391,13 @@ class Contract:
         state = self.fact_state(variation, at_us)
         if state == "offline":
             return variation in self.candidates
+        if self.serves_winner_at(at_us):
+            return variation in self.flag.retired
         return bool(self.states) and state in UNUSED_STATES
+
+    def serves_winner_at(self, at_us: int) -> bool:
+        """Return whether a release has ended and retired its loser, so that the flag lives on without a test."""
+        return bool(self.flag.retired) and self.state_at(at_us) == "cleanup"
 
 
 class ContractBook:

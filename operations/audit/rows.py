@@ -102,6 +102,7 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
     opener = exposures[0]
     state = _state_at(opener.event_time, contract)
     is_waiting = bool(contract.states) and state in {None, "offline"}
+    is_retired = opener.variation in (contract.flag.retired or contract.variations)
     is_candidate = opener.variation in contract.candidates
     marks = {
         "fallback_contaminated": any(event.fallback_used for event in exposures),
@@ -110,7 +111,7 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
         "crossover": crosses,
         "assignment_unit_mismatch": any(_is_other_unit(event, contract) for event in exposures),
         "excluded_unit": any(_is_excluded(event, contract) for event in exposures),
-        "wrong_state": (is_waiting and is_candidate) or state == "cleanup",
+        "wrong_state": (is_waiting and is_candidate) or (state == "cleanup" and is_retired),
     }
     return {
         "flag_key": opener.flag_key,

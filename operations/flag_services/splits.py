@@ -62,7 +62,7 @@ class Targeting:
     conditions: Any = None
     """Further conditions that limit who takes part in the split, in the service's format."""
     default: str | None = None
-    """The variation for a flag that is off, or for a user whom the split cannot assign; None if the service has none."""
+    """The variation for a flag that is off, or for a user whom the split cannot assign, if the service has one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,7 +78,8 @@ class AccessChecks:
 def _is_live(contract: Contract, now: int) -> bool:
     """Return whether the flag has rollback rules and is in a state that serves users."""
     has_users = not contract.states or contract.state_at(now) not in UNUSED_STATES
-    return has_users and bool(contract.rollback_rules)
+    has_emergency_route = contract.serves_winner_at(now) and contract.rollback_target not in contract.allocation
+    return (has_users or has_emergency_route) and bool(contract.rollback_rules)
 
 
 def _dry_run_request(contract: Contract, now: int) -> RollbackRequest:

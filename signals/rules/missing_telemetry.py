@@ -71,7 +71,8 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         span = math.ceil(self.rule.for_ / STEP)
         arrivals = _shift_to_arrival(observations.at(observations.time >= windows[0] - STEP - self.lookback))
         events, units = _count_by_step(arrivals, len(names), windows, span)
-        is_unused = np.array([self.contract.state_at(end) in _UNUSED_STATES for end in windows.tolist()])
+        is_unused = np.array([self.contract.state_at(end) in _UNUSED_STATES for end in windows.tolist()], bool)
+        is_unused &= ~np.array([*map(self.contract.serves_winner_at, windows.tolist())], bool)
 
         for variation, name in [(None, None), *enumerate(names)]:
             silence = find_silence(events, units, span, variation)

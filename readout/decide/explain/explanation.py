@@ -80,6 +80,10 @@ def summary(readout: BaseReadout) -> str:
         return explain_rollback(readout, rollback)
     if stop := manual_stop(readout):
         return f"{describe_approval(stop)} {stop.detail}".strip()
+    return _explain_next_step(readout)
+
+
+def _explain_next_step(readout: BaseReadout) -> str:
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
