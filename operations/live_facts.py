@@ -16,10 +16,11 @@ from contracts.columns import TIMESTAMP
 from pipeline.join.close import close
 from pipeline.join.open_events import CloseInput
 from pipeline.runtime.settings import Settings, load
-from sinks.committing.manifest import Manifest, StoredFile
+from sinks.committing.manifest import Manifest
 from sinks.formats.segments import SegmentReader, open_segment
 from sinks.formats.tables import FACTS
 from sinks.storage import open_storage, parallel_map
+from sinks.storage.protocol import StoredFile
 from unit_metrics.query.failures import translated_file_errors
 from unit_metrics.query.lazy import LazyTable
 from unit_metrics.tasks.reader import LakePart

@@ -293,7 +293,7 @@ class RetryingProducer:
     def _discard_producer(self, batch_size: int, failed: Producer, error: ClientError) -> None:
         """Discard a producer after a fatal error. A new producer resends the unacknowledged records."""
         with self._lock:
-            if self._producers.get(batch_size) is not failed:  # another thread has discarded it already
+            if failed not in self._producers.values():  # another thread has discarded it already
                 return
             del self._producers[batch_size]
         log.error("the producer of dead letters has failed and is replaced: %s", error.str())
