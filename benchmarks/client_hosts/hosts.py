@@ -41,6 +41,11 @@ class Server:
     def await_start(self) -> None:
         address = until(lambda: re.search(r"http://127\.0\.0\.1:(\d+)\s", self.log), what="the host's address")
         self.port = int(address[1])
+        until(self._is_listening)
+
+    def _is_listening(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
 
     @contextmanager
     def open(self, action: str) -> Iterator[HTTPResponse]:
@@ -85,13 +90,17 @@ class CeleryWorker(Server):
     """A request is a task. Its duration leaves out the wait in the queue."""
 
     def await_start(self) -> None:
-        self.app = celery_app(str(self.home))
+        self.drafts = self.home / "drafts"
+        self.drafts.mkdir()
+        self.app = celery_app(str(self.drafts))
 
     def request(self, action: str) -> float:
         with socket.socket(type=socket.SOCK_DGRAM) as replies, self.app.connection_for_write() as connection:
             replies.bind(("127.0.0.1", 0))
             replies.settimeout(PATIENCE_S)
             self.app.send_task("answer", (action, replies.getsockname()[1]), connection=connection)
+            for task in self.drafts.glob("*.msg"):  # otherwise the worker could read a half-written file
+                task.rename(self.home / task.name)
             return float(replies.recv(100))
 
 
@@ -105,6 +114,7 @@ HOSTS: Final = {
     "gunicorn-preload": (Server, f"{_GUNICORN} --preload --workers 2"),
     "gunicorn-gevent-preload": (Server, f"{_GUNICORN} -k gevent --preload --workers 2"),
     "uvicorn": (Server, f"{_UVICORN} --no-access-log"),
+    "uvicorn-workers": (Server, f"{_UVICORN} --no-access-log --workers 2"),
     "celery": (CeleryWorker, _CELERY),
     "node": (Server, "node client-ts/test/hosted-server.js"),
     "serverless": (Function, "node client-ts/test/hosted-server.js serverless"),

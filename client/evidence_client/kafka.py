@@ -197,15 +197,11 @@ class KafkaPublisher(Publisher):
 
     def on_shutdown(self) -> None:
         """Flush, and drop the events that are left as `unsent`. Unlike after `close`, later events are still sent."""
-        _end_dropped_streams()
-        if self._closed or self._thread is None:
-            return
-        self.flush(self._exit_timeout)
-        purge = Purge(ends_sender=False)
-        self._queue.append(purge)
-        _wait_until(lambda: purge.is_done, END_S)
-        if not purge.is_done:
-            self._report_stuck_events()
+        try:
+            _end_dropped_streams()
+            self.flush(0 if self._closed else self._exit_timeout)
+        finally:  # a server's signal handler may raise SystemExit during the wait
+            self._purge_now()
 
     def before_fork(self) -> None:
         """Wait for the first acknowledgement.
@@ -237,6 +233,15 @@ class KafkaPublisher(Publisher):
             return
         with self._lock:
             self._start()
+
+    def _purge_now(self) -> None:
+        if self._closed or self._thread is None:
+            return
+        purge = Purge(ends_sender=False)
+        self._queue.append(purge)
+        _wait_until(lambda: purge.is_done, END_S)
+        if not purge.is_done:
+            self._report_stuck_events()
 
     def _report_stuck_events(self) -> None:
         """Log the events that the sender has not purged in time, for example because `on_loss` hangs."""
