@@ -71,13 +71,13 @@ def _measure(deployment, minio, options):
             overview = f"http://127.0.0.1:{port}/api/overview"
             until(lambda: "pending" not in get(overview).text or time.sleep(5), 1_800, "the first readouts")
             until(lambda: _is_idle(processes.running["respond"]), 1_800, "the responder's first readouts")
-            before, began = _usage(processes, minio), time.monotonic()
+            before, began = read_usage(processes, minio), time.monotonic()
             for _ in range(options.minutes):
                 assert get(f"http://127.0.0.1:{port}/").status == 200
                 time.sleep(60)
             processes.check()
             minutes = (time.monotonic() - began) / 60
-            return {name: (total - before[name]) / minutes for name, total in _usage(processes, minio).items()}
+            return {name: (total - before[name]) / minutes for name, total in read_usage(processes, minio).items()}
 
 
 def _is_idle(responder):
@@ -89,7 +89,7 @@ def _is_idle(responder):
     return True
 
 
-def _usage(processes, minio):
+def read_usage(processes, minio):
     """Return the totals so far: of the bucket, and the CPU seconds of each process with its finished children."""
     usage = Counter()
     page = get(f"{minio.endpoint}/minio/v2/metrics/cluster").text
