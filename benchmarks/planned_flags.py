@@ -81,7 +81,13 @@ def _measure_minute(processes, minio, service):
     times = [*service.asked_at]
     used = read_usage(processes, minio) - before
     burst = max((sum(start <= other < start + 10 for other in times) for start in times), default=0)
-    return len(times), burst, round(used["requests"]), round(used["dollars"] * MONTH_MINUTES), round(used["respond"] / 0.6)
+    return (
+        len(times),
+        burst,
+        round(used["requests"]),
+        round(used["dollars"] * MONTH_MINUTES),
+        round(used["respond"] / 0.6),
+    )
 
 
 if __name__ == "__main__":

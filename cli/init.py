@@ -9,6 +9,7 @@ import typer
 
 from cli.console import print_result
 from contracts.errors import ContractError, SettingsError
+from contracts.release_plan import ReleaseGoal
 from operations.dev.starter import TEST_LENGTH, Language, StarterFlag
 
 
@@ -20,6 +21,12 @@ def init(  # noqa: PLR0913 - the options of the command
     canary: Annotated[
         str | None, typer.Option(metavar="PERCENT", help="Write a release plan that begins with a canary, such as 5%.")
     ] = None,
+    goal: Annotated[
+        ReleaseGoal, typer.Option(help="With as_good, the candidate passes if it is at most 3 points worse.")
+    ] = "better",
+    names: Annotated[
+        str, typer.Option(metavar="A,B", help="The names of the two variations, such as v1,v2.")
+    ] = "control,candidate",
     unit: Annotated[str, typer.Option(metavar="NAME", help="What the flag assigns, such as conversation.")] = "user",
     language: Annotated[
         Language | None, typer.Option(help="The language of the code. Default: TypeScript if there is a package.json.")
@@ -31,7 +38,10 @@ def init(  # noqa: PLR0913 - the options of the command
     Without --canary, the A/B test begins now.
     """
     plan = None if canary is None else {"canary": canary, "test": f"{TEST_LENGTH.days}d"}
-    starter = StarterFlag(flag, control, candidate, unit, plan)
+    control_name, _, candidate_name = map(str.strip, names.partition(","))
+    if not control_name or candidate_name in {"", control_name} or "," in candidate_name:
+        raise SettingsError("--names needs two different names, such as v1,v2")
+    starter = StarterFlag(flag, control, candidate, unit, plan, goal=goal, names=(control_name, candidate_name))
     try:
         contract = starter.save(flags, datetime.now(UTC))
     except ContractError as error:

@@ -10,9 +10,10 @@ import typer
 
 from cli.console import JsonOption, print_result, print_table
 from contracts.comparison import SummaryStats
+from contracts.durations import DAY, format_duration
 from contracts.errors import LakeError, SettingsError, UnknownFlag
 from contracts.flags import Contract, load_contract
-from contracts.formatting import amount, in_unit
+from contracts.formatting import amount, count_of, in_unit
 from contracts.margins import Margin
 from pipeline.flag_directory import load_contracts
 from pipeline.runtime.settings import load
@@ -63,6 +64,8 @@ def plan(
     if not figures.summaries:
         raise SettingsError(f"the lake has no figures of {flag} yet; give control's value, such as --baseline 64%")
     result = compute_plan(contract, figures, change)
+    if change and not any(metric.change == change and metric.control is not None for metric in result.metrics):
+        raise SettingsError("--detect in points applies to shares, and no metric is known to be one; write it as 10%")
     if as_json:
         metrics = [{**asdict(metric), "change": str(metric.change)} for metric in result.metrics]
         print_result(json.dumps({**asdict(result), "metrics": metrics}, ensure_ascii=False))
@@ -89,7 +92,9 @@ def _load_flag(flag: str) -> "tuple[Contract, PlanningInputs]":
                 f"neither {settings.flags} nor the lake has the flag {flag}; see EVIDENCE_FLAGS and EVIDENCE_LAKE"
             ) from None
         return contract, PlanningInputs({}, {}, None)
-    return contract or load_contract(observed.contract, f"{flag}.yaml"), planning_inputs(observed)
+    return contract or load_contract(
+        observed.plan.text if observed.plan else observed.contract, f"{flag}.yaml"
+    ), planning_inputs(observed)
 
 
 def _parse_change(text: str) -> Margin:
@@ -118,7 +123,7 @@ def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, Sum
         )
     share = _PER_CENT.fullmatch(value.strip())
     mean = _MEAN.fullmatch(value.strip())
-    if metric.kind == "proportion" and share and float(share[1]) <= 100:  # noqa: PLR2004 - per cent
+    if metric.kind != "quantile" and not metric.measured_in and share and float(share[1]) <= 100:  # noqa: PLR2004 - per cent
         rate = float(share[1]) / 100
         return metric.name, SummaryStats(units, rate, rate * (1 - rate))
     if metric.kind in {"mean", "ratio"} and mean:
@@ -151,6 +156,7 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
             style="bold" if result.bottleneck and metric.name == result.bottleneck.name else "",
         )
     lines = _describe_bottleneck(result.bottleneck) if result.bottleneck else []
+    lines += _describe_duration(result, contract)
     if growing := [label(metric.name).lower() for metric in contract.all_metrics if metric.window.counts_later_visits]:
         lines.append(f"Later visits will lower the figures for {join_names(growing)}.")
     if unknown := [label(metric.name).lower() for metric in result.metrics if metric.control is None]:
@@ -170,6 +176,19 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
     return Group(head, table, Text("\n" + "\n".join(lines)))
 
 
+def _describe_duration(result: "SampleSizePlan", contract: Contract) -> list[str]:
+    """Say how long a release plan takes with its canary, and whether its test is long enough."""
+    if contract.plan is None or result.canary_days is None or result.total_days is None:
+        return []
+    lines = [
+        f"The release takes about {count_of(result.total_days, 'day')}, {result.canary_days} of them for the canary."
+    ]
+    if contract.plan.test and (result.total_days - result.canary_days) * DAY > contract.plan.test:
+        length = format_duration(contract.plan.test)
+        lines.append(f"But its test ends after {length}; lengthen release.test, or settle for a larger change.")
+    return lines
+
+
 def _describe_bottleneck(bottleneck: "Bottleneck") -> list[str]:
     from readout.format import label, plain  # noqa: PLC0415 - loads NumPy
 
@@ -182,12 +201,12 @@ def _describe_bottleneck(bottleneck: "Bottleneck") -> list[str]:
 
 def _format_value(value: float | None, metric: "PlannedMetric", unit: str | None) -> str:
     """Return a value of a metric with its unit of measurement."""
-    text = amount(value, metric.kind)
-    return text if value is None or metric.kind == "proportion" else in_unit(text, unit)
+    text = amount(value, "proportion" if metric.is_share else metric.kind)
+    return text if value is None or metric.is_share else in_unit(text, unit)
 
 
 def _format_difference(change: float | None, metric: "PlannedMetric", unit: str | None) -> str:
     """Return a change in points or per cent, or else in the metric's own unit."""
     if metric.change.is_relative:
         return amount(change, "relative")
-    return amount(change, "points") if metric.kind == "proportion" else _format_value(change, metric, unit)
+    return amount(change, "points") if metric.is_share else _format_value(change, metric, unit)

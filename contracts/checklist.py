@@ -257,9 +257,9 @@ def _check_test_design(experiment: Experiment) -> Iterator[RuleViolation]:
         problem = "gives traffic to fewer than two variations; add a split, such as {control: 0.5, candidate: 0.5}"
         yield "allocation", (block, "allocation"), problem
     states = experiment.release.stages if experiment.release else [entry.state for entry in experiment.states]
-    if "ab" not in states:
+    if "ab" not in states and not experiment.release:
         yield "states", (block, "states"), "has no state ab, so no fact belongs to the test; add it"
-    elif not {"internal", "canary"} & set(states[: states.index("ab")]):
+    elif "ab" in states and not {"internal", "canary"} & set(states[: states.index("ab")]):
         yield "canary", (block, "states"), "goes straight to ab; add internal or canary before it"
     if experiment.attributes == ():
         yield (

@@ -19,7 +19,7 @@ from contracts.durations import DAY, Duration
 from contracts.events import EventTime, Name
 from contracts.exclusions import ExclusionEntry
 from contracts.margins import MarginField
-from contracts.release_plan import ReleasePlan
+from contracts.release_plan import ReleaseGoal, ReleasePlan
 
 _MAX_WINDOW: Final = 90 * DAY  # events stay on disk until their window closes
 
@@ -445,6 +445,9 @@ class Experiment(_Block):
         None,
         description="Day of the decision, such as `2026-06-29`. A date that is fixed in advance gets a final analysis.",
     )
+    decision_time: EventTime | None = Field(
+        None, description="The end of the test, if that is not 00:00 UTC of that day."
+    )
     cleanup: Text | None = Field(None, description="What is removed after the decision.")
     offline_gate: dict[Name, GateScore] = Field(
         default_factory=dict, description="The scores that `evidence gate` judges before any traffic."
@@ -472,6 +475,18 @@ class Experiment(_Block):
     )
     metrics: dict[Name, AnyMetric] = Field(default_factory=dict, description="The metrics by name.")
     primary_metric: Name | None = Field(None, description="The metric that the candidate should improve.")
+    goal: ReleaseGoal = Field(
+        "better",
+        description="`better` needs a gain. With `as_good`, all deciding metrics must only be within their margins.",
+    )
+    fewer_visits: Literal["harmful", "intended"] = Field(
+        "harmful", description="Unless it is `intended`, a candidate whose units return less often is paused."
+    )
+    fact_window: WindowLength | None = Field(
+        None,
+        description="The longest window of a fact, so that facts need not wait for a long metric window. Readouts "
+        "still count each metric's whole window.",
+    )
     guardrail_metrics: tuple[Name, ...] = Field((), description="Metrics that must not get worse.")
     rollback_when: dict[Name, RollbackRule] = Field(
         default_factory=dict, description="The rollback rules by name. There are eight kinds of rule."

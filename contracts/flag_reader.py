@@ -270,7 +270,17 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
     yield from _check_references(experiment, metrics if isinstance(metrics, dict) else ())
     yield from _rules_without_control(experiment, variations)
     yield from _check_release_plan(experiment, content["experiment"])
+    yield from _check_goal(experiment)
     yield from _check_exclusions(flag, experiment.attributes)
+
+
+def _check_goal(experiment: Experiment) -> Iterator[FieldProblem]:
+    plan = experiment.release
+    goal = (plan.goal if plan else None) or experiment.goal
+    primary = experiment.metrics.get(experiment.primary_metric or "")
+    if primary and primary.margin is None and (goal == "as_good" or (plan and plan.at_deadline == "expand")):
+        problem = "needs a margin to pass without a gain; add the loss that you accept, such as margin: 0.03"
+        yield ("experiment", "metrics", str(experiment.primary_metric)), problem
 
 
 def _check_retired(flag: Flag, experiment: Experiment | None, variations: Collection[str]) -> Iterator[FieldProblem]:
@@ -294,7 +304,7 @@ def _check_release_plan(experiment: Experiment, fields: Collection[str]) -> Iter
     plan = experiment.release
     if plan is None:
         return
-    for name in ("states", "decisionDate"):
+    for name in ("states", "decisionDate", "decisionTime"):
         if name in fields:
             yield ("experiment", name), "cannot be combined with release, whose steps set it; remove one of them"
     if "internal" in plan.automatic and plan.internal is None:

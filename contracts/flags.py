@@ -264,7 +264,7 @@ class Contract:
     text: str = field(compare=False, repr=False)
     file: str = field(compare=False)
     experiment_key: str | None = field(compare=False)
-    window_us: int = field(compare=False)  # the longest metric window, ignoring metrics that read tables
+    window_us: int = field(compare=False)  # of facts: the longest window of a metric of events, or `factWindow`
     assignment_unit: str | None = field(compare=False)
     eligible_segment: str | None = field(compare=False)
     exclusions: tuple[Exclusion, ...] = field(compare=False)
@@ -365,12 +365,16 @@ class Contract:
     @property
     def window(self) -> MetricWindow:
         """The metric window that covers the windows of all metrics, ignoring metrics that read tables."""
-        waits = [part.window.minimum for metric in self.all_metrics for part in metric.parts if not part.table]
-        return MetricWindow(max(waits, default=self.window_us), self.window_us)
+        windows = [part.window for metric in self.all_metrics for part in metric.parts if not part.table]
+        if not windows:
+            return MetricWindow.fixed(self.window_us)
+        return MetricWindow(max(window.minimum for window in windows), max(window.maximum for window in windows))
 
     @property
     def decision_time(self) -> int | None:
-        """00:00 UTC of the decision date, in µs."""
+        """The end of the test in µs: by default, 00:00 UTC of the decision date."""
+        if self.experiment and self.experiment.decision_time:
+            return self.experiment.decision_time
         day = self.experiment.decision_date if self.experiment else None
         return to_microseconds(datetime.combine(day, time(), UTC)) if day else None
 
@@ -462,6 +466,8 @@ def contract_of(document: FlagFile, text: str, file: str) -> Contract:
     experiment = document.experiment
     all_metrics = _build_metrics(experiment, flag.key) if experiment else ()
     event_metrics = [metric for metric in all_metrics if isinstance(metric, Metric) and metric.table is None]
+    if experiment and experiment.fact_window:
+        event_metrics = [_within(metric, experiment.fact_window) for metric in event_metrics]
     fact_metrics = tuple(metric for metric in event_metrics if metric.unit is None and metric.reads == "outcome")
     window_us = max((metric.window_us for metric in event_metrics), default=DEFAULT_WINDOW)
 
@@ -491,6 +497,11 @@ def contract_of(document: FlagFile, text: str, file: str) -> Contract:
 def variations_serving(contract: Contract, value: str) -> list[str]:
     """Return the variations that serve a value, given as text. For example, `true` may give the variation `on`."""
     return [name for name, serves in contract.flag.variations.items() if _is_served(value, serves)]
+
+
+def _within(metric: Metric, window_us: int) -> Metric:
+    """Return a metric as a fact with this window holds it."""
+    return metric if metric.window_us <= window_us else replace(metric, window_us=window_us, minimum_window_us=None)
 
 
 def _add_unique(index: dict[str, Contract], key: str, contract: Contract, field_path: str) -> None:

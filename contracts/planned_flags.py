@@ -5,7 +5,7 @@ Workers publish the result to the lake, so the join, the rules, the views and th
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, datetime, time, timedelta
 from functools import cached_property, lru_cache
 from typing import Final
 
@@ -16,7 +16,7 @@ from contracts.exclusions import AttributeValue
 from contracts.flag_files import State
 from contracts.flags import Contract, load_contract
 from contracts.release_history import ReleaseHistory
-from contracts.release_plan import SHARE_DIGITS, ReleasePlan, Stage
+from contracts.release_plan import SHARE_DIGITS, STAGES, ReleasePlan, Stage
 from contracts.release_steps import RouteParts, Split, Step, StepTerms
 from contracts.times import MIN_TIME, format_time, to_microseconds
 from contracts.yaml_edits import add_exclusions, add_retired, dump_yaml, inline
@@ -31,6 +31,8 @@ STATE_OF_STAGE: Final[Mapping[str, State]] = {
 }
 
 DEFAULT_FINISH_AFTER: Final = 7 * DAY
+
+_WEEK: Final = timedelta(weeks=1)
 
 
 @dataclass(frozen=True)
@@ -82,8 +84,7 @@ class PlannedFlag:
             return None
         if stage is None or self.history.stop:
             return self.plan.stages[0]
-        following: dict[Stage, Stage] = {"internal": "canary", "canary": "ab", "ab": "expand"}
-        return following.get(stage)
+        return next((later for later in self.plan.stages if STAGES.index(later) > STAGES.index(stage)), None)
 
     @property
     def winner(self) -> str | None:
@@ -102,6 +103,28 @@ class PlannedFlag:
         if self.history.is_control_retired:
             return self.control
         return self.candidate if self.history.finish and self.winner == self.control else None
+
+    @property
+    def test_end(self) -> datetime | None:
+        """When the A/B test ends. A test of a week or more ends at midnight, as all tests of version 0.6.0 do."""
+        test = next((step for step in self.history.attempt if step.kind == "ab"), None)
+        if test is None or test.since is None:
+            return None
+        length = timedelta(microseconds=(test.terms or self.terms).test_us or 0)
+        end = test.since.astimezone(UTC) + length
+        is_of_earlier_version = test.terms is not None and test.terms.is_inferred
+        return _next_midnight(end) if length >= _WEEK or is_of_earlier_version else end
+
+    @property
+    def stage_deadline(self) -> datetime | None:
+        """When the running stage must be decided. Before the test, that is a week after the stage could have ended."""
+        step = next((step for step in reversed(self.history.attempt) if step.stage), None)
+        if step is None or step.since is None or self.history.stop or self.next_stage is None:
+            return None
+        if step.kind == "ab":
+            return self.test_end
+        planned_time = self.plan.canary_time if step.kind == "canary" else None
+        return step.since + timedelta(microseconds=planned_time or 0) + _WEEK
 
     @property
     def finish_due_at(self) -> datetime | None:
@@ -135,9 +158,12 @@ class PlannedFlag:
         steps = [step for step in self.history.attempt if finish is None or step.number <= finish.number]
         stages = {step.kind: step for step in steps if step.kind in STATE_OF_STAGE}
         experiment.insert(position, "states", _states([*stages.values()]))
-        if (test := stages.get("ab")) and test.since:
-            length = (test.terms or self.terms).test_us
-            experiment.insert(position, "decisionDate", _decision_date(test.since, length).isoformat())
+        if end := self.test_end:
+            if end.time() != time():
+                experiment.insert(position, "decisionTime", format_time(to_microseconds(end), "microseconds"))
+            experiment.insert(position, "decisionDate", end.date().isoformat())
+        if self.plan.goal:
+            experiment["goal"] = self.plan.goal
         if compared := stages.get("ab") or stages.get("canary"):
             share = compared.split.share
             experiment["allocation"] = inline({self.control: round(1 - share, SHARE_DIGITS), self.candidate: share})
@@ -172,7 +198,5 @@ def _states(stages: Sequence[Step]) -> list[CommentedMap]:
     return entries
 
 
-def _decision_date(start: datetime, length: int) -> date:
-    """Return the first day that begins when the test has lasted `length` µs, or later."""
-    end = start.astimezone(UTC) + timedelta(microseconds=length)
-    return end.date() + timedelta(days=end.time() != time())
+def _next_midnight(moment: datetime) -> datetime:
+    return datetime.combine(moment.date(), time(), UTC) + timedelta(days=moment.time() != time())

@@ -24,6 +24,8 @@ Milestone = Literal[Stage, "finish"]
 
 StepKind = Literal[Stage, "exclude", "stop", "finish"]
 
+ReleaseGoal = Literal["better", "as_good"]
+
 SHARE_DIGITS: Final = 3
 """Shares are multiples of 0.1%, which is the finest split that all supported flag services can set."""
 
@@ -86,8 +88,15 @@ class ReleasePlan(BaseModel):
     canary_time: StageLength | None = Field(
         None, description="How long the canary runs at least. The default is a day."
     )
-    test: StageLength = Field(
-        description="Length of the A/B test, such as `14d`. The next midnight (UTC) is the decision date."
+    test: StageLength | None = Field(
+        None,
+        description="Length of the A/B test, such as `14d`. A test of a week or more ends at the next midnight (UTC). "
+        "Without it, all users follow the canary.",
+    )
+    goal: ReleaseGoal | None = Field(None, description="The same as `experiment.goal`, which it overrides.")
+    at_deadline: Literal["keep_control", "expand"] = Field(
+        "keep_control",
+        description="With `expand`, an undecided candidate is expanded, unproven, if all estimates are within their margins.",
     )
     finish_after: StageLength | None = Field(
         None, description="How long the candidate has all users before `finish` is due. The default is a week."
@@ -100,7 +109,8 @@ class ReleasePlan(BaseModel):
 
     @property
     def stages(self) -> tuple[Stage, ...]:
-        return STAGES if self.internal else STAGES[1:]
+        is_planned = {"internal": self.internal, "ab": self.test}
+        return tuple(stage for stage in STAGES if is_planned.get(stage, True))
 
     @property
     def internal_users(self) -> list[AttributeValue]:

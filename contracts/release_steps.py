@@ -94,7 +94,7 @@ class StepTerms(Struct, frozen=True, kw_only=True):
     candidate: str
     route: RouteParts
     control_route: RouteParts
-    test_us: int
+    test_us: int | None
     """The length of the A/B test."""
     is_inferred: bool = False
     """Whether the step is of version 0.6.0, which recorded only the version of the flag file."""

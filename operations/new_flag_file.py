@@ -3,12 +3,15 @@
 import io
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from ruamel.yaml import YAML
 
 from contracts.errors import SettingsError
 from contracts.flags import Contract
+
+AS_GOOD_MARGIN: Final = 0.03
+"""The loss that the goal `as_good` accepts by default: 3 points of a share."""
 
 
 def quality_rule(primary_metric: str) -> dict[str, Any]:

@@ -288,6 +288,8 @@ class CandidateStats:
     """Only in a canary."""
     moved: ControlAndCandidate[int] = ControlAndCandidate(0, 0)  # noqa: RUF009 - immutable
     """In an A/B test: how many units of each variation have moved to the other variation."""
+    return_days: SamplePair | None = None
+    """In an A/B test: on how many days after its first day each unit was active."""
 
 
 @dataclass(frozen=True, slots=True)

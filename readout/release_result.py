@@ -48,7 +48,7 @@ class ProposedStep(Struct, frozen=True):
     """For `finish`: when the plan takes it, or asks for it. A person may take it earlier."""
 
 
-ProblemCode = Literal["unapproved", "rollback_failing", "overdue", "halted", "traffic", "withdrawn"]
+ProblemCode = Literal["unapproved", "rollback_failing", "overdue", "stalled", "halted", "traffic", "withdrawn"]
 """See the table of problems in docs/responder.md."""
 
 
@@ -88,6 +88,9 @@ class ObservedPlan(Struct, frozen=True):
     """For a step that is approved, which a person may have applied."""
     signalled_segments: Sequence[AttributeValue] = ()
     """The candidate's segments about which a signal is open."""
+    has_test: bool = True
+    expands_unproven: bool = False
+    """Whether the plan has `atDeadline: expand`."""
     is_withdrawn: bool = False
     """Whether no worker has the flag file any more."""
     candidate_seen_at: datetime | None = None
@@ -125,6 +128,8 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     finish: ProposedStep | None = None
     """Once all users have the candidate: the step that retires control."""
     is_finished: bool = False
+    deadline: datetime | None = None
+    """When the running stage ends, or asks a person."""
     releases: Sequence[ReleaseSummary] = ()
     """All releases of the flag that have a step, oldest first."""
 

@@ -75,6 +75,7 @@ ReasonCode = Literal[
     "provisional",
     "segment",
     "recent",
+    "returns",
     # Other reasons for a step, or for waiting
     "no_primary_metric",
     "minimum_units",
@@ -83,6 +84,8 @@ ReasonCode = Literal[
     "interrupted",
     "ended",
     "open_guardrail",
+    "undecided",
+    "unproven",
     "still_runs",
     "lead",
     "runner_up",
@@ -504,3 +507,10 @@ class FullReadout(BaseReadout, frozen=True, kw_only=True):
     traces: Sequence[TraceRow] = ()
     exclude: ExclusionAdvice | None = None
     """Null unless a candidate's next step is `exclude_segment`."""
+
+
+def shown_difference(row: EffectRow, goal: str) -> Literal["better", "worse"] | None:
+    """Return on which side of 0 the whole interval of an effect is. A verdict also depends on the margin."""
+    if row.low is None or row.high is None or row.low <= 0 <= row.high or row.verdict in {"too_few", "unfit"}:
+        return None
+    return "better" if (row.low > 0) == (goal == "increase") else "worse"

@@ -128,7 +128,7 @@ class ErrorBudget:
         return ConfidenceLevel((0.08 if role == "primary" else 0.02) / max(comparisons, 1))
 
     def calls(self, comparisons: int = 1) -> ConfidenceLevel:
-        """Return the level for failed calls, and for the thresholds of rollback rules."""
+        """Return the level for failed calls, for return visits, and for the thresholds of rollback rules."""
         return self._divide(0.01, comparisons)
 
     def recent(self, metrics: int) -> ConfidenceLevel:

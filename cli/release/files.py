@@ -1,14 +1,16 @@
 """The commands that rewrite a flag file: `evidence release next` and `freeze`."""
 
 from dataclasses import replace
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
 from cli.console import decode_argument, print_result
 from cli.release.session import FlagArgument, local_file, open_desk
+from contracts.durations import format_duration
 from contracts.errors import SettingsError
 from contracts.planned_flags import PlannedFlag
+from contracts.release_plan import ReleaseGoal
 from contracts.text import safe_text
 from operations.new_flag_file import save_flag_file
 from operations.release.approvals import (
@@ -30,11 +32,16 @@ def next_release(  # noqa: PLR0913 - the options of the command
         str | None, typer.Option(help="Its name in the flag service. Default: such as v3 after v2.")
     ] = None,
     key: Annotated[str | None, typer.Option(help="The experiment key. Default: the last key, with a number.")] = None,
+    goal: Annotated[ReleaseGoal | None, typer.Option(help="With as_good, no gain is needed.")] = None,
+    test: Annotated[str | None, typer.Option(metavar="DURATION", help="The length of the A/B test, or none.")] = None,
+    at_deadline: Annotated[
+        Literal["keep_control", "expand"] | None, typer.Option(help="What becomes of an undecided candidate.")
+    ] = None,
     only_print: PrintOption = False,
 ) -> None:
     """Rewrite the flag file for the next release: the winner is control, and the candidate is a new variation.
 
-    The candidate has the winner's route, apart from what you name.
+    The candidate has the winner's route, and the plan stays as it is, apart from what you name.
     """
     named = {"modelRoute": candidate, "promptVersion": prompt, "retrievalProfile": retrieval}
     route = {field: decode_argument(value) for field, value in named.items() if value}
@@ -48,8 +55,9 @@ def next_release(  # noqa: PLR0913 - the options of the command
         problem = f"{local.file} has the release {local.experiment_key}, but workers use {planned.file.experiment_key}"
         raise StepNotPossible(f"{problem}; deploy that file, or restore it")
 
+    plan = {field: value for field, value in {"goal": goal, "test": test, "atDeadline": at_deadline}.items() if value}
     before = PlannedFlag(local, planned.records)
-    after = PlannedFlag(next_flag_file(before, NextRelease(route, name, key)))
+    after = PlannedFlag(next_flag_file(before, NextRelease(route, name, key, plan)))
     if only_print:
         print_result(after.file.text.rstrip("\n"))
         return
@@ -87,7 +95,20 @@ def _describe_next_release(flag: PlannedFlag) -> list[str]:
     start = "the release starts by itself" if is_automatic else f"run: {command('advance', file.flag_key)}"
     return [
         f"Wrote {file.file}: {file.experiment_key} tests {flag.candidate} against {flag.control}.",
+        _describe_goal(flag),
         f"Add the variation {flag.candidate} ({route}) to the flag, with a fixed share of 0%.",
         f"If your code chooses the route by the variation's name, add {flag.candidate} there first.",
         f"Then deploy the file, and {start}",
     ]
+
+
+def _describe_goal(flag: PlannedFlag) -> str:
+    """Say what the candidate must show, since the plan may still be that of the last release."""
+    plan = flag.plan
+    experiment = flag.contract().experiment
+    if plan.test is None or experiment is None or experiment.primary_metric is None:
+        return "It must pass the canary."
+    primary = flag.file.metric(experiment.primary_metric)
+    goal = f"be as good on {primary.name}, within {primary.margin}," if experiment.goal == "as_good" else "be better"
+    unproven = " If it is undecided then, it may pass unproven." if plan.at_deadline == "expand" else ""
+    return f"It must {goal} in a test of up to {format_duration(plan.test)}.{unproven}"

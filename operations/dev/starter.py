@@ -16,7 +16,8 @@ from ruamel.yaml import YAML
 from contracts.checklist import GROSS_HARM_RULE, UNANSWERED_RULE
 from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
-from operations.new_flag_file import format_flag_file, quality_rule, save_flag_file
+from contracts.release_plan import ReleaseGoal
+from operations.new_flag_file import AS_GOOD_MARGIN, format_flag_file, quality_rule, save_flag_file
 from pipeline.flag_directory import read_flag_files
 
 Language = Literal["python", "typescript"]
@@ -27,9 +28,10 @@ BROKER_PORT: Final = 19_092
 TEST_LENGTH: Final = timedelta(weeks=4)
 
 _COMMENTS: Final = {
-    "  release:": "`evidence release advance` takes each step, unless you add automatic: [canary, ab, expand].",
+    "  release:": "`evidence release advance` takes each step, unless you add automatic: [canary, ab, expand, finish].",
     "  allocation:": "The traffic split in your flag service. Any other split is reported as a sample ratio mismatch.",
     "    solved:": "Your outcome: the share of tasks that were solved. Rename the metric, its event and its field.",
+    "    solved_at_first:": "The same without later visits, so that a rollback rule need not wait for them.",
     "    latency:": "The clients publish ai_model_call for each request. The margin is the allowed increase.",
     "  rollbackWhen:": "If a rule fires, `evidence respond` rolls the flag back. Missing telemetry only warns.",
 }
@@ -39,9 +41,9 @@ _SNIPPETS: Final[dict[Language, str]] = {
 from evidence_client import Assignment, Evidence, KafkaPublisher
 
 evidence = Evidence(KafkaPublisher({"bootstrap.servers": $broker}))
-models = {"control": $control, "candidate": $candidate}
+models = {$control_name: $control, $candidate_name: $candidate}
 
-# For each request. Your feature flag gives the variation: "control" or "candidate".
+# For each request. Your feature flag gives the variation: $control_name or $candidate_name.
 with evidence.run(Assignment($flag, unit_id, variation, assignment_unit=$unit)) as run:
     run.answered(openai.chat.completions.create(model=models[variation], messages=messages))
 run.outcome("task_done", {"solved": True})
@@ -54,9 +56,9 @@ const kafka = new kafkajs.Kafka({ brokers: [$broker] });
 const producer = kafka.producer({ createPartitioner: kafkajs.Partitioners.DefaultPartitioner });
 await producer.connect();
 const evidence = new Evidence(kafkaPublisher(producer));
-const models = { control: $control, candidate: $candidate };
+const models = { $control_name: $control, $candidate_name: $candidate };
 
-// For each request. Your feature flag gives the variation: "control" or "candidate".
+// For each request. Your feature flag gives the variation: $control_name or $candidate_name.
 const assignment = { flagKey: $flag, unitId, variation, assignmentUnit: $unit };
 await evidence.run(assignment, (run) =>
   run.answered(openai.chat.completions.create({ model: models[variation], messages })),
@@ -77,6 +79,9 @@ class StarterFlag:
     plan: Mapping[str, object] | None = None
     """The block `release`. Without it, the A/B test begins at once."""
     window: str = "1d"
+    """When a user begins to count. The primary metric also counts later visits."""
+    goal: ReleaseGoal = "better"
+    names: tuple[str, str] = ("control", "candidate")
 
     def save(self, directory: Path, now: datetime) -> Contract:
         """Write the flag file. Raises SettingsError if the flag already has a file."""
@@ -91,18 +96,23 @@ class StarterFlag:
     def snippet(self, language: Language) -> str:
         """Return the code that publishes the flag's events to `evidence dev`."""
         texts = {"flag": self.key, "control": self.control, "candidate": self.candidate, "unit": self.unit}
+        texts["control_name"], texts["candidate_name"] = self.names
         texts["broker"] = f"127.0.0.1:{BROKER_PORT}"
         literals = {name: json.dumps(text, ensure_ascii=False) for name, text in texts.items()}
         return Template(_SNIPPETS[language]).substitute(literals)
 
     def _text(self, now: datetime) -> str:
         """Return the YAML of the flag file, with default metrics and rollback rules, and comments that explain them."""
+        control, candidate = self.names
+        goal = {"goal": self.goal} if self.goal == "as_good" else {}
+        margin = {"margin": AS_GOOD_MARGIN} if goal else {}
+        later_visits = {"window": f"{TEST_LENGTH.days}d", "minimumWindow": self.window}
         flag = {
             "key": self.key,
             "type": "string",
-            "variations": {"control": self.control, "candidate": self.candidate},
+            "variations": {control: self.control, candidate: self.candidate},
             "assignment": {"unit": self.unit},
-            "rollback": {"defaultVariation": "control"},
+            "rollback": {"defaultVariation": control},
         }
         schedule = {
             "decisionDate": now.date() + TEST_LENGTH,
@@ -112,15 +122,18 @@ class StarterFlag:
         experiment = {
             "key": f"{self.key}_test",
             "owner": "your_team",
-            "cleanup": "Remove the losing model, and archive the flag",
-            **({"release": {**self.plan}} if self.plan else schedule),
-            "allocation": {"control": 0.5, "candidate": 0.5},
+            "cleanup": "Remove the losing model from the code",
+            **({} if control == "control" else {"control": control}),
+            **({"release": {**self.plan, **goal}} if self.plan else schedule | goal),
+            "allocation": {control: 0.5, candidate: 0.5},
             "metrics": {
-                "solved": metric("task_done", "solved", goal="increase"),
+                "solved": metric("task_done", "solved", goal="increase", **later_visits, **margin),
+                "solved_at_first": metric("task_done", "solved", goal="increase"),
                 "latency": metric("ai_model_call", "latencyMs", kind="quantile", quantile=0.95, margin="20%"),
                 "cost": metric("ai_model_call", "estimatedCost", margin="20%"),
                 "total_cost": metric("ai_model_call", "estimatedCost", aggregate="sum"),
             },
+            "factWindow": self.window,
             "primaryMetric": "solved",
             "guardrailMetrics": ["latency", "cost"],
             "rollbackWhen": {
@@ -128,7 +141,7 @@ class StarterFlag:
                 "unanswered_requests": YAML().load(UNANSWERED_RULE),
                 "fallbacks": {"above": 0.05, "window": "15m", "minimumUnits": 200},
                 "missing_telemetry": {"for": "10m"},
-                **quality_rule("solved"),
+                **quality_rule("solved_at_first"),
                 # The mean cost per request misses a candidate that makes users send more requests.
                 "spending": {"metric": "total_cost", "worseBy": "50%"},
             },

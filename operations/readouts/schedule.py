@@ -111,7 +111,7 @@ class ReadoutSchedule:
         if not others:
             return planned
         at_gate = [key for key, contract in others.items() if contract.offline_gate and now < contract.live_since]
-        longest_window = max(contract.window_us for contract in others.values())
+        longest_window = max(contract.window.maximum for contract in others.values())
         return [*planned, *at_gate, *active_flags(self._storage, [*others], now - longest_window - DAY)]
 
     def _update(self, flag_key: str, inputs: ReadoutInputs, clock: Callable[[], int]) -> BaseReadout | None:

@@ -87,8 +87,10 @@ def adoption(flag: PlannedFlag, split: Split, now: datetime, *, by: str, why: st
 
     stage: Stage = "canary" if split.share else "internal"
     is_reduced_test = history.stage == "ab" and not history.stop and split.share > flag.plan.canary
-    if split.share >= flag.file.allocation[flag.candidate] or is_reduced_test:
-        stage = "expand" if split.share == 1 else "ab"
+    if split.share == 1:
+        stage = "expand"
+    elif flag.plan.test and (split.share >= flag.file.allocation[flag.candidate] or is_reduced_test):
+        stage = "ab"
     only_excludes = not history.stop and history.split != split == history.split.without(split.excluded)
     step = new_step(flag, "exclude" if only_excludes else stage, split, now, by=by, why=why)
     return step.settled("applied", now, "Adopted from the flag.")

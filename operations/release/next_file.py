@@ -17,6 +17,7 @@ from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.yaml_edits import EditableYaml, add_exclusions, add_retired, append_field, inline
+from operations.new_flag_file import AS_GOOD_MARGIN
 from operations.release.approvals import StepNotPossible
 
 
@@ -29,7 +30,7 @@ class NextRelease:
     name: str | None = None
     experiment_key: str | None = None
     plan: Mapping[str, str] | None = None
-    """Fields of `release` to change."""
+    """Fields of `release` to change. The value `none` removes a field."""
 
 
 def next_flag_file(flag: PlannedFlag, request: NextRelease) -> Contract:
@@ -62,8 +63,22 @@ def next_flag_file(flag: PlannedFlag, request: NextRelease) -> Contract:
         experiment.insert(0, "control", winner)
     _rename(experiment["allocation"], flag.candidate, name)
     _rename(experiment["allocation"], flag.control, winner)
-    experiment["release"].update(request.plan or {})
+    _change_plan(experiment, request.plan or {}, file)
     return load_contract(yaml.text(), file.file, is_new=True)
+
+
+def _change_plan(experiment: CommentedMap, changes: Mapping[str, str], file: Contract) -> None:
+    """Change fields of the plan. If it then passes a candidate without a gain, a share of successes gets a margin."""
+    for field, value in changes.items():
+        experiment["release"][field] = value
+        if value == "none":
+            del experiment["release"][field]
+
+    needs_margin = changes.get("goal") == "as_good" or changes.get("atDeadline") == "expand"
+    for metric in file.all_metrics if needs_margin else ():
+        is_score = metric.goal == "increase" and metric.kind in {"mean", "proportion"} and not metric.measured_in
+        if metric.role == "primary" and metric.margin is None and is_score:
+            append_field(experiment["metrics"][metric.name], "margin", AS_GOOD_MARGIN)
 
 
 def _add_variation(flag_block: CommentedMap, name: str, winner: str, changes: Mapping[str, str]) -> None:

@@ -18,6 +18,7 @@ _PROBLEM_TITLES: Final[Mapping[ProblemCode, str]] = {
     "unapproved": release_steps.UNAPPROVED,
     "rollback_failing": "Requests fail after the rollback",
     "overdue": "Step overdue",
+    "stalled": "Stage undecided",
     "halted": "Release halted",
     "traffic": "The traffic differs from the split",
     "withdrawn": "Plan withdrawn",

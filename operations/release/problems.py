@@ -31,7 +31,18 @@ _CHECK_THE_SDK: Final = (
 def find_problems(situation: ReleaseSituation) -> list[ReleaseProblem]:
     """Return the problems of a release, the most urgent first. A text stays the same while its problem does."""
     difference = _unapproved_users(situation) or _halt(situation) or _differing_traffic(situation)
-    return [*filter(None, [_failing_rollback(situation), difference, _overdue_step(situation), _withdrawal(situation)])]
+    return [
+        *filter(
+            None,
+            [
+                _failing_rollback(situation),
+                difference,
+                _overdue_step(situation),
+                _stalled_stage(situation),
+                _withdrawal(situation),
+            ],
+        )
+    ]
 
 
 def is_overdue(situation: ReleaseSituation) -> bool:
@@ -120,6 +131,21 @@ def _explain_delay(situation: ReleaseSituation, step: Step) -> str:
     if situation.readout is None:
         return "It waits for a readout, which has failed or is slow; see the responder's log."
     return "It waits until the workers have stored all events up to the approval; see evidence status."
+
+
+def _stalled_stage(situation: ReleaseSituation) -> ReleaseProblem | None:
+    """Return the problem that a stage has reached its deadline, and its readout proposes no step."""
+    flag = situation.flag
+    progress = situation.progress
+    deadline = flag.stage_deadline
+    if deadline is None or situation.now < deadline or progress is None or progress.ready or progress.pending:
+        return None
+    if progress.stage == "ab" and situation.recommendation == "continue":  # it only waits for its last values
+        return None
+    key = flag.file.flag_key
+    text = f"The stage {progress.stage} was due on {moment(deadline)} UTC, and has not passed."
+    choices = f"go ahead ({command('advance --why REASON', key)}), or roll back ({command('stop', key)})"
+    return ReleaseProblem("stalled", text, f"See what it waits for. Then keep waiting, {choices}.")
 
 
 def _withdrawal(situation: ReleaseSituation) -> ReleaseProblem | None:

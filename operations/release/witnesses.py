@@ -4,6 +4,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from contracts.durations import MINUTE
+from contracts.flags import Contract
 from contracts.planned_flags import PlannedFlag
 from contracts.times import to_datetime
 from operations.flag_services.rollback import FlagServiceUnavailable, RollbackRefused, malformed_answers_as_outage
@@ -110,7 +112,13 @@ def readout_demands(tracker: ReleaseTracker, now: int) -> dict[str, ReadoutDeman
         if flag := tracker.flag(contract.flag_key):
             step = flag.history.pending or flag.history.current
             needed = evidence_needed_through(step, to_datetime(now)) if step and step.is_pending and step.stage else 0
-            awaits_traffic = step is not None and step.status != "verified"
+            awaits_traffic = (step is not None and step.status != "verified") or _awaits_last_values(contract, now)
             demand = ReadoutDemand(contract, has_plan=True, awaits_traffic=awaits_traffic, read_through=needed)
         demands[contract.flag_key] = demand
     return demands
+
+
+def _awaits_last_values(contract: Contract, now: int) -> bool:
+    """Return whether a test's last metric windows have just ended, so that the next records may decide it."""
+    end = contract.decision_time
+    return end is not None and 0 <= now - end - contract.window.minimum < 15 * MINUTE

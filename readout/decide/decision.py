@@ -2,13 +2,13 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import timedelta
 from typing import Final, NamedTuple, get_args
 
 from contracts.flags import Metric, RatioMetric
-from contracts.formatting import duration
 from readout.decide.assessment import CandidateAssessment
+from readout.decide.canary import CanarySize
 from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
+from readout.decide.deadline import are_estimates_within_margins, time_of_test
 from readout.decide.halts import EnrolmentHalt, awaits_values, find_halt
 from readout.decide.objections import ReleaseObjection
 from readout.decide.proofs.data_quality import prove_data_quality
@@ -16,12 +16,12 @@ from readout.decide.proofs.model_calls import prove_model_calls, with_one_failur
 from readout.decide.proofs.proof import Proof
 from readout.decide.proofs.safety import prove_safety
 from readout.decide.proofs.traffic_split import prove_traffic_split
-from readout.format import change, future_day, plain, shortlist, unit_name
+from readout.format import change, future_day, join_names, plain, shortlist, unit_name
 from readout.observed import metrics_by_role
-from readout.result import GOOD_VERDICTS, NextStep, ProofName, Proposal, ReasonCode, ReasonRow
+from readout.result import GOOD_VERDICTS, NextStep, ProofName, Proposal, ReasonCode, ReasonRow, shown_difference
 from readout.states import STATE_POLICIES, StatePolicy
 from readout.statistics import CANARY_HARM_LEVEL
-from readout.thresholds import MIN_CANARY_TIME, MIN_UNITS_FOR_ABSENCE, MIN_UNITS_FOR_ROUTE
+from readout.thresholds import MIN_UNITS_FOR_ROUTE
 
 PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
     "expand": "expand",
@@ -56,6 +56,8 @@ def prove(assessment: CandidateAssessment) -> list[Proof]:
     """
     checks = (prove_traffic_split, prove_model_calls, prove_data_quality, prove_safety)
     proofs = with_one_failure_rate([check(assessment) for check in checks])
+    if _has_no_test(assessment):
+        proofs = _without_unreported_metrics(assessment, proofs)
     if assessment.observed.phase != "internal":
         return proofs
 
@@ -99,6 +101,25 @@ def reasons_of(assessment: CandidateAssessment, objections: Iterable[ReleaseObje
 def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
     """Return the step that a flag with several candidates shows first."""
     return max((step for step in steps if step), key=get_args(NextStep).index, default=None)
+
+
+def _has_no_test(assessment: CandidateAssessment) -> bool:
+    observed = assessment.observed
+    return observed.plan is not None and not observed.plan.has_test and observed.phase != "ab"
+
+
+def _without_unreported_metrics(assessment: CandidateAssessment, proofs: Sequence[Proof]) -> list[Proof]:
+    """Drop the objections about metrics that no variation reports. A plan without a test needs no outcomes."""
+    unreported = {
+        name
+        for name, stats in assessment.stats.metrics.items()
+        if not any(sample.summary for sample in (*stats.overall, *(stats.provisional or ())))
+    }
+
+    def matters(objection: ReleaseObjection) -> bool:
+        return not objection.metrics or not unreported.issuperset(objection.metrics)
+
+    return [replace(proof, objections=[*filter(matters, proof.objections)]) for proof in proofs]
 
 
 def _is_confined_to_segments(broken: Sequence[ReleaseObjection], worse: Sequence[Metric | RatioMetric]) -> bool:
@@ -148,6 +169,8 @@ class _Adviser:
         assessment = self.assessment
         if self.policy.good is None:  # this state has no step to advance to
             return CandidateAdvice(None, [])
+        if _has_no_test(assessment) and assessment.is_decided:
+            return CandidateAdvice("make_default", self._explain_missing_test())
         halt = find_halt(assessment)
         if halt and (assessment.is_decided or not assessment.stats.calls.is_running.candidate):
             return self._after_halt(halt)
@@ -157,7 +180,23 @@ class _Adviser:
         blockers += self._too_few_units(MIN_UNITS_FOR_ROUTE) if is_internal else self._canary_blockers()
         if blockers:
             return CandidateAdvice(self.policy.waiting, blockers)
-        return CandidateAdvice(self.policy.good, self._explain("route_runs" if is_internal else "harmless_canary"))
+        return CandidateAdvice(self.policy.good, self._explain("route_runs")) if is_internal else self._after_canary()
+
+    def _after_canary(self) -> CandidateAdvice:
+        """Return the step after a canary that has passed: the A/B test, or all users if the plan has no test."""
+        assessment = self.assessment
+        rows = map(assessment.row, assessment.deciding_metrics)
+        losses = [f"{plain(row.name)} ({change(row)})" for row in rows if shown_difference(row, row.goal) == "worse"]
+        reasons = (
+            self._explain("tolerable_canary", changes=shortlist(losses)) if losses else self._explain("harmless_canary")
+        )
+        if _has_no_test(assessment):
+            return CandidateAdvice("expand", [*self._explain_missing_test(), *reasons])
+        return CandidateAdvice(self.policy.good, reasons)
+
+    def _explain_missing_test(self) -> list[ReasonRow]:
+        names = [plain(metric.name) for metric in self.assessment.deciding_metrics]
+        return self._explain("no_test", subjects=join_names(names or ["any metric"]))
 
     def during_or_after_test(self) -> CandidateAdvice:
         """Return the next step from the A/B test onwards, for a candidate that shows no harm.
@@ -174,13 +213,38 @@ class _Adviser:
         is_import_incomplete = any(blocker.rule == "import" for blocker in blockers)
         if self.policy.good is None or is_import_incomplete:
             return CandidateAdvice(None, reasons)
+        if blockers and not self._may_expand_unproven(blockers):
+            return self._at_deadline(reasons) or self._without_win(reasons)
         if blockers:
-            return self._without_win(reasons)
+            reasons = [*self._explain("unproven"), *reasons]
         if assessment.names.candidate in assessment.observed.untested:
             return CandidateAdvice("pause", self._explain("untested_route"))
 
         is_rolled_out = not assessment.stats.calls.is_running.control
         return CandidateAdvice("make_default" if is_rolled_out else self.policy.good, reasons)
+
+    def _may_expand_unproven(self, blockers: Sequence[ReasonRow]) -> bool:
+        """Return whether the plan lets a candidate pass at the deadline that lacks only statistical power."""
+        plan = self.assessment.observed.plan
+        if plan is None or not plan.expands_unproven or time_of_test(self.assessment) != "over":
+            return False
+        lacks_only_power = all(blocker.rule in {"open", "as_good"} for blocker in blockers)
+        return lacks_only_power and are_estimates_within_margins(self.assessment)
+
+    def _at_deadline(self, blockers: Sequence[ReasonRow]) -> CandidateAdvice | None:
+        """Return how the test of a release plan ends without a win; None while it has time.
+
+        It has lost only if sound data shows no gain. Otherwise the owner decides.
+        """
+        time = time_of_test(self.assessment)
+        deadline = EnrolmentHalt(self.assessment.objection("deadline"))
+        if time == "running" or self.assessment.is_decided:
+            return None
+        if time == "last_values":
+            return CandidateAdvice("continue", [*self._explain("last_values", halt=deadline.reason), *blockers])
+        if self.assessment.has_final_analysis and not self._has_gain:
+            return None
+        return self._after_halt(deadline, [*blockers, *(self._offer_choice(blockers) or self._explain("undecided"))])
 
     def _without_win(self, reasons: Sequence[ReasonRow]) -> CandidateAdvice:
         """Return the step of a candidate that has not won: wait while data can come, or else end or resume the test."""
@@ -240,9 +304,11 @@ class _Adviser:
 
     @property
     def _has_gain(self) -> bool:
-        """Whether the primary metric is better, or is as good while another metric is better."""
+        """Whether the primary metric is better, or is as good while another metric is better or that is the goal."""
         primary = self.assessment.primary
-        return primary is not None and self.assessment.verdict(primary) in GOOD_VERDICTS and bool(self._better_metrics)
+        experiment = self.assessment.contract.experiment
+        is_enough = bool(self._better_metrics) or (experiment is not None and experiment.goal == "as_good")
+        return primary is not None and self.assessment.verdict(primary) in GOOD_VERDICTS and is_enough
 
     def _gain_reasons(self) -> list[ReasonRow]:
         """Return the reasons for a win: the verdict of the primary metric, and of all other metrics that are better."""
@@ -290,15 +356,11 @@ class _Adviser:
         """Yield why a canary must go on: it is too small or too short, lacks control, or a metric looks worse."""
         assessment = self.assessment
         observed = assessment.observed
-        yield from self._too_few_units(MIN_UNITS_FOR_ABSENCE)
+        yield from reasons_of(
+            assessment, CanarySize.of(observed, assessment.contract, assessment.names.candidate).shortfalls()
+        )
         if not assessment.is_concurrent:
             yield from self._objections_to(["assignment"])
-
-        planned_time = observed.plan.canary_time if observed.plan else None
-        required_time = planned_time or MIN_CANARY_TIME
-        if observed.first_entry and observed.last_entry and observed.last_entry - observed.first_entry < required_time:
-            length = duration(planned_time / timedelta(microseconds=1)) if planned_time else "a whole day"
-            yield from self._explain("short_canary", length=length)
 
         changes = []
         for metric in assessment.deciding_metrics:

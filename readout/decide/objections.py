@@ -267,7 +267,22 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "doubtful_recent": CauseWording(
         "recent", "Worse on {metrics} in the traffic of the {value} ({row:change}), probably by more than the margin."
     ),
+    "lost_returns": CauseWording(
+        "returns",
+        "The {unit} of {candidate} come back on {share:share} fewer days than those of {control}.",
+        "If that is the aim, set experiment.fewerVisits: intended.",
+    ),
     # Before the test
+    "small_canary": CauseWording(
+        "canary",
+        "{candidate} has {units} of the {minimum} {unit} it needs; after {days} days, {later_minimum} suffice.",
+    ),
+    "tolerable_canary": CauseWording(
+        "canary", "The canary is worse on {changes}, but not shown to be beyond the margin."
+    ),
+    "no_test": CauseWording(
+        "unproven", "The plan has no A/B test, so it was not measured whether {candidate} is as good on {subjects}."
+    ),
     "few_units": CauseWording("canary", "{candidate} has {units} of the {minimum} {unit} it needs."),
     "short_canary": CauseWording("canary", "The canary has not seen {length} of traffic yet."),
     "suspect": CauseWording("canary", "It looks worse on {changes}, though that may still be chance."),
@@ -307,6 +322,15 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "open_guardrail",
         "There were too few units to rule out a loss beyond the margin on {metrics}.",
         "If you accept that risk, make {candidate} the default. Otherwise keep {control}, or run a larger test.",
+    ),
+    "deadline": CauseWording("ended", "The time of the test is over."),
+    "undecided": CauseWording(
+        "undecided",
+        "The evidence is incomplete, so {candidate} has neither won nor lost.",
+        "Stop the release, or expand it with a reason.",
+    ),
+    "unproven": CauseWording(
+        "unproven", "Unproven: all estimates are within their margins, but a larger loss is not ruled out."
     ),
     "final_analysis": CauseWording("ended", "The final analysis is done."),
     "imported": CauseWording("ended", "An imported test gains no more units."),

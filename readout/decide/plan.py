@@ -4,12 +4,14 @@ import math
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from typing import Final
 
 from contracts.comparison import SummaryStats, squared_error_margins, tuned_to, units_needed
 from contracts.durations import DAY
 from contracts.flags import Contract, Metric, RatioMetric, Role
 from contracts.margins import DEFAULT_MARGIN, Margin
+from readout.decide.canary import canary_days
 from readout.decide.remedies import suggest_remedy
 from readout.observed import MetricStats, ObservedRelease, UnitUsage
 from readout.statistics import ConfidenceLevel, ErrorBudget
@@ -75,6 +77,8 @@ class PlannedMetric:
     """From the start of the test until the last of these units has a value."""
     today: float | None = None
     """The smallest change that the units so far can show. It is relative or absolute, like `change`."""
+    is_share: bool = False
+    """Whether its values are shares, so that a change in points applies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +106,10 @@ class SampleSizePlan:
     minimum_units: int | None
     """The units per variation that all metrics need: the suggested `minimumUnits` for the flag file."""
     bottleneck: Bottleneck | None = None
+    canary_days: int | None = None
+    """How long the canary of a release plan takes."""
+    total_days: int | None = None
+    """The canary, and the test until its deciding metrics can show their changes."""
 
 
 def planning_inputs(observed: ObservedRelease) -> PlanningInputs:
@@ -179,7 +187,7 @@ def minimum_detectable_effect(control: SummaryStats, units: int, design: Interva
 def plan(contract: Contract, inputs: PlanningInputs, change: Margin | None = None) -> SampleSizePlan:
     """Return the units and days that each metric needs to show `change`, or by default its margin.
 
-    An absolute change applies only to proportions; other metrics keep their margin. The contract needs a control and
+    An absolute change applies only to shares; other metrics keep their margin. The contract needs a control and
     another variation.
     """
     shares = _shares(contract, inputs)
@@ -190,6 +198,14 @@ def plan(contract: Contract, inputs: PlanningInputs, change: Margin | None = Non
     smallest_share = min(shares.values())  # `minimumUnits` is per variation, so the smallest variation sets it
     minimum_units = math.ceil(max_units * smallest_share) if slowest else None
 
+    bottleneck = _find_bottleneck(contract, metrics, inputs, smallest_share)
+    test_days = next((metric.days for metric in metrics if bottleneck and metric.name == bottleneck.name), None)
+    canary = None
+    if (release := contract.plan) and inputs.units_a_day:
+        planned_time = timedelta(microseconds=release.canary_time) if release.canary_time else None
+        canary = math.ceil(canary_days(inputs.units_a_day * release.canary, planned_time))
+        test_days = test_days if release.test else 0
+
     return SampleSizePlan(
         flag_key=contract.flag_key,
         units=sum(inputs.units.get(name, 0) for name in shares),
@@ -197,7 +213,9 @@ def plan(contract: Contract, inputs: PlanningInputs, change: Margin | None = Non
         metrics=metrics,
         slowest=slowest.name if slowest else None,
         minimum_units=minimum_units,
-        bottleneck=_find_bottleneck(contract, metrics, inputs, smallest_share),
+        bottleneck=bottleneck,
+        canary_days=canary,
+        total_days=None if test_days is None else test_days + (canary or 0),
     )
 
 
@@ -229,11 +247,12 @@ def _plan_metric(
 ) -> PlannedMetric:
     """Return the units and days that one metric needs, for the candidate with the smallest share of the traffic."""
     target = metric.margin or DEFAULT_MARGIN
-    if change and (change.is_relative or metric.kind == "proportion"):
-        target = change
     control = inputs.summaries.get(metric.name)
+    is_share = _is_share(metric, control)
+    if change and (change.is_relative or is_share):
+        target = change
     if control is None:
-        return PlannedMetric(metric.name, metric.kind, metric.quantile, target)
+        return PlannedMetric(metric.name, metric.kind, metric.quantile, target, is_share=is_share)
 
     control_name = contract.control or ""
     candidate_share = min(share for name, share in shares.items() if name != control_name)
@@ -258,8 +277,15 @@ def _plan_metric(
         design_today = replace(design, share=candidate_values / values)
         detectable_today = minimum_detectable_effect(control, values, design_today) / scale
     return PlannedMetric(
-        metric.name, metric.kind, metric.quantile, target, control.value, units, days, detectable_today
+        metric.name, metric.kind, metric.quantile, target, control.value, units, days, detectable_today, is_share
     )
+
+
+def _is_share(metric: Metric | RatioMetric, control: SummaryStats | None) -> bool:
+    """Return whether a metric is a proportion, or a score from 0 to 1 such as each user's share of solved tasks."""
+    is_score = metric.role == "primary" or metric.goal == "increase"  # a cost is often below 1 too
+    has_no_unit = metric.kind != "quantile" and metric.measured_in is None
+    return metric.kind == "proportion" or (is_score and has_no_unit and control is not None and 0 <= control.value <= 1)
 
 
 def _units_for(values: float, values_per_unit: ValuesPerUnit, units_so_far: int) -> int | None:

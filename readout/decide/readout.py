@@ -15,6 +15,7 @@ from contracts.exclusions import Exclusion, exclusions_line
 from contracts.flags import Contract, Metric, load_contract
 from contracts.times import to_microseconds
 from readout.decide.assessment import CandidateAssessment, assess
+from readout.decide.canary import CanarySize
 from readout.decide.checks import check_rows, grade_evidence
 from readout.decide.decision import PROPOSALS, advise, most_urgent, prove
 from readout.decide.gate.first_step import FirstStep, first_step
@@ -37,6 +38,7 @@ from readout.result import (
     NextStep,
     ProofRow,
 )
+from readout.thresholds import MIN_UNITS_FOR_ROUTE
 
 
 def readout(observed: ObservedRelease) -> BaseReadout:
@@ -52,6 +54,8 @@ def _readout(observed: ObservedRelease) -> BaseReadout:
     is_before_live_state = to_microseconds(observed.as_of) < contract.live_since
     if is_before_live_state and outline.why_no_comparison:
         return _with_first_step(outline, first_step(contract, observed))
+    if observed.plan and not observed.plan.has_test and not contract.all_metrics:
+        return _without_metrics(outline, contract, observed)
     if outline.why_no_comparison or contract.control is None:
         return outline
 
@@ -83,6 +87,27 @@ def _with_first_step(outline: BaseReadout, first: FirstStep) -> BaseReadout:
         next_steps=first.steps,
         proposal=PROPOSALS.get(next_step),
         proposals={name: PROPOSALS.get(step) for name, step in first.steps.items()},
+    )
+
+
+def _without_metrics(outline: BaseReadout, contract: Contract, observed: ObservedRelease) -> BaseReadout:
+    """Add the next step of a plan that has neither metrics nor a test. Only its rollback rules judge the candidate."""
+    candidate = next(name for name in contract.allocation if name != contract.control)
+    size = CanarySize.of(observed, contract, candidate)
+    shortfalls = [*map(str, size.shortfalls())] if outline.state == "canary" else []
+    steps: dict[str | None, NextStep] = {
+        "internal": "start_canary" if size.units >= MIN_UNITS_FOR_ROUTE else "continue",
+        "canary": "continue" if shortfalls else "expand",
+    }
+    step = outline.next_step or steps.get(outline.state)
+    unmeasured = f"The plan has no A/B test and no metrics, so only the rollback rules judge {candidate}."
+    return msgspec.structs.replace(
+        outline,
+        why_no_comparison=" ".join([*shortfalls, unmeasured]),
+        next_step=step,
+        next_steps={candidate: step},
+        proposal=PROPOSALS.get(step),
+        proposals={candidate: PROPOSALS.get(step)},
     )
 
 

@@ -22,7 +22,7 @@ from readout.observe.samples import MetricSampler
 from readout.observe.segments import Segment, find_segments
 from readout.observe.sources import coverage_of
 from readout.observe.splits import count_entry_seconds, find_imbalance, period_rows
-from readout.observe.usage import sample_after_attrition, usage_of
+from readout.observe.usage import sample_after_attrition, sample_return_days, usage_of
 from readout.observed import (
     INCIDENTS,
     RECENT_SEGMENTS,
@@ -74,6 +74,7 @@ class CandidateReader:
             calls=read_calls(population, cohort, self._influence_finder(None), self._recent_cohorts(None)),
             imbalance=find_imbalance(cohort, listed_attributes),
             current_split=current_split(cohort) if population.phase == "canary" else None,
+            return_days=sample_return_days(cohort) if population.phase == "ab" else None,
             moved=count_moved(cohort) if population.phase == "ab" else ControlAndCandidate(0, 0),
         )
 

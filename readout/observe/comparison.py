@@ -101,14 +101,15 @@ def add_comparison(
     return replace(observed, traces=[*dict.fromkeys(_find_traces(population, observed))])
 
 
-def count_units(reader: SnapshotReader, history: ExperimentHistory) -> dict[str, int]:
-    """Count the units of each variation, for a flag file that defines no comparison."""
+def add_unit_counts(observed: ObservedRelease, reader: SnapshotReader, history: ExperimentHistory) -> ObservedRelease:
+    """Return a release with the units of each variation, for a flag file that defines no comparison."""
     contract = history.contract
     reference = contract.control or next(iter(contract.variations))  # a population needs a control, but any will do
-    population = ExperimentPopulation(reader, history, "ab", reference)  # a flag without states is always in `ab`
-    entries = population.entries(since=0)
-    counts = {name: len(entries.units(name, PHASE_SCOPE)) for name in [reference, *contract.variations]}
-    return {name: count for name, count in counts.items() if count or name == contract.control}
+    entries = ExperimentPopulation(reader, history, observed.phase, reference).entries(since=0)
+    units = {name: entries.units(name, PHASE_SCOPE) for name in [reference, *contract.variations]}
+    counts = {name: len(members) for name, members in units.items() if len(members) or name == contract.control}
+    entered = entry_span(units.values())
+    return replace(observed, units=counts, first_entry=to_datetime(entered.since) if entered else None)
 
 
 def _planned_end(population: ExperimentPopulation, metadata: FlagMetadata, entered: TimeSpan) -> int | None:

@@ -9,7 +9,7 @@ from contracts.flags import Contract
 from contracts.release_summaries import summarize_releases
 from contracts.times import to_microseconds
 from readout.observe import timeline
-from readout.observe.comparison import add_comparison, count_units, select_population
+from readout.observe.comparison import add_comparison, add_unit_counts, select_population
 from readout.observe.early_traffic import find_early_traffic
 from readout.observe.gate_results import current_results
 from readout.observe.live.activity import ActivityReader
@@ -117,7 +117,7 @@ def _observe_experiment(
         imported=metadata.imported,
     )
     if contract.control is None or not contract.all_metrics:
-        return Observation(replace(observed, units=count_units(reader, history)), None)
+        return Observation(add_unit_counts(observed, reader, history), None)
 
     population = select_population(reader, history, observed.phase, contract.control, with_ids=with_ids)
     return Observation(add_comparison(observed, population, metadata), population)

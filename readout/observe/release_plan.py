@@ -76,6 +76,8 @@ def observe_plan(
         traffic=current,
         pending_traffic=pending,
         signalled_segments=[*_signalled_segments(flag, signals)],
+        has_test=flag.plan.test is not None,
+        expands_unproven=flag.plan.at_deadline == "expand",
         is_withdrawn=flag.file.version in PlanWithdrawals(storage).withdrawn(to_microseconds(now)),
         candidate_seen_at=to_datetime(last_candidate_call) if last_candidate_call else None,
         check=check if is_checked else ReleaseCheck(),

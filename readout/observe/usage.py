@@ -61,6 +61,16 @@ def sample_after_attrition(sampler: MetricSampler, metric: Metric | RatioMetric)
     return replace(sampler, values=partial(_mean_per_unit, read_values=sampler.values)).pair()
 
 
+def sample_return_days(cohort: Cohort) -> SamplePair:
+    """Return on how many later days the units of each variation were active."""
+    return MetricSampler(cohort, _return_days, None).pair()
+
+
+def _return_days(group: UnitGroup) -> GroupValues:
+    everyone = np.ones(len(group), bool)
+    return GroupValues(everyone, everyone, group["return_days"].astype(float))
+
+
 def _sum_requests(group: UnitGroup, window: MetricWindow) -> _RequestSums:
     requests = group.answers(window)
     squares = np.square(requests, dtype=np.uint16)

@@ -16,7 +16,7 @@ from readout.format import (
     is_percentage,
     unit_name,
 )
-from readout.result import EffectRow, FullReadout, MetricRow, TraceRow
+from readout.result import EffectRow, FullReadout, MetricRow, TraceRow, shown_difference
 
 VERDICTS: Final = {
     "better": "better",
@@ -44,6 +44,13 @@ def verdict(readout: FullReadout, row: EffectRow) -> str:
         return "far worse so far"
     if readout.compared_state == "internal":
         return "none counts yet" if isinstance(row, MetricRow) and row.value is None else "has values"
+    return _describe_verdict(readout, row)
+
+
+def _describe_verdict(readout: FullReadout, row: EffectRow) -> str:
+    goal = row.goal if isinstance(row, MetricRow) else readout.metrics[0].goal  # segments are of the first metric
+    if readout.compared_state == "canary" and row.verdict == "open" and shown_difference(row, goal) == "worse":
+        return "worse, maybe within margin"
     if readout.compared_state == "canary" and row.verdict == "open" and row.effect is not None:
         return "no harm shown"
     if readout.next_steps[row.variation] in {"keep_control", "remove_route"} and row.verdict == "open":

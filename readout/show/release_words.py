@@ -154,6 +154,10 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
         yield last.status.capitalize(), f"{ACTIONS[last.kind]}: {last.detail}"
     for problem in progress.problems:
         yield "Problem", f"{problem.text} {problem.fix}"
+    if progress.deadline and progress.stage == "ab":
+        yield "Ends", f"On {moment(progress.deadline)} UTC at the latest; the verdict follows with the last values."
+    elif progress.deadline:
+        yield "Ends", f"When it has passed. If it has not by {moment(progress.deadline)} UTC, you are asked."
     yield "Next", describe_next(progress)
     step = progress.ready or (None if progress.pending else progress.finish)
     if step and step.status == "ready" and not step.is_automatic:

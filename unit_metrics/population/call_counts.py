@@ -6,7 +6,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from contracts.durations import SECOND
+from contracts.durations import DAY, SECOND
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, is_run_start
 from unit_metrics.population.routes import CallMark
@@ -71,6 +71,7 @@ def describe_calls(
         "retries": ranges.count(roles.is_retried),
         "cache_hits": ranges.count(roles.is_answered & has_mark(calls, CallMark.CACHE_HIT)),
         "all_answers": _count_all_answers(entering, roles),
+        "return_days": _count_return_days(entering, grows_until),
         "calls": ranges.count(roles.is_last),
         "unanswered": ranges.count(roles.is_last & ~roles.is_answered),
         "fallbacks": fallbacks,
@@ -115,6 +116,21 @@ def _count_all_answers(entering: FirstExposures, roles: _AttemptRoles) -> npt.ND
     calls = entering.calls
     is_counted = roles.is_answered & roles.is_last & (calls["scopes"] & 1 > 0)
     counts = np.bincount(calls.unit[is_counted], minlength=calls.unit_count)
+    return _as_bytes(counts[entering.unit])
+
+
+def _count_return_days(entering: FirstExposures, until: int) -> npt.NDArray[np.uint8]:
+    """Count the later days on which each entry's unit had a call, in the first of `EntryQuery.scopes`.
+
+    A unit's days begin with its first call, so that a visit around midnight is no return.
+    """
+    calls = entering.calls
+    is_counted = (calls["scopes"] & 1 > 0) & (calls["time"] < until)
+    unit = calls.unit[is_counted]
+    time = calls["time"][is_counted]
+    is_first_call = is_run_start(unit)
+    day = (time - time[is_first_call][np.cumsum(is_first_call) - 1]) // DAY
+    counts = np.bincount(unit[is_run_start(day) & ~is_first_call], minlength=calls.unit_count)
     return _as_bytes(counts[entering.unit])
 
 

@@ -171,7 +171,8 @@ def _describe_next_step(readout: BaseReadout) -> str:
         return _describe_choice(readout) or no_winner
     if readout.next_step != "continue":
         names = [name for name, step in readout.next_steps.items() if step == readout.next_step]
-        return _HEADLINES[readout.next_step].format(join_names(names))
+        is_unproven = any(reason.rule == "unproven" for reason in readout.reasons)
+        return _HEADLINES[readout.next_step].format(join_names(names)) + (", unproven" if is_unproven else "")
     return _describe_waiting(readout)
 
 
@@ -194,15 +195,17 @@ def _describe_choice(readout: FullReadout) -> str | None:
     """Describe a candidate's gain and its possible losses, if only open guardrails prevent its win."""
     name = next((reason.variation for reason in readout.reasons if reason.rule == "open_guardrail"), None)
     if name is None:
-        return None
+        is_undecided = any(reason.rule == "undecided" for reason in readout.reasons)
+        return "Your choice: the test has ended undecided" if is_undecided else None
     rows = [row for row in readout.metrics if row.variation == name]
-    gain = next(row for row in rows if row.verdict == "better")
+    gain = next((row for row in rows if row.verdict == "better"), rows[0])
+    merit = "wins" if gain.verdict == "better" else "is as good"
     risks = [
         f"{plain(row.name)} could be {_format_possible_loss(row)} worse"
         for row in rows
         if row.role == "guardrail" and row.verdict == "open"
     ]
-    return f"Your choice: {name} wins on {plain(gain.name)} ({change(gain)}), but {shortlist(risks)}"
+    return f"Your choice: {name} {merit} on {plain(gain.name)} ({change(gain)}), but {shortlist(risks)}"
 
 
 def _format_possible_loss(row: MetricRow) -> str:
@@ -216,7 +219,11 @@ def _describe_step_without_comparison(readout: BaseReadout) -> str:
     """Return the headline of a readout that has nothing to compare yet."""
     if readout.next_step == "start_internal":
         return f"Start internal traffic for {join_names(readout.next_steps)}"
-    if readout.next_step:  # the only other step without a comparison is `pause`
+    if readout.next_step == "pause":
         return "Pause the rollout"
+    if readout.next_step == "continue":
+        return f"Continue {_CONTINUED[str(readout.state)]}"
+    if readout.next_step:
+        return _HEADLINES[readout.next_step].format(join_names(readout.next_steps))
     is_stopped_by_gate = readout.gates and all(result.status != "passed" for result in readout.gates)
     return "The offline gate is not passed" if is_stopped_by_gate else "Nothing to compare yet"

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 
 from readout.format import capitalize_first, change, plain, shortlist
-from readout.result import GOOD_VERDICTS, ExclusionAdvice, FullReadout, MetricRow
+from readout.result import GOOD_VERDICTS, ExclusionAdvice, FullReadout, MetricRow, NextStep, shown_difference
 
 
 def reasons(readout: FullReadout) -> list[str]:
@@ -55,7 +55,7 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
     if step == "exclude_segment":
         scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []
         return [*objections, *scoped, _explain_exclusion(readout.exclude)]
-    return [*objections, *_describe_metrics(rows, has_ended=step in {"keep_control", "remove_route"})]
+    return [*objections, *_describe_metrics(rows, step)]
 
 
 def _explain_exclusion(advice: ExclusionAdvice | None) -> str:
@@ -70,7 +70,7 @@ def _reason_texts(readout: FullReadout, name: str) -> list[str]:
     return [*dict.fromkeys(reason.text for reason in readout.reasons if reason.variation == name and reason.text)]
 
 
-def _describe_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> Iterator[str]:
+def _describe_metrics(rows: Sequence[MetricRow], step: NextStep | None = None) -> Iterator[str]:
     """Describe the primary metric, and the metrics that are worse or could still be worse."""
     primary = next((row for row in rows if row.role == "primary"), None)
     better = [row for row in rows if row.verdict == "better"]
@@ -86,10 +86,14 @@ def _describe_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> 
     elif primary in better and open_guardrails:
         yield f"Better on {_names_with_changes(better[:1])}, but {risk}"
     elif primary is not None:
-        yield from _describe_primary(primary, better, has_ended=has_ended)
+        yield from _describe_primary(primary, better, step)
         if open_guardrails:
             yield capitalize_first(risk)
-        elif better and guardrails and all(row.verdict in GOOD_VERDICTS for row in [primary, *guardrails]):
+        elif (
+            (better or step == "expand")
+            and guardrails
+            and all(row.verdict in GOOD_VERDICTS for row in [primary, *guardrails])
+        ):
             yield "Every guardrail metric is within its margin."
 
     if explained_by_attrition := [row for row in rows if row.cause == "attrition" and row.verdict == "open"]:
@@ -100,22 +104,36 @@ def _describe_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> 
         )
 
 
-def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: bool) -> Iterator[str]:
+def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], step: NextStep | None) -> Iterator[str]:
     """Describe the primary metric's verdict, together with all metrics that are `better`."""
     name = plain(primary.name)
+    is_enough = step in {"expand", "make_default"}
+    has_ended = is_enough or step in {"keep_control", "remove_route"}
+    difference = shown_difference(primary, primary.goal)
     # For these verdicts, another sentence gives the cause, and "no difference is shown" would mislead.
     has_own_explanation = primary.verdict == "unfit" or primary.cause in {"dominant", "attrition"}
     if primary.verdict == "better":
         yield f"Better on {_names_with_changes(better)}."
+    elif primary.verdict == "as_good" and difference == "worse":
+        gains = f" Better on {_names_with_changes(better)}." if better else ""
+        yield f"Worse on {name} ({change(primary)}), but within its margin.{gains}"
     elif primary.verdict == "as_good" and better:
         yield f"As good on {name}, and better on {_names_with_changes(better)}."
     elif primary.verdict == "as_good":
-        yield f"As good on {name}, but not shown to be better."
+        yield (
+            f"As good on {name} ({change(primary)})."
+            if is_enough
+            else f"As good on {name}, but not shown to be better."
+        )
     elif primary.verdict == "too_few" and primary.effect is not None:
         yield f"There are too few units for a verdict on {name} ({change(primary)} so far)."
     elif primary.effect is not None and not has_own_explanation:
         effect = change(primary) if has_ended else f"{change(primary)} so far"
-        yield f"No difference is shown on {name} ({effect})."
+        yield {
+            None: f"No difference is shown on {name} ({effect}).",
+            "worse": f"Worse on {name} ({effect}), though the loss may still be within what is allowed.",
+            "better": f"Ahead on {name} ({effect}), but faults in the data could explain that.",
+        }[difference]
         if better and primary.margin_is_default:
             gains = _names_with_changes(better)
             yield f"Better on {gains}: if that is reason enough, give {name} a non-inferiority margin."

@@ -27,6 +27,7 @@ from readout.decide.objections import ReleaseObjection
 from readout.decide.proofs.early_harm import find_early_harm
 from readout.decide.proofs.hidden_harm import find_hidden_harm
 from readout.decide.proofs.proof import Proof, share_metric
+from readout.decide.proofs.returns import find_lost_returns
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample, MetricStats, ObservedSignal, SamplePair
 from readout.statistics import ConfidenceLevel, ErrorBounds, quantile_bounds, single_mean_bounds
 from signals.lost_values import RULE_PREFIX
@@ -42,12 +43,13 @@ class _Threshold(NamedTuple):
 
 
 def prove_safety(assessment: CandidateAssessment) -> Proof:
-    """Check for rollback signals, exceeded thresholds, early harm, and harm in segments or in recent traffic."""
+    """Check for signals, exceeded thresholds, early harm, harm in segments or recent traffic, and lost visits."""
     objections = [
         *_signal_objections(assessment),
         *_threshold_objections(assessment),
         *find_early_harm(assessment),
         *find_hidden_harm(assessment),
+        *find_lost_returns(assessment),
     ]
     is_complete = _is_compared(assessment, lambda stats: [stats.overall, *stats.recent.values()])
     return Proof("control", _summarise(assessment, is_complete=is_complete), objections, is_complete)

@@ -63,6 +63,7 @@ def release_progress(
         finish=propose_finish(flag, readout, observed),
         is_finished=history.finish is not None,
         releases=summarize_releases(flag.records, history.experiment_key),
+        deadline=flag.stage_deadline,
         served=observed.check.served,
         problems=observed.check.problems,
     )
@@ -84,7 +85,8 @@ def _propose_stop_or_exclusion(
     has_lost = readout.next_step == "keep_control" and history.stage != "expand"
     if readout.next_step == "roll_back" or has_lost or not remaining.serves_candidate:
         reason = explanation.brief(readout)
-        return ProposedStep("stop", split.stopped(), "ready", because=reason, is_automatic=_is_automatic(flag, "stop"))
+        is_automatic = _is_automatic(flag, "stop") and not _is_owners_choice(readout)
+        return ProposedStep("stop", split.stopped(), "ready", because=reason, is_automatic=is_automatic)
     if remaining == split:
         return None
 
@@ -142,6 +144,12 @@ def _is_automatic(flag: PlannedFlag, kind: StepKind) -> bool:
     if kind not in flag.plan.automatic or history.stop:
         return False
     return kind == "stop" or not was_refused  # a refusal does not keep a rollback from being automatic
+
+
+def _is_owners_choice(readout: BaseReadout) -> bool:
+    """Return whether a test has ended without showing that the candidate has lost."""
+    reasons = readout.reasons if isinstance(readout, FullReadout) else ()
+    return any(reason.rule in {"open_guardrail", "undecided"} for reason in reasons)
 
 
 def _harmed_segments(readout: BaseReadout) -> list[AttributeValue]:
