@@ -68,7 +68,7 @@ ROUTE_COLUMNS: Final = (*ROUTE_DIMENSIONS, "settings")
 """The columns in which an exposure says what ran."""
 
 UNUSED_STATES: Final[frozenset[State | None]] = frozenset({None, "offline", "cleanup"})
-"""Facts that begin in these states are marked `wrong_state`; None is before the first state."""
+"""The states in which no candidate should have users; None is before the first state."""
 
 Role = Literal["primary", "guardrail", "other"]
 """A metric's role: it should improve (primary), must not get worse (guardrail), or is only reported (other)."""
@@ -344,10 +344,17 @@ class Contract:
 
     @property
     def candidates(self) -> list[str]:
-        """The variations besides control and the target of a rollback."""
+        """The variations besides control, the declared target of a rollback, and retired variations."""
         rollback = self.flag.rollback
-        established = {self.control, rollback.default_variation if rollback else None}
+        established = {self.control, rollback.default_variation if rollback else None, *self.flag.retired}
         return [name for name in self.variations if name not in established]
+
+    @property
+    def rollback_target(self) -> str | None:
+        """The variation that a rollback serves: the declared target, control, or the winner if those are retired."""
+        declared = self.flag.rollback.default_variation if self.flag.rollback else None
+        choices = (declared, self.control, *(self.allocation if self.flag.retired else ()))
+        return next((name for name in choices if name and name not in self.flag.retired), None)
 
     @property
     def live_since(self) -> int:
@@ -370,6 +377,27 @@ class Contract:
     def state_at(self, at_us: int) -> State | None:
         """Return the state of the experiment at a time; None before the first, and for a flag without states."""
         return next((state for state, since in reversed(self.states) if since <= at_us), None)
+
+    def fact_state(self, variation: str, at_us: int) -> State | None:
+        """Return the state of a fact. Before the first state, control and the rollback target are `offline`.
+
+        So queries can rely on this: a fact without a state and without `wrong_state` is of a flag that has no states.
+        """
+        is_established = bool(self.states) and variation not in self.candidates
+        return self.state_at(at_us) or ("offline" if is_established else None)
+
+    def is_wrong_state(self, variation: str, at_us: int) -> bool:
+        """Return whether a fact gets the mark `wrong_state`. Someone must serve the users while a test is offline."""
+        state = self.fact_state(variation, at_us)
+        if state == "offline":
+            return variation in self.candidates
+        if self.serves_winner_at(at_us):
+            return variation in self.flag.retired
+        return bool(self.states) and state in UNUSED_STATES
+
+    def serves_winner_at(self, at_us: int) -> bool:
+        """Return whether a release has ended and retired its loser, so that the flag lives on without a test."""
+        return bool(self.flag.retired) and self.state_at(at_us) == "cleanup"
 
 
 class ContractBook:

@@ -9,6 +9,7 @@ from msgspec import Struct
 from contracts.exclusions import AttributeValue
 from contracts.release_plan import Stage, StepKind
 from contracts.release_steps import Split, Step
+from contracts.release_summaries import ReleaseSummary
 
 
 class GroupTraffic(Struct, frozen=True):
@@ -43,6 +44,30 @@ class ProposedStep(Struct, frozen=True):
     because: str = ""
     """For a step that is ready: the readout's reason."""
     is_automatic: bool = False
+    due_at: datetime | None = None
+    """For `finish`: when the plan takes it, or asks for it. A person may take it earlier."""
+
+
+ProblemCode = Literal["unapproved", "rollback_failing", "overdue", "halted", "traffic", "withdrawn"]
+"""See the table of problems in docs/responder.md."""
+
+
+class ReleaseProblem(Struct, frozen=True):
+    """Something about a release that needs a person."""
+
+    code: ProblemCode
+    text: str
+    fix: str
+
+
+class ReleaseCheck(Struct, frozen=True):
+    """What a responder found when it last compared a flag with its release."""
+
+    served: Split | None = None
+    """Who gets the candidate according to the flag service; None if that is unknown."""
+    problems: tuple[ReleaseProblem, ...] = ()
+    version: str = ""
+    """The version of the flag file that was checked."""
 
 
 class ObservedPlan(Struct, frozen=True):
@@ -63,6 +88,10 @@ class ObservedPlan(Struct, frozen=True):
     """For a step that is approved, which a person may have applied."""
     signalled_segments: Sequence[AttributeValue] = ()
     """The candidate's segments about which a signal is open."""
+    is_withdrawn: bool = False
+    """Whether no worker has the flag file any more."""
+    candidate_seen_at: datetime | None = None
+    check: ReleaseCheck = ReleaseCheck()
 
 
 class ReleaseProgress(Struct, frozen=True, kw_only=True):
@@ -86,6 +115,22 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     """The segments that the readout or a rollback rule would exclude, if they are values of attributes."""
     is_current: bool
     has_responder: bool
+    resume: ProposedStep | None = None
+    """After a rollback: the return to the stage that it has ended. That always needs a reason."""
+    candidate_seen_at: datetime | None = None
+    """The time of the candidate's last exposure."""
+    served: Split | None = None
+    """Who gets the candidate according to the flag service; null if no responder can read that."""
+    problems: Sequence[ReleaseProblem] = ()
+    finish: ProposedStep | None = None
+    """Once all users have the candidate: the step that retires control."""
+    is_finished: bool = False
+    releases: Sequence[ReleaseSummary] = ()
+    """All releases of the flag that have a step, oldest first."""
+
+    def stage_step(self, stage: StepKind) -> ProposedStep | None:
+        """Return the step that would begin a stage; None if that stage cannot come next."""
+        return next((step for step in (self.next_stage, self.resume, self.finish) if step and step.kind == stage), None)
 
     @property
     def pending(self) -> Step | None:
@@ -99,6 +144,11 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
 
     @property
     def ready(self) -> ProposedStep | None:
-        """The next step, if only its approval is missing."""
-        is_ready = self.is_current and not self.pending and self.next is not None and self.next.status == "ready"
-        return self.next if is_ready else None
+        """The next step, if only its approval is missing. An exclusion or a stop need not wait for a pending stage."""
+        step = self.next
+        if not self.is_current or step is None or step.status != "ready":
+            return None
+        if self.pending is None or step.kind == "stop":
+            return step
+        may_replace = step.kind == "exclude" and self.pending.stage and self.pending.status == "approved"
+        return step if may_replace else None

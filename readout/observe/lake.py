@@ -6,13 +6,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from contracts.flags import Contract
+from contracts.release_summaries import summarize_releases
 from contracts.times import to_microseconds
 from readout.observe import timeline
 from readout.observe.comparison import add_comparison, count_units, select_population
 from readout.observe.early_traffic import find_early_traffic
 from readout.observe.gate_results import current_results
 from readout.observe.live.activity import ActivityReader
-from readout.observe.live.protection import protection_of, rollbacks_in_effect, running_responders
+from readout.observe.live.protection import protection_of, rollbacks_in_effect
 from readout.observe.metadata import FlagMetadata
 from readout.observe.release_plan import observe_plan
 from readout.observe.saved import SavedCheckpoints
@@ -22,7 +23,7 @@ from readout.observed import (
     RecordLosses,
 )
 from signals.responses import RollbackReader, read_presences
-from sinks.committing.contract_store import planned_flag
+from sinks.committing.contract_store import ContractStore, planned_flag
 from sinks.storage import open_storage
 from unit_metrics.population.history import ExperimentHistory
 from unit_metrics.population.population import ExperimentPopulation
@@ -72,7 +73,11 @@ def observe_snapshot(
 
     gates = current_results(storage, history.contract)
     observed = replace(observed, gates=gates, early_traffic=[*find_early_traffic(history)])
-    if not observed.imported and not observed.is_superseded:
+    if observed.is_superseded:
+        releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
+        by_key = {release.experiment_key: release for release in releases}
+        observed = replace(observed, ended=by_key.get(history.contract.experiment_key))
+    elif not observed.imported:
         observed = _add_present_state(observed, reader, history, metadata)
     return Observation(observed, population)
 
@@ -104,6 +109,7 @@ def _observe_experiment(
         as_of=now.astimezone(UTC),
         contract=contract.text,
         routes=dict(contract.variations),
+        untested=[*history.untested_candidates()],
         phase=history.phase_at(now_us),
         signals=[*observe_signals(history, metadata.signals, metadata.reviews, now_us)],
         is_superseded=history.span.until != ALL_TIME.until,
@@ -125,8 +131,10 @@ def _add_present_state(
     now = observed.as_of
     presences = [*read_presences(storage)]
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
-        responders = running_responders(presences, now)
-        observed = replace(observed, plan=observe_plan(reader, history, planned, metadata.signals, responders))
+        plan = observe_plan(reader, history, planned, metadata.signals, now)
+        observed = replace(
+            observed, plan=plan, early_traffic=[*find_early_traffic(history, planned.history.last_taken)]
+        )
 
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())

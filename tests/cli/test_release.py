@@ -5,7 +5,7 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from cli.release import release_app
+from cli.release.cli import release_app
 from contracts.errors import EvidenceError
 from contracts.flags import load_contract
 from contracts.times import to_datetime
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 def release(tmp_path, monkeypatch):
     with FlagdFlag(tmp_path, lambda: 0) as flag:
         release = Rehearsal(tmp_path, flag, "canary: 20%, test: 14d")
-        monkeypatch.setattr("cli.release._now", lambda: to_datetime(release.now))
+        monkeypatch.setattr("cli.release.session.now", lambda: to_datetime(release.now))
         for name, value in {
             "EVIDENCE_LAKE": release.settings.lake,
             "EVIDENCE_FLAGS": release.file.parent,
@@ -30,11 +30,11 @@ def release(tmp_path, monkeypatch):
         yield release
 
 
-def run(release, command, *arguments, answer=""):
+def run(release, command, *arguments, answer="", exit_code=0):
     result = CliRunner().invoke(release_app, [command, release.flag.key, *arguments], input=answer)
     if isinstance(result.exception, EvidenceError):
         return f"{result.output}error: {result.exception}"
-    assert result.exit_code == 0, (result.output, result.exception)
+    assert result.exit_code == exit_code, (result.output, result.exception)
     return result.output
 
 
@@ -84,3 +84,62 @@ def test_freezing_leaves_a_file_with_states_that_means_the_same(release):
     assert load_contract(release.file.read_text(), "flag.yaml", is_new=True) == in_use
     assert [*release.files.read()] == [in_use]
     assert "has no release plan" in run(release, "stop")
+
+
+def test_a_split_that_a_person_has_set_can_be_adopted(release):
+    release.flag.set_by_hand(0.5)
+    assert "name its share" in run(release, "adopt", "--why", "ours")
+    assert "must be a percentage" in run(release, "adopt", "--why", "ours", "--share", "half")
+    release.respond(1)
+    release.process.presence.step()
+    assert "Its route is approved for nobody." in " ".join(run(release, "status").split())
+    assert "add --why" in run(release, "adopt", "--yes")
+    users = release.flag.served()
+
+    assert "the candidate for 50% of users, as the step ab" in run(release, "adopt", "--why", "ours", "--yes")
+    release.serve(1, 100)
+    release.respond(2)
+    assert (release.steps, release.flag.served()) == ([("ab", "verified")], users)
+    assert not release.process.conductor.problems_of(release.flag.key)
+
+
+def test_a_stop_says_whether_it_has_taken_effect(release, monkeypatch):
+    release.flag.set_by_hand(0.5)
+    release.respond(1)
+    release.process.presence.step()
+    monkeypatch.setattr("operations.release.desk.sleep", lambda _: release.process.conduct())
+    flags = release.flag.file.read_text()
+    release.flag.file.write_text("{")
+    assert "not taken effect" in run(release, "stop", exit_code=4)
+    release.flag.file.write_text(flags)
+    assert "Set the flag to control in flagd.json" in run(release, "stop")
+
+    release.now += 600_000_000
+    assert "No responder has answered" in run(release, "stop", exit_code=4)
+
+
+def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
+    def wait(code, *options):
+        return run(release, "wait", "--timeout", "0s", *options, exit_code=code)
+
+    assert "waits for approval" in wait(6)
+    assert "can be finished" in run(release, "finish", "--yes")
+    release.flag.set_by_hand(1)
+    run(release, "adopt", "--share", "100%", "--why", "the old model ends today", "--yes")
+    wait(7)
+    release.serve(1, 100)
+    release.respond(1)
+    assert "has reached expand" in wait(0)
+    wait(6, "--to", "finish")
+    assert "No rollback goes to control any more" in run(release, "finish", "--yes")
+    wait(0, "--to", "finish")
+
+    assert "Add the variation v3 (newer)" in run(release, "next", "--candidate", "newer")
+    assert "do not use this flag file of test_2 yet" in wait(7)
+    assert "deploy that file" in run(release, "next", "--candidate", "newest")
+    release.files.read()
+    run(release, "stop", "--why", "too expensive")
+    assert "too expensive" in wait(5)
+    history = " ".join(run(release, "history").split())
+    assert "test candidate (new) against control (old): candidate was released." in history
+    assert "ada Verified. Adopted from the flag. Reason: the old model ends today." in history

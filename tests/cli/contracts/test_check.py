@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 from datetime import date
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from tests.support.pipeline.records import EXAMPLE
 
 DURING = date(2026, 6, 20)
 LATE = EXAMPLE.replace("decisionDate: 2026-06-29", "decisionDate: 2026-06-19")
-UNPLANNED = EXAMPLE.replace("  minimumUnits: 2000 ", "  ")
+UNPLANNED = EXAMPLE.replace("  allocation: {control: 0.5, candidate: 0.5}\n", "")
 
 
 @pytest.fixture
@@ -83,7 +84,7 @@ experiment:
         ["flags/new.yaml:11", "error[invalid]", "experiment.decisionDate"],
         ["flags/new.yaml:14", "error[invalid]", "experiment.metrics.latency.window"],
     ]
-    assert summary == f"1 file, 7 errors, {len(lines) - 9} warnings"  # and two notes
+    assert summary == f"1 file, 7 errors, {len(lines) - 10} warnings"  # and three notes
 
 
 def test_a_table_that_cannot_be_read_from_here_is_a_warning(flags: Path, contracts: Run) -> None:
@@ -157,6 +158,7 @@ def test_a_broken_file_does_not_stop_the_check_of_other_files(flags: Path) -> No
     assert [contract.file for contract in contracts] == ["flags/6.yaml"]
 
 
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS refuses file names that are not UTF-8")
 def test_file_names_are_escaped_for_the_terminal(flags: Path, contracts: Run) -> None:
     (flags / os.fsdecode(b"x\xff\n\x1b.yaml")).write_text("")
     ended = contracts("check")

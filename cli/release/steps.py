@@ -1,0 +1,236 @@
+"""The commands that approve a step: `evidence release advance`, `exclude`, `stop`, `adopt` and `finish`."""
+
+import getpass
+from typing import Annotated, Final
+
+import typer
+
+from cli.console import ExitCode, confirm, decode_argument, print_result
+from cli.release import session
+from cli.release.session import FlagArgument, open_desk, read_release
+from contracts.errors import SettingsError
+from contracts.exclusions import AttributeValue
+from contracts.limits import MAX_NAME_LENGTH
+from contracts.lookalikes import hidden_in_name
+from contracts.planned_flags import PlannedFlag
+from contracts.release_plan import Milestone, read_share
+from contracts.release_steps import Split, Step
+from contracts.release_summaries import summarize_releases
+from contracts.text import safe_text
+from operations.release.approvals import (
+    StepNotPossible,
+    adoption,
+    approve,
+    new_step,
+    split_without,
+    step_to_advance,
+    verify_by_traffic,
+)
+from operations.release.desk import ReleaseDesk
+from readout.show import release_words as words
+from signals.responses import read_presences
+
+STOP_TIMEOUT_S: Final = 30
+
+WhyOption = Annotated[
+    str | None,
+    typer.Option(metavar="TEXT", help="The reason. The lake keeps it with your user name, so leave out personal data."),
+]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+
+
+def advance(
+    flag: FlagArgument,
+    *,
+    to: Annotated[
+        Milestone | None, typer.Option(help="Take only this stage: the next one, or the one that a rollback has ended.")
+    ] = None,
+    why: WhyOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Take the step that the readout proposes, or restart after a rollback. Going against the readout needs --why."""
+    desk = open_desk(flag)
+    planned, readout, progress = read_release(desk)
+    if planned.history.pending and (shown := verify_by_traffic(planned.history, progress, session.now())):
+        desk.record(planned, shown)
+        print_result(safe_text(f"{words.describe_record(shown)} For the next step, run the command again."))
+        return
+
+    reason = _reason(why)
+    step = step_to_advance(progress, to, reason)
+    print_result(safe_text(f"{flag}: {words.describe_action(progress, step)}"))
+    if step.status != "ready":
+        print_result(safe_text(f"That goes against the readout: {step.waits_for}"))
+    elif step.because:
+        print_result(safe_text(step.because))
+    _confirm(yes=yes)
+    approval = approve(planned, step, session.now(), by=_user(), why=reason, readout=readout.next_step)
+    if step.kind == "finish" and not progress.has_responder:  # the split stays, so there is nothing to wait for
+        _record_finish(desk, planned, approval.settled("applied", session.now(), ""))
+        print_result(safe_text(f"Also make {planned.candidate} the default in your flag service."))
+        return
+    desk.record(planned, approval)
+    _say_what_follows(desk, approval)
+
+
+def exclude(
+    flag: FlagArgument,
+    segments: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[ATTRIBUTE=VALUE]...", help="Such as plan=enterprise. Default: what the readout names."
+        ),
+    ] = None,
+    *,
+    why: WhyOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Take a segment out, in the flag service and in the analysis. A segment that is not harmed needs --why."""
+    named = [*map(_parse_segment, segments or ())]
+    desk = open_desk(flag)
+    planned, readout, progress = read_release(desk)
+    excluded = planned.history.split.excluded
+    proposed = [*progress.harmed_segments, *(segment for segment in planned.exclusions if segment not in excluded)]
+    if not named and not proposed:
+        raise StepNotPossible("the readout names no segment to exclude; name one, such as plan=enterprise")
+
+    split = split_without(planned, named or proposed)
+    reason = _reason(why)
+    unproposed = [segment for segment in named if segment not in {*proposed, *excluded}]
+    if unproposed and not reason:
+        raise StepNotPossible(f"the readout shows no harm for {unproposed[0]}; to exclude it anyway, add --why REASON")
+
+    print_result(safe_text(f"{flag}: {words.ACTIONS['exclude']}, which leaves {words.describe_split(split)}."))
+    _confirm(yes=yes)
+    approval = new_step(planned, "exclude", split, session.now(), by=_user(), why=reason, readout=readout.next_step)
+    desk.record(planned, approval)
+    _say_what_follows(desk, approval)
+
+
+def stop(
+    flag: FlagArgument,
+    *,
+    why: WhyOption = None,
+    _yes: Annotated[bool, typer.Option("--yes", "-y", help="Has no effect: a rollback never asks.")] = False,
+) -> None:
+    """Roll the candidate back, and wait for the flag to change. Exits 4 if the responder has not changed it."""
+    desk = open_desk(flag)
+    step = desk.stop(session.now(), _user(), _reason(why))
+    if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
+        print_result(safe_text(f"Approved step {step.number}. The flag is unchanged. {words.instruction(step.split)}"))
+        return
+
+    is_running = any(responder.mode == "rolls_back" for responder in desk.responders(session.now()))
+    step = desk.await_attempt(step, STOP_TIMEOUT_S if is_running else 0)
+    if step.is_taken:
+        print_result(safe_text(f"Approved step {step.number}. {step.detail} The responder verifies that by traffic."))
+        return
+    cause = (
+        f"{step.detail} The responder keeps trying."
+        if step.detail
+        else "No responder has answered; check that it runs."
+    )
+    print_result(
+        safe_text(f"Approved step {step.number}, but it has not taken effect. {cause} {words.by_hand(step.split)}")
+    )
+    raise typer.Exit(ExitCode.PARTLY)
+
+
+def adopt(
+    flag: FlagArgument,
+    *,
+    why: WhyOption = None,
+    share: Annotated[
+        str | None,
+        typer.Option(metavar="PERCENT", help="The candidate's share, such as 20%, if no responder can read the flag."),
+    ] = None,
+    yes: YesOption = False,
+) -> None:
+    """Approve the split that the flag has now, and go on from there. Use it after an edit by hand, or in a new lake."""
+    reason = _reason(why)
+    if reason is None:
+        raise SettingsError("no readout has proposed this split, so it needs a reason; add --why REASON")
+    desk = open_desk(flag)
+    planned, _, progress = read_release(desk)
+    step = adoption(planned, _split_to_adopt(planned, progress.served, share), session.now(), by=_user(), why=reason)
+    print_result(safe_text(f"{flag}: Adopt {words.describe_split(step.split)}, as the step {step.kind}."))
+    if step.kind in {"canary", "ab"}:
+        print_result("That stage begins now, so earlier units do not count.")
+    _confirm(yes=yes)
+    desk.record(planned, step)
+    print_result(f"Recorded step {step.number}. The responder verifies it by traffic.")
+
+
+def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False) -> None:
+    """End the release. The variation with all users becomes the baseline, and no rollback goes to the other one."""
+    desk = open_desk(flag)
+    planned = desk.read()
+    history = planned.history
+    if not history.stop or history.finish:
+        advance(flag, to="finish", why=why, yes=yes)
+        return
+    if history.open_stop or history.pending:
+        raise StepNotPossible("the rollback is not verified yet, or a restart is pending; see: evidence release status")
+
+    print_result(safe_text(f"{flag}: Finish the release, and keep {planned.control}."))
+    _confirm(yes=yes)
+    step = new_step(planned, "finish", history.split, session.now(), by=_user(), why=_reason(why))
+    _record_finish(desk, planned, step.settled("verified", session.now(), ""))
+
+
+def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step) -> None:
+    desk.record(planned, step)
+    *_, release = summarize_releases([*planned.records, step], step.experiment_key)
+    print_result(safe_text(f"Recorded step {step.number}. {words.describe_cleanup(release)}"))
+
+
+def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
+    responders = desk.responders(session.now())
+    if step.kind == "stop" and any(responder.mode_for(step.flag_key) == "rolls_back" for responder in responders):
+        following = "The responder rolls the flag back; evidence release status shows the result."
+    elif step.kind != "stop" and any(responder.sets_splits for responder in responders):
+        following = "The responder applies it, and verifies it by traffic."
+    else:
+        following = words.instruction(step.split)
+    print_result(safe_text(f"Approved step {step.number}. {following}"))
+
+
+def _split_to_adopt(flag: PlannedFlag, served: Split | None, share: str | None) -> Split:
+    """Return the split that the flag service reports, or else the release's segments with the given share."""
+    if share is None:
+        if served is None:
+            raise StepNotPossible("no responder can read the flag's split now; name its share, such as --share 20%")
+        return served
+    try:
+        stated = read_share(share)
+    except ValueError as error:
+        raise SettingsError(f"--share {error}") from None
+    if served and served.share != stated:
+        raise StepNotPossible(f"the flag serves {words.describe_split(served)}; leave out --share, or change the flag")
+    segments = flag.split_of("canary")
+    return served or Split.of(stated, segments.included, segments.excluded)
+
+
+def _parse_segment(text: str) -> AttributeValue:
+    attribute, _, value = decode_argument(text).partition("=")
+    if not attribute or not value or hidden_in_name(attribute) or len(attribute) > MAX_NAME_LENGTH:
+        raise SettingsError(
+            f"{text[:64]!r} is not a segment; write an attribute and its value, such as plan=enterprise"
+        )
+    return AttributeValue(attribute, value)
+
+
+def _confirm(*, yes: bool) -> None:
+    if not yes:
+        confirm("Approve this step?", "add --yes")
+
+
+def _reason(why: str | None) -> str | None:
+    return safe_text(decode_argument(why or "").strip()) or None
+
+
+def _user() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # a container's user may have no name
+        return "unknown"

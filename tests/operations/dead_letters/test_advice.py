@@ -1,0 +1,56 @@
+"""`dlq show` explains a dead letter, and its commands select only the letters that the explanation is about."""
+
+import pytest
+
+from contracts.flags import read_contracts
+from operations.dead_letters.advice import DeadLetterAdviser
+from operations.dead_letters.exposures import describe_nearest_exposure
+from pipeline.runtime.settings import Settings
+from tests.support.dead_letters.letters import letter
+from tests.support.pipeline.decoding import decode, refusal
+from tests.support.pipeline.lab import FLAG, NOON, TOPICS, Lab, arrived, exposure, outcome
+from tests.support.readout.lakes import joined
+
+BOOK = read_contracts({"route.yaml": FLAG})
+ADVISER = DeadLetterAdviser(Settings(), BOOK, TOPICS)
+NO_ZONE = {"timestamp": "2026-06-07T12:00:00"}
+
+
+def refused(unit, fields):
+    value = outcome(unit, 12, **fields)
+    why = refusal(decode("outcome", arrived(0, value), book=BOOK, now=NOON))
+    names = {"flag": fields.get("flagKey", "route"), "variation": fields.get("variation", "control")}
+    return letter(value, reason=why.reason, details=why.details, **names)
+
+
+@pytest.mark.parametrize(
+    ("example", "other"),
+    [
+        (NO_ZONE | {"variation": "treatment"}, NO_ZONE),
+        (NO_ZONE | {"variation": "treatment"}, NO_ZONE | {"variation": "baseline"}),
+        ({"flagKey": "rout", "variation": "treatment"}, {"flagKey": "rout"}),
+        ({"flagKey": "rout", "timestamp": "2026-06-07T14:00:00Z"}, {"flagKey": "rout"}),
+        ({"timestamp": "2026-06-07T14:00:00Z"}, {"timestamp": "2026-06-07T21:00:00Z"}),
+        (NO_ZONE, {"timestamp": "2026-06-01T12:00:00"}),
+        (NO_ZONE | {"eventId": [7]}, NO_ZONE | {"eventId": "valid"}),
+        ({"unitId": None}, {"unitId": None, "conversation": "k"}),
+    ],
+)
+def test_letters_with_the_same_first_fault_but_another_fix_are_not_selected(example, other):
+    shown = refused("u1", example)
+    assert f"--like {shown.origin}" in ADVISER.advise(shown)[0].command
+
+    is_selected = ADVISER.like(shown)
+    assert is_selected(refused("u2", example))
+    assert not is_selected(refused("u3", other))
+
+
+def test_an_old_exposure_is_not_reported_as_missing(tmp_path):
+    lab = Lab()
+    lab.publish("exposures", exposure("old", 0, timestamp="2025-11-14T00:00:00Z"))
+    for unit in ("old", "unexposed"):
+        lab.publish("outcomes", outcome(unit, 0))
+    lake = str(joined(tmp_path / "lake", lab, everything=True))
+
+    assert "205 days before this record" in describe_nearest_exposure(lake, letter(offset=0, flag="route"))
+    assert "has no exposure of its unit" in describe_nearest_exposure(lake, letter(offset=1, flag="route"))
