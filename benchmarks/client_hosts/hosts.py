@@ -104,7 +104,7 @@ class CeleryWorker(Server):
             return float(replies.recv(100))
 
 
-_GUNICORN: Final = "{python} -m gunicorn benchmarks.client_hosts.service:wsgi -b 127.0.0.1:0 --no-control-socket"
+_GUNICORN: Final = "{python} -m gunicorn benchmarks.client_hosts.service:wsgi() -b 127.0.0.1:0 --no-control-socket"
 _UVICORN: Final = "{python} -m uvicorn --factory benchmarks.client_hosts.service:asgi --host 127.0.0.1 --port 0"
 _CELERY: Final = "{python} -m benchmarks.client_hosts.tasks {home}"
 HOSTS: Final = {

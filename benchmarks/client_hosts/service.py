@@ -14,16 +14,14 @@ from examples.rollback_loop.model_server import chat
 RESPONSE, CHUNKS = chat("gpt-4.1")
 ASSIGNMENT = Assignment("route", "user", "candidate", "user")
 
-evidence = Evidence(
-    KafkaPublisher(
-        {"bootstrap.servers": os.environ["BROKER"]},
-        topics=json.loads(os.environ["TOPICS"]),
-        exit_timeout=float(os.environ["EXIT_TIMEOUT"]),
-    )
-)
+
+def new_evidence() -> Evidence:
+    brokers = {"bootstrap.servers": os.environ["BROKER"]}
+    topics = json.loads(os.environ["TOPICS"])
+    return Evidence(KafkaPublisher(brokers, topics=topics, exit_timeout=float(os.environ["EXIT_TIMEOUT"])))
 
 
-def answer(action: str) -> bytes:
+def answer(evidence: Evidence, action: str) -> bytes:
     if action == "answer":
         with evidence.run(ASSIGNMENT) as run:
             run.answered(RESPONSE)
@@ -36,36 +34,42 @@ def endless_model():
         time.sleep(0.02)
 
 
-def stream():
+def stream(evidence: Evidence):
     with evidence.run(ASSIGNMENT) as run:
         for _ in run.answered(endless_model()):
             yield b"word "
 
 
-def wsgi(environ, start_response):
-    action = environ["PATH_INFO"].strip("/")
-    start_response("200 OK", [])
-    return stream() if action == "stream" else [answer(action)]
+def wsgi():
+    evidence = new_evidence()
+
+    def respond(environ, start_response):
+        action = environ["PATH_INFO"].strip("/")
+        start_response("200 OK", [])
+        return stream(evidence) if action == "stream" else [answer(evidence, action)]
+
+    return respond
 
 
 def asgi():
     from fastapi import BackgroundTasks, FastAPI
     from fastapi.responses import StreamingResponse
 
+    evidence = new_evidence()
     app = FastAPI()
 
     @app.get("/stream")
     def respond_in_chunks(afterwards: BackgroundTasks):
-        chunks = stream()
+        chunks = stream(evidence)
         afterwards.add_task(chunks.close)
         return StreamingResponse(chunks)
 
     @app.get("/unclosed")
     def respond_without_closing():
-        return StreamingResponse(stream())
+        return StreamingResponse(stream(evidence))
 
     @app.get("/{action}")
     async def respond(action: str):
-        return answer(action)
+        return answer(evidence, action)
 
     return app

@@ -6,6 +6,8 @@ import time
 
 from celery import Celery
 
+from benchmarks.client_hosts.service import answer, new_evidence
+
 
 def celery_app(directory: str) -> Celery:
     folders = dict.fromkeys(("data_folder_in", "data_folder_out"), directory)
@@ -19,14 +21,13 @@ def celery_app(directory: str) -> Celery:
 
 
 def work(directory: str, *options: str) -> None:
-    from benchmarks.client_hosts.service import answer  # noqa: PLC0415 - only the worker has its settings
-
+    evidence = new_evidence()
     app = celery_app(directory)
 
     @app.task(name="answer")
     def answer_and_send_duration(action: str, reply_port: int) -> None:
         began = time.perf_counter()
-        answer(action)
+        answer(evidence, action)
         duration = time.perf_counter() - began
         with socket.socket(type=socket.SOCK_DGRAM) as reply:
             reply.sendto(str(duration).encode(), ("127.0.0.1", reply_port))

@@ -176,7 +176,8 @@ class ReplyReader:
     def _read_protocol_item(self, item: object, protocol: ModelProtocol) -> None:
         part = protocol.classify(item)
         if part is None:  # an error, or an item that the service has added to the stream
-            self.reply.failed |= get(item, "type") == "error" or (protocol is chat and bool(get(item, "error")))
+            is_chat_error = protocol is chat and bool(get(item, "error"))
+            self.reply.failed |= is_chat_error or get(item, "type") == "error"
         elif part == "response" and self._has_whole_items and protocol is not gemini:
             _read_whole(item, protocol, self.replies.begin())
             self.read_gateway(item)

@@ -12,6 +12,7 @@ from contracts.errors import SettingsError
 from contracts.flags import load_contract
 from evidence_client import Assignment, Evidence, MemoryPublisher
 from evidence_pipeline import open_lake
+from examples.rollback_loop.model_server import chat
 from operations.forget.external_data import copies_outside
 from operations.results.export import ExportDestination, FlagExport
 from pipeline.runtime.settings import Settings
@@ -107,8 +108,8 @@ def test_concurrent_calls_of_the_client_keep_their_own_costs(tmp_path):
     evidence = Evidence(published, clock=lambda: next(times))
     assignment = Assignment("route", "u1", "candidate", "conversation")
     with evidence.run(assignment) as slow, evidence.run(assignment) as fast:
-        fast.answered({"model": "a"}, cost=1)
-        slow.answered({"model": "b"}, cost=2)
+        fast.answered(chat("a")[0], cost=1)
+        slow.answered(chat("b")[0], cost=2)
     sent = ([json.dumps(body).encode() for body in bodies] for bodies in (published.exposures, published.outcomes))
     lake = joined(tmp_path / "lake", lab_with(*sent))
     assert calls_in(lake, "model_route", "estimatedCost") == [("b", 2), ("a", 1)]
