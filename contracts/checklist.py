@@ -23,7 +23,16 @@ from contracts.flag_files import (
     watched_metric,
 )
 from contracts.flag_reader import FieldPath
-from contracts.flags import ROUTE_DIMENSIONS, Contract, Metric, RatioMetric, Route, is_share, margin_problem
+from contracts.flags import (
+    ROUTE_DIMENSIONS,
+    Contract,
+    Metric,
+    RatioMetric,
+    Route,
+    is_same_measure,
+    is_share,
+    margin_problem,
+)
 from contracts.formatting import with_article
 from contracts.margins import DEFAULT_MARGIN, Margin
 from contracts.times import MAX_TIME
@@ -115,6 +124,9 @@ _REQUIRED_FIELDS: Final = (
 )
 """For each required field: its rule, its path, and the remedy if it is missing."""
 
+_TEST_RULES: Final = ("primary-metric", "guardrail-metrics", "minimum-units")
+"""The rules for the fields that only an A/B test needs."""
+
 _SECRET: Final = re.compile(
     r"-----BEGIN [A-Z ]*PRIVATE KEY"
     r"|\b(?:sk|rk|pk|gsk|ghp|gho|hf|xai|npm|pypi|glpat|github_pat|xox[abp])[-_](?:[A-Za-z0-9]{1,12}[-_]){0,4}[A-Za-z0-9]{16}"
@@ -164,6 +176,8 @@ def _check_required_fields(contract: Contract) -> Iterator[RuleViolation]:
             value = contract.owner  # the flag's owner is enough
         if fields == ["decisionDate"]:
             value = value or contract.plan  # a plan sets the date when the test begins
+        if rule in _TEST_RULES and contract.plan and contract.plan.test is None:
+            continue
         if not value or (fields[-1] in FREE_TEXT_FIELDS and value.strip().lower() in _PLACEHOLDERS):
             yield rule, (block, *fields), f"is missing; {remedy}"
 
@@ -300,9 +314,10 @@ def _check_gross_harm_rule(contract: Contract) -> Iterator[RuleViolation]:
 def _check_primary_metric_rule(contract: Contract) -> Iterator[RuleViolation]:
     """Check that a rollback rule compares the primary metric with control."""
     rules = contract.rollback_rules.values()
-    compared = {rule.metric for rule in rules if isinstance(rule, ComparisonRule)}
+    names = {rule.metric for rule in rules if isinstance(rule, ComparisonRule)}
+    compared = [metric for metric in contract.all_metrics if metric.name in names]
     for metric in contract.all_metrics if rules and contract.control else ():
-        if metric.role == "primary" and metric.name not in compared:
+        if metric.role == "primary" and not any(is_same_measure(metric, other) for other in compared):
             example = f"{{metric: {metric.name}, worseBy: {metric.margin or DEFAULT_MARGIN}}}"
             problem = f"has no rule that compares {metric.name} with control; add one, such as {example}"
             yield "rollback-plan", ("experiment", "rollbackWhen"), problem

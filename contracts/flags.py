@@ -255,6 +255,18 @@ class RatioMetric:
         return MetricWindow.fixed(self.window_us)
 
 
+def is_same_measure(first: Metric | RatioMetric, second: Metric | RatioMetric) -> bool:
+    """Return whether two metrics measure the same thing, possibly in windows of different lengths."""
+
+    def measure(metric: Metric | RatioMetric) -> list[Metric]:
+        return [
+            dataclasses.replace(part, name="", role="other", margin=None, window_us=0, minimum_window_us=None)
+            for part in metric.parts
+        ]
+
+    return measure(first) == measure(second)
+
+
 @dataclass(frozen=True, slots=True)
 class Contract:
     """One version of the contract of one flag. Contracts with the same flag key and version are equal."""

@@ -96,7 +96,7 @@ class ReleasePlan(BaseModel):
     goal: ReleaseGoal | None = Field(None, description="The same as `experiment.goal`, which it overrides.")
     at_deadline: Literal["keep_control", "expand"] = Field(
         "keep_control",
-        description="With `expand`, an undecided candidate is expanded, unproven, if all estimates are within their margins.",
+        description="With `expand`, an undecided candidate passes, unproven, if all estimates are within the margins.",
     )
     finish_after: StageLength | None = Field(
         None, description="How long the candidate has all users before `finish` is due. The default is a week."

@@ -54,7 +54,6 @@ import kafkajs from "kafkajs";
 
 const kafka = new kafkajs.Kafka({ brokers: [$broker] });
 const producer = kafka.producer({ createPartitioner: kafkajs.Partitioners.DefaultPartitioner });
-await producer.connect();
 const evidence = new Evidence(kafkaPublisher(producer));
 const models = { $control_name: $control, $candidate_name: $candidate };
 

@@ -29,7 +29,7 @@ def time_of_test(assessment: CandidateAssessment) -> TestTime:
 
 
 def are_estimates_within_margins(assessment: CandidateAssessment) -> bool:
-    """Return whether each deciding metric has passed, or lacks only precision while its estimate is within its margin."""
+    """Return whether each deciding metric has passed, or is inconclusive with an estimate within its margin."""
     for metric in assessment.deciding_metrics:
         verdict = assessment.verdicts[metric.name]
         if verdict.name in {"better", "as_good"}:

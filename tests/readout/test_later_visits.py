@@ -114,3 +114,13 @@ def test_a_ratio_cannot_have_a_part_with_a_minimum_window(tmp_path):
     ratio = {"kind": "ratio", "numerator": "cost", "denominator": "first_cost", "goal": "decrease"}
     with pytest.raises(EvidenceError, match="has a minimumWindow"):
         Play(tmp_path, metrics=METRICS | {"first_cost": COST, "ratio": ratio})
+
+
+@pytest.mark.slow
+def test_a_fact_window_closes_facts_early_and_leaves_the_readout_alone(tmp_path):
+    plays = [Play(tmp_path / "whole", metrics=METRICS), Play(tmp_path / "daily", metrics=METRICS, factWindow="1d")]
+    for play in plays:
+        visit_daily(play, range(5))
+    whole, daily = (play.read(close=False) for play in plays)
+    assert (daily.metrics, daily.next_step) == (whole.metrics, whole.next_step)
+    assert [play.ask("SELECT count(DISTINCT unit_id) FROM facts") for play in plays] == [[(0,)], [(USERS,)]]

@@ -2,6 +2,7 @@
 
 import json
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 
 import numpy as np
@@ -11,6 +12,7 @@ from cli.main import main
 from contracts.comparison import SummaryStats, half_width
 from contracts.flags import load_contract
 from contracts.margins import Margin
+from operations.dev.starter import StarterFlag
 from readout.decide.plan import (
     IntervalDesign,
     PlanningInputs,
@@ -156,3 +158,12 @@ def test_a_running_test_is_planned_from_the_lake(tmp_path: Path) -> None:
     assert found["units_a_day"] == pytest.approx(200, rel=0.1)
     assert resolved["today"] > 0.05
     assert resolved["units"] > 2_000
+
+
+def test_the_plan_of_a_new_release_reads_points_and_includes_the_canary(tmp_path):
+    StarterFlag("answer", "a", "b", plan={"canary": "5%", "test": "28d"}).save(tmp_path, datetime.now(UTC))
+    environment = {"EVIDENCE_FLAGS": str(tmp_path), "EVIDENCE_LAKE": str(tmp_path / "lake")}
+    options = ["plan", "answer", "--baseline", "65%", "--units-a-day", "300", "--detect", "2 points"]
+    found = json.loads(run(environment, *options, "--json").stdout)
+    assert (found["canary_days"], found["total_days"]) == (3, pytest.approx(125, abs=2))
+    assert "But its test ends after 28d" in run(environment, *options).stdout

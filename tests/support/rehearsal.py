@@ -133,7 +133,9 @@ class Rehearsal:
         if topic in TOPICS:
             self.lab.publish(topic, value)
 
-    def serve(self, hours, users, solves=lambda variation, _: 0.8 if variation == "candidate" else 0.6):
+    def serve(
+        self, hours, users, solves=lambda variation, _: 0.8 if variation == "candidate" else 0.6, comes=lambda _: True
+    ):
         """Answer new users. One in ten is an employee, and one in five has the plan `enterprise`."""
         assign = self.flag.sdk()
         for _ in range(users):
@@ -143,6 +145,8 @@ class Rehearsal:
             attributes = {"role": "employee" if self.users % 10 == 3 else "customer"}
             attributes["plan"] = "free" if self.users % 5 else "enterprise"
             variation = assign(user, attributes) or "control"
+            if not comes(variation):
+                continue
             event = {"flagKey": self.flag.key, "unitId": user, "variation": variation}
             event["timestamp"] = format_time(self.now)
             route = {"modelRoute": self.models[variation], "assignmentUnit": "user"}

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from contracts.errors import SettingsError
-from contracts.flags import ContractBook
+from contracts.flags import ContractBook, load_contract
 from contracts.times import to_datetime
 from evidence_client import MemoryPublisher
 from operations.dev.event_log import EventLog
@@ -69,7 +69,7 @@ def test_the_printed_code_gives_every_metric_a_value(contract, monkeypatch):
     exec(STARTER.snippet("python"), {"unit_id": "u", "variation": "candidate", "messages": [], "openai": openai})  # noqa: S102
     assert describe(contract, "outcome", *(json.dumps(event).encode() for event in published.outcomes)) == [
         "route: outcome ai_model_call, read by latency, cost and total_cost.",
-        "route: outcome task_done, read by solved.",
+        "route: outcome task_done, read by solved and solved_at_first.",
     ]
 
 
@@ -114,3 +114,12 @@ def test_a_broker_port_that_is_in_use_is_refused(contract, tmp_path):
 def test_an_exposure_that_is_older_than_its_window_is_named(contract):
     [line] = describe(contract, "exposure", exposure("u", 0, timestamp="2026-01-01T00:00:00Z"))
     assert line.startswith("route: exposures of control, dated 2026-01-01. Their metric window has ended")
+
+
+def test_init_takes_names_and_a_goal(tmp_path):
+    options = ["init", "answer", "--control", "a", "--candidate", "b", "--canary", "5%", "--flags", str(tmp_path)]
+    assert "two different names" in run({}, *options, "--names", "v1").stderr
+    assert '"v2": "b"' in run({}, *options, "--names", "v1, v2", "--goal", "as_good", "--language", "python").stdout
+    written = load_contract((tmp_path / "answer.yaml").read_text(), "answer.yaml")
+    assert (written.control, written.plan.goal, str(written.metric("solved").margin)) == ("v1", "as_good", "0.03")
+    assert "0 errors, 0 warnings" in run({}, "contracts", "check", str(tmp_path)).stdout

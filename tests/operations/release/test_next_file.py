@@ -92,3 +92,13 @@ def test_the_check_fails_only_if_the_release_is_known_to_run(request_, endings, 
     flag = ended()
     differences = changes(ContractBook([flag.file]), ContractBook([next_flag_file(flag, request_)]), 0, endings)
     assert any(change.restarts or change.effect == "breaking" for change in differences) == fails
+
+
+def test_the_next_release_can_have_another_goal_and_no_test():
+    flag = ended(text=FILE + "  primaryMetric: solved\n")
+    fix = next_flag_file(flag, NextRelease({"promptVersion": "p2"}, plan={"goal": "as_good", "test": "none"}))
+    assert (fix.plan.goal, fix.plan.stages, fix.metric("solved").margin.value) == (
+        "as_good",
+        ("canary", "expand"),
+        0.03,
+    )
