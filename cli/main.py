@@ -107,7 +107,7 @@ def _print_version(is_asked: bool) -> None:  # noqa: FBT001 - typer calls it
 def _evidence(
     _: Annotated[bool, typer.Option("--version", help="Print the version.", callback=_print_version)] = False,
 ) -> None:
-    """A/B tests and canary releases for AI features, from Kafka to a release decision."""
+    """A streaming pipeline from Kafka to Parquet, for A/B tests and canary releases of AI features."""
     deprecated.drop_settings()
 
 

@@ -90,15 +90,32 @@ class ReleaseHistory:
 
     @property
     def is_control_retired(self) -> bool:
-        """Whether the flag file's control runs the route that the last `finish` has retired, as after a revert."""
-        finish = next((step for step in reversed(self.taken) if step.kind == "finish"), None)
-        if finish is None or finish.terms is None or not finish.split.serves_candidate:
-            return False
-        later = (step for step in self.taken if step.number > finish.number)
-        if any(step.stage and step.experiment_key != finish.experiment_key for step in later):
-            return False
-        is_known = bool(self.terms.control_route) or finish.experiment_key == self.experiment_key
-        return is_known and finish.terms.control_route == self.terms.control_route
+        """Whether a `finish` has retired the flag file's control, and no later release has served its route."""
+        route = self.terms.control_route
+        retired_by: Step | None = None
+        for step in self.taken:
+            if step.kind == "finish" and step.split.serves_candidate and self._has_same_control(step):
+                retired_by = step
+            elif retired_by and step.stage and step.terms and step.experiment_key != retired_by.experiment_key:
+                retired_by = None if route in {step.terms.route, step.terms.control_route} else retired_by
+        return retired_by is not None
+
+    @property
+    def is_control_stopped(self) -> bool:
+        """Whether the flag file's control is the candidate that the last step has rolled back."""
+        last = self.last_taken
+        return bool(last and last.terms and last.terms.candidate == self.terms.control and last.kind == "stop")
+
+    @property
+    def later_release(self) -> Step | None:
+        """After a revert of the flag file: the step by which a later release's candidate still has users."""
+        last = self.last_taken
+        if last is None or last.terms is None or not last.split.serves_candidate:
+            return None
+        is_known = last.terms.candidate in {self.terms.control, self.terms.candidate}
+        was_left = last.experiment_key != self.experiment_key
+        has_run = any(step.experiment_key == self.experiment_key for step in self.taken)
+        return last if has_run and was_left and not is_known else None
 
     @property
     def current(self) -> Step | None:
@@ -178,6 +195,13 @@ class ReleaseHistory:
         if not earlier or (step.stage and earlier[-1].experiment_key != step.experiment_key):
             return Split()
         return earlier[-1].split
+
+    def _has_same_control(self, step: Step) -> bool:
+        """Return whether a step had the flag file's control: by its name within a release, and else by its route."""
+        if step.terms is None:
+            return False
+        has_same_route = bool(self.terms.control_route) and step.terms.control_route == self.terms.control_route
+        return has_same_route or (step.experiment_key, step.terms.control) == (self.experiment_key, self.terms.control)
 
 
 def newest_records(records: Sequence[Step]) -> list[Step]:

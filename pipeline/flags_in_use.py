@@ -87,6 +87,9 @@ class FlagsInUse:
             problems.append(f"{error}; the previous flag files stay in use")
         for contract in self._local_files.contracts:
             while (changed_at := self._release_time(contract, releases)) is not None:
+                if problem := self._refuse_revert(contract):
+                    problems.append(problem)
+                    break
                 source = f"{socket.gethostname()}:{contract.file}"
                 releases = self._publish(contract, changed_at, source, releases)
         releases = self._publish_steps(releases)
@@ -97,6 +100,13 @@ class FlagsInUse:
         self._book = _book_of(self._store, latest)
         self._log_changes(latest)
         return problems + [f"{error}; {_describe_fallback(error.file, latest)}" for error in self._local_files.errors]
+
+    def _refuse_revert(self, file: Contract) -> str | None:
+        """Return why a file of an earlier release is not used: no rule or stop could reach the running candidate."""
+        if file.plan and (step := PlannedFlag(file, self._store.steps.read(file.flag_key)).history.later_release):
+            fix = "restore its file, or run evidence release stop"
+            return f"{file.file} is not used while the later release {step.experiment_key} has users; {fix}"
+        return None
 
     def _publish(
         self, file: Contract, changed_at: int, source: str, releases: Sequence[ContractRelease]

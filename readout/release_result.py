@@ -128,6 +128,8 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     finish: ProposedStep | None = None
     """Once all users have the candidate: the step that retires control."""
     is_finished: bool = False
+    cleanup: str | None = None
+    """After `finish`: what can be removed, and what must stay."""
     deadline: datetime | None = None
     """When the running stage ends, or asks a person."""
     releases: Sequence[ReleaseSummary] = ()
@@ -135,7 +137,7 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
 
     def stage_step(self, stage: StepKind) -> ProposedStep | None:
         """Return the step that would begin a stage; None if that stage cannot come next."""
-        return next((step for step in (self.next_stage, self.resume, self.finish) if step and step.kind == stage), None)
+        return next((step for step in (self.resume, self.next_stage, self.finish) if step and step.kind == stage), None)
 
     @property
     def pending(self) -> Step | None:

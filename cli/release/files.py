@@ -18,6 +18,7 @@ from operations.release.approvals import (
 )
 from operations.release.next_file import NextRelease, next_flag_file
 from readout.decide.explain.release_steps import command
+from readout.decide.release.ending import routes_to_keep
 
 PrintOption = Annotated[bool, typer.Option("--print", help="Print the new flag file, and write nothing.")]
 
@@ -62,7 +63,7 @@ def next_release(  # noqa: PLR0913 - the options of the command
         print_result(after.file.text.rstrip("\n"))
         return
     save_flag_file(after.file, overwrite=True)
-    for line in _describe_next_release(after):
+    for line in [*_describe_next_release(after), *routes_to_keep(before).values()]:
         print_result(safe_text(line))
 
 
@@ -98,6 +99,7 @@ def _describe_next_release(flag: PlannedFlag) -> list[str]:
         _describe_goal(flag),
         f"Add the variation {flag.candidate} ({route}) to the flag, with a fixed share of 0%.",
         f"If your code chooses the route by the variation's name, add {flag.candidate} there first.",
+        "If your events have an experimentKey, send only flagKey instead: the old key will be refused.",
         f"Then deploy the file, and {start}",
     ]
 

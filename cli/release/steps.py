@@ -15,7 +15,6 @@ from contracts.lookalikes import hidden_in_name
 from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import Milestone, read_share
 from contracts.release_steps import Split, Step
-from contracts.release_summaries import summarize_releases
 from contracts.text import safe_text
 from operations.release.approvals import (
     StepNotPossible,
@@ -27,6 +26,7 @@ from operations.release.approvals import (
     verify_by_traffic,
 )
 from operations.release.desk import ReleaseDesk
+from readout.decide.release.ending import describe_cleanup
 from readout.show import release_words as words
 from signals.responses import read_presences
 
@@ -180,8 +180,8 @@ def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False)
 
 def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step) -> None:
     desk.record(planned, step)
-    *_, release = summarize_releases([*planned.records, step], step.experiment_key)
-    print_result(safe_text(f"Recorded step {step.number}. {words.describe_cleanup(release)}"))
+    finished = PlannedFlag(planned.file, (*planned.records, step.settled("applied", session.now(), "")))
+    print_result(safe_text(f"Recorded step {step.number}. {describe_cleanup(finished)}"))
 
 
 def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:

@@ -85,9 +85,7 @@ class EventLog:
         fields = self._fields[subject]
         fields.update(dict(event["values"] or ()))
         metrics_with_value = [metric.name for metric in readers if metric.field in fields]
-        lacking = [
-            f"the field {metric.field} of the metric {metric.name}" for metric in readers if metric.field not in fields
-        ]
+        lacking = dict.fromkeys(f"the field {metric.field}" for metric in readers if metric.field not in fields)
         line = f"{subject}, read by {join_names(metrics_with_value or ['no metric'])}."
         return f"{line} It lacks {join_names(lacking)}." if lacking else line
 

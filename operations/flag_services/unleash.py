@@ -156,8 +156,11 @@ class Unleash(HttpService):
 def _with_each_target(rollback: RollbackRequest) -> Iterator[RollbackRequest]:
     """Yield the request. For a release plan, also yield it with control, in case its target would shift other users."""
     yield rollback
-    if rollback.may_restart and rollback.contract and rollback.contract.control:
-        yield replace(rollback, target=rollback.contract.control)
+    contract = rollback.contract
+    if rollback.may_restart and contract and contract.control:
+        if contract.control in contract.flag.retired:  # the default in the code may be that route too
+            raise RollbackRefused(f"the flag cannot serve {rollback.target}, and {contract.control} is retired")
+        yield replace(rollback, target=contract.control)
 
 
 def _replacement_variants(rollback: RollbackRequest, strategies: Sequence[Json]) -> dict[str, list[Json]] | None:
@@ -171,8 +174,11 @@ def _replacement_variants(rollback: RollbackRequest, strategies: Sequence[Json])
         (variant for variant in variants if rollback.is_target(variant["name"], variant_value(variant))), None
     )
     has_harmful = any(rollback.is_harmful(variant["name"], variant_value(variant)) for variant in variants)
+    served = [variant for variant in variants if variant["weight"]]
+    knows_all = all(rollback.variations(variant["name"], variant_value(variant)) for variant in served)
+    is_understood = has_harmful or (rollback.may_restart and knows_all)  # a plan's candidate may not exist yet
     # A strategy without variants of its own cannot be changed this way.
-    if target is None or not has_harmful or not all(strategy.get("variants") for strategy in strategies):
+    if target is None or not is_understood or not all(strategy.get("variants") for strategy in strategies):
         return None
 
     replacements: dict[str, list[Json]] = {}

@@ -69,7 +69,11 @@ def lost_stop(before: PlannedFlag, after: PlannedFlag) -> Step | None:
     stop = before.history.open_stop or before.history.stop
     if stop is None or any(step.kind == "stop" and step.approved_at >= stop.approved_at for step in after.records):
         return None
-    return new_stop(after, stop.approved_at, by=stop.by, why=stop.why)
+    again = new_stop(after, stop.approved_at, by=stop.by, why=stop.why)
+    if stop.terms is None or stop.terms.candidate == after.candidate:
+        return again
+    # The restore has also brought back the flag file of an earlier release, whose candidate nobody has stopped.
+    return replace(again, experiment_key=stop.experiment_key, terms=stop.terms, version=stop.version)
 
 
 def adoption(flag: PlannedFlag, split: Split, now: datetime, *, by: str, why: str) -> Step:

@@ -168,7 +168,8 @@ def _continue_step(situation: ReleaseSituation, step: Step) -> Step | None:
 
 def _needs_readout(situation: ReleaseSituation, step: Step) -> bool:
     """Return whether a step waits for the lake. Every stage does, except a fresh order to undo a rollback."""
-    undoes_rollback = situation.history.stop and step.kind != situation.flag.next_stage
+    is_urgent = step.why and situation.traffic.failing
+    undoes_rollback = situation.history.stop and (step.kind != situation.flag.next_stage or is_urgent)
     return step.stage is not None and not (undoes_rollback and situation.now < step.approved_at + _MAX_RETRY_PAUSE)
 
 

@@ -49,6 +49,9 @@ def next_flag_file(flag: PlannedFlag, request: NextRelease) -> Contract:
     flag_block = yaml.content["flag"]
     experiment = yaml.content["experiment"]
 
+    for block in (flag_block["variations"], experiment["allocation"]):
+        for key in [key for key in block if isinstance(key, int)]:
+            _rename(block, key, str(key).lower())  # a name such as 2 or true
     _add_variation(flag_block, name, winner, request.route)
     add_retired(flag_block, loser)
     if file.flag.rollback and file.flag.rollback.default_variation == loser:
@@ -64,7 +67,11 @@ def next_flag_file(flag: PlannedFlag, request: NextRelease) -> Contract:
     _rename(experiment["allocation"], flag.candidate, name)
     _rename(experiment["allocation"], flag.control, winner)
     _change_plan(experiment, request.plan or {}, file)
-    return load_contract(yaml.text(), file.file, is_new=True)
+    rewritten = load_contract(yaml.text(), file.file, is_new=True)
+    for before, after in zip(file.all_metrics, rewritten.all_metrics, strict=True):
+        if before != after and before.role != "primary":  # by a YAML anchor
+            raise SettingsError(f"{before.name} would inherit the primary metric's new margin; write the margins first")
+    return rewritten
 
 
 def _change_plan(experiment: CommentedMap, changes: Mapping[str, str], file: Contract) -> None:
@@ -134,7 +141,7 @@ def _count_on(name: str, used: Collection[str | None]) -> str:
     return next(f"{stem}{higher}" for higher in count(number + 1) if f"{stem}{higher}" not in used)
 
 
-def _rename(block: CommentedMap, old: str, new: str) -> None:
+def _rename(block: CommentedMap, old: object, new: str) -> None:
     """Rename a field, which keeps its place and its comments."""
     position = [*block].index(old)
     comments = block.ca.items.pop(old, None)

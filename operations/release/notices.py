@@ -4,12 +4,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from contracts.release_steps import BY_PLAN, Step
-from contracts.release_summaries import summarize_releases
 from operations.notifications.updates import STATUS_TITLES, IncidentStatus, IncidentUpdate, response_name
 from operations.release.problems import is_overdue
 from operations.release.rollbacks import is_requested, stop_as_signal
 from operations.release.situation import ReleaseSituation
 from readout.decide.explain import release_steps
+from readout.decide.release.ending import describe_cleanup
 from readout.release_result import ProblemCode, ReleaseProblem
 from readout.show import release_words as words
 from sinks.committing.step_store import log_id
@@ -54,8 +54,8 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
     name = _name(step.flag_key, step.experiment_key, f"{step.number}-{step.kind}")
     if step.is_taken:
         lines = [f"The flag serves {words.describe_split(step.split)}.", release_steps.describe_approval(step)]
-        if step.kind == "finish":
-            lines[0] = words.describe_cleanup(summarize_releases(situation.flag.records, step.experiment_key)[-1])
+        if step == situation.history.finish:
+            lines[0] = describe_cleanup(situation.flag)
         return ReleaseNotice(name, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines, needs_action=False)
     # If the plan's approval is dropped, the plan approves the step again when it is due.
     if step.status == "refused" or (step.status == "dropped" and step.by != BY_PLAN):
@@ -95,6 +95,10 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
             f"The flag is unchanged; {file.owner or 'a person'} decides:",
             words.approval_command(file.flag_key, step),
         ]
+        if situation.recommendation == "keep_control" and progress.next_stage:
+            lines.append(
+                f"Or go ahead anyway: {words.approval_command(file.flag_key, progress.next_stage)} --why REASON"
+            )
         name = _name(file.flag_key, file.experiment_key, f"{history.next_number}-{step.kind}")
         yield ReleaseNotice(name, f"Approval needed: {file.flag_key}", lines)
 

@@ -44,9 +44,11 @@ def rollback_request(flag: PlannedFlag, stop: Step, recommendation: NextStep | N
     """
     keeps_control = stop.by == BY_RESPONDER or (stop.readout or recommendation) == "keep_control"
     target = flag.control if keeps_control and flag.retired != flag.control else flag.rollback_target
+    if stop.terms and stop.terms.candidate not in flag.file.variations:  # the lake lacks the stop's flag file
+        target = stop.terms.control
     signal = stop_as_signal(flag, stop, now)
     return RollbackRequest(
-        signal, target, apply=True, contract=flag.file, own_changes=[(0, MAX_TIME)], may_restart=True
+        signal, target, apply=True, contract=flag.contract(), own_changes=[(0, MAX_TIME)], may_restart=True
     )
 
 

@@ -258,10 +258,12 @@ class Responder:
             incident.signals,
             key=lambda signal: (signal.id not in self._ended_signal_ids, signal.rollback_helps, signal.time),
         )
+        contract = self.book.flags.get(signal.flag_key)
+        affected = contract.candidates if contract and signal.variation is None else [signal.variation]
         objections = {
             "the signal is only a warning": signal.severity != "severe",
             f"only the segment {signal.segment} is affected": signal.segment is not None,
-            f"a rollback would serve {incident.target}, which is itself affected": signal.variation == incident.target,
+            f"a rollback would serve {incident.target}, which is itself affected": incident.target in affected,
             f"a rollback would serve {incident.target}, which is no healthier": not signal.rollback_helps,
             "the signal ended before the flag could be changed": signal.id in self._ended_signal_ids,
             "the signal is more than an hour old": signal.time < now - HOUR,
@@ -274,7 +276,6 @@ class Responder:
             raise RollbackRefused("no flag service is configured")
 
         changes = self._own_changes.setdefault(signal.flag_key, [])
-        contract = self.book.flags.get(signal.flag_key)
         flag = self.tracker.flag(signal.flag_key)
         known_changes = [*changes, *(own_changes(flag.history, now) if flag else ())]
         may_restart = flag is not None

@@ -327,7 +327,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "undecided": CauseWording(
         "undecided",
         "The evidence is incomplete, so {candidate} has neither won nor lost.",
-        "Stop the release, or expand it with a reason.",
+        "Stop the release, or run evidence release advance with --to expand and --why.",
     ),
     "unproven": CauseWording(
         "unproven", "Unproven: all estimates are within their margins, but a larger loss is not ruled out."

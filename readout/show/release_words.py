@@ -96,16 +96,6 @@ def describe_release(release: ReleaseSummary) -> str:
     return f"{' against '.join(routes)}: {describe_result(release)}."
 
 
-def describe_cleanup(release: ReleaseSummary) -> str:
-    """Say what can be removed after `finish`."""
-    if release.result != "released":
-        return f"{release.control} stays the baseline. You can remove {release.candidate} from your code."
-    baseline = f"{release.candidate} is the baseline; make it the default in your code."
-    if excluded := " and ".join(map(str, release.steps[-1].split.excluded)):
-        return f"{baseline} Keep {release.control}, which still serves {excluded}."
-    return f"{baseline} No rollback goes to {release.control} any more, so you can remove it."
-
-
 def _describe_share_and_start(step: Step) -> str:
     """Return a note such as "5%, 6 January 14:05". A share of 0% or 100% is left out."""
     candidate_share = f"{share(step.split.share)}, " if 0 < step.split.share < 1 else ""
@@ -192,7 +182,7 @@ def _describe_ending(progress: ReleaseProgress) -> str:
     if progress.resume:
         return f"To return to {release.candidate}, run evidence release advance with --to expand and --why."
     if step is None:
-        return f"{describe_cleanup(release)} Begin the next release with evidence release next."
+        return f"{progress.cleanup or ''} Begin the next release with evidence release next.".strip()
 
     action = f"{ACTIONS['finish']}. Until then, keep {release.control} working: rollbacks need it."
     if step.status != "ready":

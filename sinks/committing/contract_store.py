@@ -62,10 +62,9 @@ class ContractStore:
 
     def save(self, contract: Contract) -> None:
         """Store the text of a contract; durable on return."""
-        if contract.version not in self._contracts:
-            name = _plan_name(contract.version) if contract.plan else contract_name(contract.version)
-            self._storage.create_once(name, contract.text.encode())
-            self._contracts[contract.version] = contract
+        name = _plan_name(contract.version) if contract.plan else contract_name(contract.version)
+        self._storage.create_once(name, contract.text.encode())  # even if it is known: a restore may have removed it
+        self._contracts[contract.version] = contract
 
     def load(self, version: str) -> Contract:
         """Return the contract with this version; raises what `stored_contract` raises."""

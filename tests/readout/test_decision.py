@@ -74,7 +74,9 @@ def test_each_state_has_its_own_next_step(state, candidate, calls, step, proposa
 def test_a_canary_does_not_advance_while_it_looks_harmful():
     assert steps(in_state("canary", {"solved": 0.38}, units=110)) == ("continue", "continue")
     assert steps(in_state("canary", EQUAL, units=110)) == ("start_test", None)
-    assert steps(in_state("canary", EQUAL, units=90)) == ("continue", "continue")
+    small = in_state("canary", EQUAL, units=90)
+    assert steps(replace(small, first_entry=small.last_entry - timedelta(days=2))) == ("continue", "continue")
+    assert steps(replace(small, first_entry=small.last_entry - timedelta(days=3))) == ("start_test", None)
 
 
 def test_a_test_that_has_ended_waits_only_for_open_windows():

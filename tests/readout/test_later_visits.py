@@ -73,7 +73,9 @@ def test_a_candidate_does_not_win_by_driving_unhappy_users_away(tmp_path, desert
     result = play.read(close=False)
     assert (row(result).verdict, row(result).cause) == ("open", "attrition")
     if deserted == "candidate":
-        assert "units leave sooner" in said(result)
+        assert "come back on 50% fewer days" in said(result)
+        play.edit(fewerVisits="intended")
+        assert "units leave sooner" in said(play.read(close=False))
 
 
 @pytest.mark.slow
@@ -123,4 +125,5 @@ def test_a_fact_window_closes_facts_early_and_leaves_the_readout_alone(tmp_path)
         visit_daily(play, range(5))
     whole, daily = (play.read(close=False) for play in plays)
     assert (daily.metrics, daily.next_step) == (whole.metrics, whole.next_step)
-    assert [play.ask("SELECT count(DISTINCT unit_id) FROM facts") for play in plays] == [[(0,)], [(USERS,)]]
+    assert plays[1].read().metrics == plays[0].read().metrics
+    assert [play.ask("SELECT count(*) FROM facts") for play in plays] == [[(0,)], [(4 * USERS,)]]

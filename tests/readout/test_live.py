@@ -140,7 +140,7 @@ def test_only_rules_that_can_fire_are_listed(tmp_path, state, has_control, rules
     contract = Play(tmp_path, rollbackWhen=quality | RULES, states=[(state, 0)]).contract()
     protection = protection_of(contract, [], at(1), has_control=has_control)
     assert sorted(protection.rules) == rules
-    assert ("quality" in describe_protection(protection, at(1))) == ("quality" in rules)
+    assert ("quality cannot fire" in describe_protection(protection, at(1))) == ("quality" not in rules)
 
 
 def test_the_page_names_the_models_and_the_split_and_draws_no_unfinished_minute(tmp_path):

@@ -163,7 +163,7 @@ def test_a_running_test_is_planned_from_the_lake(tmp_path: Path) -> None:
 def test_the_plan_of_a_new_release_reads_points_and_includes_the_canary(tmp_path):
     StarterFlag("answer", "a", "b", plan={"canary": "5%", "test": "28d"}).save(tmp_path, datetime.now(UTC))
     environment = {"EVIDENCE_FLAGS": str(tmp_path), "EVIDENCE_LAKE": str(tmp_path / "lake")}
-    options = ["plan", "answer", "--baseline", "65%", "--units-a-day", "300", "--detect", "2 points"]
+    options = ["plan", "answer", "--baseline", "70%", "--units-a-day", "200", "--detect", "2 points"]
     found = json.loads(run(environment, *options, "--json").stdout)
     assert (found["canary_days"], found["total_days"]) == (3, pytest.approx(125, abs=2))
     assert "But its test ends after 28d" in run(environment, *options).stdout

@@ -56,6 +56,22 @@ BETTER = {"solved": 0.7}
             id="as good within a margin, and cheaper",
         ),
         pytest.param(
+            {"solved": 0.57, "cost": 0.05},
+            {"units": 100_000, "margins": {"solved": 0.05}},
+            "Expand candidate",
+            "Worse on solved (−3.0 points), but within its margin. Better on cost (−5.0 points). Every guardrail "
+            "metric is within its margin.",
+            id="a loss within the margin",
+        ),
+        pytest.param(
+            {"solved": 0.57},
+            {"units": 100_000, "margins": {"solved": 0.03}},
+            "Continue the test",
+            "Worse on solved (−3.0 points so far), though the loss may still be within what is allowed. The answer "
+            "will not be complete on 29 June, the decision date.",
+            id="a loss near the margin",
+        ),
+        pytest.param(
             {"refunds": 0.2, **BETTER},
             {},
             "Pause the rollout of candidate",

@@ -21,6 +21,7 @@ from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import with_release
 from readout.observe.lake import observe
+from readout.observe.release_checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
 from readout.release_result import ObservedPlan, SplitTraffic
 from signals.store import SignalStore
@@ -252,7 +253,7 @@ class ScriptedRehearsal(Rehearsal):
         result = msgspec.structs.replace(outline, next_step=self.next_step, why_no_comparison="Scripted.")
         traffic, pending = (SplitTraffic(status, since=now) for status in (self.traffic, self.pending_traffic))
         plan = ObservedPlan(flag.file.text, flag.records, True, True, None, traffic, pending)  # noqa: FBT003
-        return with_release(result, plan)
+        return with_release(result, msgspec.structs.replace(plan, check=read_check(self.storage, self.flag.key)))
 
     def says(self, next_step):
         """Change the readout, which takes an hour without new records."""

@@ -49,3 +49,34 @@ def without_orders(readout: BaseReadout, progress: ReleaseProgress) -> BaseReado
         proposal=None,
         proposals=dict.fromkeys(readout.proposals),
     )
+
+
+def describe_cleanup(flag: PlannedFlag) -> str:
+    """Say what can be removed once a release has ended, and what must stay."""
+    has_won = flag.winner == flag.candidate
+    loser = flag.control if has_won else flag.candidate
+    baseline = "is the baseline; make it the default in your code" if has_won else "stays the baseline"
+    kept = routes_to_keep(flag)
+    removal = [] if loser in kept else [f"No rollback goes to {loser} any more, so you can remove it."]
+    return " ".join([f"{flag.winner} {baseline}.", *removal, *kept.values()])
+
+
+def routes_to_keep(flag: PlannedFlag) -> dict[str, str]:
+    """Return a warning for each variation that has lost, but whose route users still need."""
+    warnings = {}
+    routes = flag.file.variations
+    target = flag.rollback_target
+    model = routes[target].model_route
+    for name in {flag.control, flag.candidate} - {flag.winner, target}:
+        if model and model == routes[name].model_route != routes[str(flag.winner)].model_route:
+            warnings[name] = f"Keep {model} working, or give {target} another model: rollbacks still go there."
+
+    # The flag's rule for an excluded segment serves the control of the release that has excluded it.
+    segments_of: dict[str, list[str]] = {}
+    for segment in flag.history.split.excluded:
+        first = next(step for step in flag.history.taken if segment in step.split.excluded)
+        segments_of.setdefault((first.terms or flag.terms).control, []).append(str(segment))
+    for name, segments in segments_of.items():
+        if name != flag.winner:
+            warnings[name] = f"Keep {name} while the flag's rule serves it to {' and '.join(segments)}."
+    return warnings

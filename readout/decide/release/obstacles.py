@@ -38,7 +38,9 @@ def find_obstacles(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
 def _before_start(flag: PlannedFlag, readout: BaseReadout) -> Iterator[Obstacle]:
     """Yield why the candidate may not get its first users, at the start of a release or after a rollback."""
     if flag.history.is_control_retired and not flag.history.finish:
-        yield Obstacle("early", f"{flag.control} runs the route that the last release has retired.")
+        yield Obstacle("early", f"{flag.control} runs the route that an earlier release has retired.")
+    if flag.history.is_control_stopped:
+        yield Obstacle("early", f"{flag.control} was rolled back, and would get most users again.")
     if stop := flag.history.open_stop:
         yield (
             Obstacle("blocked", "The rollback must take effect first.")

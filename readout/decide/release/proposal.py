@@ -12,7 +12,7 @@ from contracts.release_steps import Split
 from contracts.release_summaries import summarize_releases
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import command
-from readout.decide.release.ending import propose_finish, without_orders
+from readout.decide.release.ending import describe_cleanup, propose_finish, without_orders
 from readout.decide.release.obstacles import Obstacle, find_obstacles
 from readout.observed import EarlyTraffic
 from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress
@@ -58,9 +58,10 @@ def release_progress(
         harmed_segments=harmed,
         is_current=observed.is_current,
         has_responder=observed.has_responder,
-        resume=None if observed.is_withdrawn else _propose_resumption(flag, obstacles),
+        resume=None if observed.is_withdrawn else _propose_resumption(flag, observed, obstacles),
         candidate_seen_at=observed.candidate_seen_at,
         finish=propose_finish(flag, readout, observed),
+        cleanup=describe_cleanup(flag) if history.finish else None,
         is_finished=history.finish is not None,
         releases=summarize_releases(flag.records, history.experiment_key),
         deadline=flag.stage_deadline,
@@ -114,18 +115,23 @@ def _propose_stage(
     return replace(step, is_automatic=_is_automatic(flag, stage) and flag.history.is_first_attempt)
 
 
-def _propose_resumption(flag: PlannedFlag, obstacles: Sequence[Obstacle]) -> ProposedStep | None:
-    """Return the step back to the split that a rollback has ended; None if a restart begins at that stage anyway.
+def _propose_resumption(
+    flag: PlannedFlag, observed: ObservedPlan, obstacles: Sequence[Obstacle]
+) -> ProposedStep | None:
+    """Return the step back to the split that a rollback has ended; None if an ordinary restart does that.
 
     A rollback can make things worse, so a reason overrules every obstacle to this step, even an open signal.
     """
     history = flag.history
     reached = next((step for step in reversed(history.last_attempt) if step.stage), None)
     has_lost = flag.retired == flag.candidate
-    if not history.stop or has_lost or reached is None or reached.kind == flag.next_stage:
+    if not history.stop or has_lost or reached is None:
+        return None
+    is_urgent = any(problem.code == "rollback_failing" for problem in observed.check.problems)
+    if reached.kind == flag.next_stage and not (is_urgent and obstacles):
         return None
     split = reached.split.without([*history.split.excluded, *flag.exclusions])
-    step = _stage_step(reached.kind, split, [*obstacles, Obstacle("early", "It skips the earlier stages.")])
+    step = _stage_step(reached.kind, split, [*obstacles, Obstacle("early", "It undoes the rollback.")])
     return replace(step, status="early")
 
 

@@ -95,10 +95,17 @@ def test_the_check_fails_only_if_the_release_is_known_to_run(request_, endings, 
 
 
 def test_the_next_release_can_have_another_goal_and_no_test():
-    flag = ended(text=FILE + "  primaryMetric: solved\n")
-    fix = next_flag_file(flag, NextRelease({"promptVersion": "p2"}, plan={"goal": "as_good", "test": "none"}))
-    assert (fix.plan.goal, fix.plan.stages, fix.metric("solved").margin.value) == (
+    request = NextRelease({"promptVersion": "p2"}, plan={"goal": "as_good", "test": "none"})
+    fix = next_flag_file(ended(text=FILE + "  primaryMetric: liked\n"), request)
+    assert (fix.plan.goal, fix.plan.stages, str(fix.metric("liked").margin)) == (
         "as_good",
         ("canary", "expand"),
-        0.03,
+        "0.03",
     )
+    with pytest.raises(EvidenceError, match="liked would inherit"):
+        next_flag_file(ended(text=FILE + "  primaryMetric: solved\n"), request)
+
+
+def test_variations_may_be_named_by_numbers():
+    numbered = FILE.replace("v1", "1").replace("v2", "2")
+    assert next_flag_file(ended(text=numbered), MODEL).allocation == {"2": 0.7, "3": 0.3}

@@ -1,10 +1,12 @@
 """One flag carries release after release. A name keeps its route, and no rollback goes to a retired route."""
 
 import json
+import shutil
 
 import pytest
 
 from contracts.durations import DAY, HOUR
+from contracts.exclusions import AttributeValue
 from contracts.times import format_time
 from operations.release.approvals import StepNotPossible
 from operations.release.next_file import NextRelease, next_flag_file
@@ -50,6 +52,14 @@ def begin_next(release, model, name):
     release.respond()
     assert release.steps == [("canary", "verified")]
     return release.flag.served(variation=name)
+
+
+def declare_fallback(release, model="cheap"):
+    release.edit("candidate: new}", f"candidate: new, fallback: {model}}}\n  rollback: {{defaultVariation: fallback}}")
+
+
+def next_text(release):
+    return next_flag_file(release.desk.read(), NextRelease({"modelRoute": "newer"})).text
 
 
 def variations(release):
@@ -102,7 +112,9 @@ def test_finish_is_automatic_after_a_week_without_harm(release):
     assert "you can remove it" in release.inbox[-1].lines[0]
 
 
-@pytest.mark.parametrize("edit", [("candidate: new", "candidate: newer"), ("key: test", "key: earlier")])
+@pytest.mark.parametrize(
+    "edit", [("candidate: new", "candidate: newer"), ("key: test", "key: earlier"), ("control: old", "control: older")]
+)
 def test_no_edit_and_no_command_sends_users_to_the_retired_route(release, edit):
     win(release)
     finish(release)
@@ -115,7 +127,7 @@ def test_no_edit_and_no_command_sends_users_to_the_retired_route(release, edit):
 
 
 def test_an_emergency_route_works_after_the_finish(release):
-    release.edit("candidate: new}", "candidate: new, fallback: cheap}\n  rollback: {defaultVariation: fallback}")
+    declare_fallback(release)
     release.flag.add_variation("fallback")
     win(release)
     finish(release)
@@ -127,8 +139,11 @@ def test_an_emergency_route_works_after_the_finish(release):
     assert (variations(release), release.readout().release.is_finished) == ({"candidate"}, True)
 
 
-def test_a_rollback_to_a_failing_route_is_reported_and_undone_with_a_reason(release):
-    win(release)
+@pytest.mark.parametrize("stage", ["canary", "expand"])
+def test_a_rollback_to_a_failing_route_is_reported_and_undone_with_a_reason(release, stage):
+    if stage == "expand":
+        win(release)
+    before = release.flag.served()
     release.raise_signal()
     release.respond(1)
     for user in range(5):
@@ -139,11 +154,11 @@ def test_a_rollback_to_a_failing_route_is_reported_and_undone_with_a_reason(rele
         release.publish("exposures", json.dumps(event).encode())
         release.respond(1)
     [alarm] = (notification for notification in release.inbox if notification.title.startswith("Requests fail"))
-    assert "advance --to expand --why" in alarm.lines[1]
+    assert f"advance --to {stage} --why" in alarm.lines[1]
 
-    release.advance(to="expand", why="the old model is gone")  # the signal is open, and the lake is behind
+    release.advance(to=stage, why="the old model is gone")  # the signal is open, and the lake is behind
     release.respond()
-    assert variations(release) == {"candidate"}
+    assert release.flag.served() == before
 
 
 def test_a_new_seed_keeps_users_without_a_key_on_control(release):
@@ -151,3 +166,82 @@ def test_a_new_seed_keeps_users_without_a_key_on_control(release):
     begin_next(release, "newer", "v3")
     win(release)
     assert release.flag.sdk()(None, {}) == "candidate"
+
+
+def test_a_reverted_release_can_be_stopped_and_its_predecessor_stays_retired(release):
+    win(release)
+    finish(release)
+    first = release.file.read_text()
+    begin_next(release, "newer", "v3")
+    release.edit(release.file.read_text(), first)
+    go(release, "start_test")
+    assert (release.steps, release.inbox.titles[-1]) == ([("canary", "verified")], "Plan withdrawn")
+
+    release.stop()
+    release.respond()
+    assert (variations(release), release.desk.read().file.text) == ({"candidate"}, first)
+    release.raise_signal()
+    release.respond()
+    assert variations(release) == {"candidate"}
+
+
+def test_a_restore_does_not_turn_a_stop_against_the_last_winner(release, tmp_path):
+    win(release)
+    shutil.copytree(release.settings.lake, tmp_path / "backup")
+    begin_next(release, "newer", "v3")
+    release.stop()
+    release.respond()
+    shutil.rmtree(release.settings.lake)
+    shutil.copytree(tmp_path / "backup", release.settings.lake)
+    release.respond()
+    assert variations(release) == {"candidate"}
+
+
+def test_a_winner_that_was_stopped_meanwhile_does_not_return_as_control(release):
+    declare_fallback(release)
+    release.flag.add_variation("fallback")
+    win(release)
+    text = next_text(release)
+    release.stop()
+    release.respond()
+    release.edit(release.file.read_text(), text)
+    release.flag.add_variation("v3")
+    release.respond()
+    assert variations(release) == {"fallback"}
+    assert "candidate was rolled back" in release.readout().release.next.waits_for
+
+
+@pytest.mark.parametrize("release", FLAGS, indirect=True)
+@pytest.mark.parametrize("event", ["telemetry is missing", "the flag lacks the fallback", "the next is cancelled"])
+def test_the_winner_stays_when_a_rollback_has_nothing_to_do_or_to_serve(release, event):
+    win(release)
+    finish(release)
+    if event == "telemetry is missing":
+        release.raise_signal(variation=None)
+    elif event == "the flag lacks the fallback":
+        declare_fallback(release)
+        release.raise_signal()
+    else:
+        release.edit(release.file.read_text(), next_text(release))
+        release.stop()
+    release.respond()
+    assert variations(release) == {"candidate"}
+
+
+def test_the_cleanup_keeps_the_routes_of_the_fallback_and_of_excluded_segments(release):
+    declare_fallback(release, "new")
+    release.exclude(AttributeValue("plan", "enterprise"))
+    release.respond()
+    win(release)
+    begin_next(release, "newer", "v3")
+    win(release)
+    finish(release)
+    assert release.flag.sdk()("ada", {"plan": "enterprise"}) == "control"
+    assert (
+        release.readout().release.cleanup
+        == release.inbox[-1].lines[0]
+        == (
+            "v3 is the baseline; make it the default in your code. Keep new working, or give fallback another model: "
+            "rollbacks still go there. Keep control while the flag's rule serves it to plan enterprise."
+        )
+    )
