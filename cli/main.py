@@ -107,7 +107,7 @@ def _print_version(is_asked: bool) -> None:  # noqa: FBT001 - typer calls it
 def _evidence(
     _: Annotated[bool, typer.Option("--version", help="Print the version.", callback=_print_version)] = False,
 ) -> None:
-    """A streaming pipeline from Kafka to Parquet, for A/B tests and canary releases of AI features."""
+    """A streaming pipeline from Kafka to Parquet, for A/B tests and canary releases of AI features."""  # noqa: D401 - help
     deprecated.drop_settings()
 
 

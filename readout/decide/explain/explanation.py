@@ -223,7 +223,7 @@ def _describe_step_without_comparison(readout: BaseReadout) -> str:
         return "Pause the rollout"
     if readout.next_step == "continue" and readout.state in _CONTINUED:
         return f"Continue {_CONTINUED[readout.state]}"
-    if readout.next_step in _HEADLINES:
+    if readout.next_step and readout.next_step in _HEADLINES:
         return _HEADLINES[readout.next_step].format(join_names(readout.next_steps))
     is_stopped_by_gate = readout.gates and all(result.status != "passed" for result in readout.gates)
     return "The offline gate is not passed" if is_stopped_by_gate else "Nothing to compare yet"
