@@ -92,9 +92,8 @@ def _load_flag(flag: str) -> "tuple[Contract, PlanningInputs]":
                 f"neither {settings.flags} nor the lake has the flag {flag}; see EVIDENCE_FLAGS and EVIDENCE_LAKE"
             ) from None
         return contract, PlanningInputs({}, {}, None)
-    return contract or load_contract(
-        observed.plan.text if observed.plan else observed.contract, f"{flag}.yaml"
-    ), planning_inputs(observed)
+    text = observed.plan.text if observed.plan else observed.contract
+    return contract or load_contract(text, f"{flag}.yaml"), planning_inputs(observed)
 
 
 def _parse_change(text: str) -> Margin:

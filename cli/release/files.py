@@ -93,7 +93,7 @@ def _describe_next_release(flag: PlannedFlag) -> list[str]:
     file = flag.file
     route = ", ".join(value for _, value in flag.terms.route)
     is_automatic = flag.plan.stages[0] in flag.plan.automatic
-    start = "the release starts by itself" if is_automatic else f"run: {command('advance', file.flag_key)}"
+    start = "the release starts by itself." if is_automatic else f"run: {command('advance', file.flag_key)}"
     return [
         f"Wrote {file.file}: {file.experiment_key} tests {flag.candidate} against {flag.control}.",
         _describe_goal(flag),
@@ -111,6 +111,10 @@ def _describe_goal(flag: PlannedFlag) -> str:
     if plan.test is None or experiment is None or experiment.primary_metric is None:
         return "It must pass the canary."
     primary = flag.file.metric(experiment.primary_metric)
-    goal = f"be as good on {primary.name}, within {primary.margin}," if experiment.goal == "as_good" else "be better"
+    goal = (
+        f"be as good on {primary.name}, within a margin of {primary.margin},"
+        if experiment.goal == "as_good"
+        else "be better"
+    )
     unproven = " If it is undecided then, it may pass unproven." if plan.at_deadline == "expand" else ""
     return f"It must {goal} in a test of up to {format_duration(plan.test)}.{unproven}"

@@ -153,7 +153,8 @@ class ReleaseConductor:
             with suppress(EvidenceError):  # a stop does not wait for the lake
                 return self._witnesses.confirm(situation, clock())
             return situation
-        is_routine = not (needs_rollback(situation) or decide(situation)) and find_problems(situation) == visit.problems
+        has_work = needs_rollback(situation) or decide(situation)
+        is_routine = not has_work and find_problems(situation) == visit.problems
         return situation if is_routine else self._witnesses.confirm(situation, clock())
 
     def _roll_back(self, service: FlagService, situation: ReleaseSituation, stop: Step) -> RollbackAttempt:

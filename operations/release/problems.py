@@ -31,18 +31,8 @@ _CHECK_THE_SDK: Final = (
 def find_problems(situation: ReleaseSituation) -> list[ReleaseProblem]:
     """Return the problems of a release, the most urgent first. A text stays the same while its problem does."""
     difference = _unapproved_users(situation) or _halt(situation) or _differing_traffic(situation)
-    return [
-        *filter(
-            None,
-            [
-                _failing_rollback(situation),
-                difference,
-                _overdue_step(situation),
-                _stalled_stage(situation),
-                _withdrawal(situation),
-            ],
-        )
-    ]
+    delay = _overdue_step(situation) or _stalled_stage(situation)
+    return [*filter(None, [_failing_rollback(situation), difference, delay, _withdrawal(situation)])]
 
 
 def is_overdue(situation: ReleaseSituation) -> bool:
@@ -91,9 +81,8 @@ def _halt(situation: ReleaseSituation) -> ReleaseProblem | None:
     if history.pending or situation.has_open_signal:  # the change may be that step, or a rule's rollback
         return None
     if situation.service.refusal:
-        is_complete = history.finish or (
-            flag.next_stage is None and not history.split.excluded
-        )  # its flag may have been cleaned up
+        # The flag of a complete release may have been cleaned up.
+        is_complete = history.finish or (flag.next_stage is None and not history.split.excluded)
         fix = "Until that is corrected, the release takes no step, and only the traffic shows who gets the candidate."
         return None if is_complete else ReleaseProblem("halted", sentence(situation.service.refusal), fix)
 
